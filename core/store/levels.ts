@@ -11,6 +11,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | everything of the first release, whose managers know nothing of levels |
  * | 2 | 0.2.0 | levels themselves: managers below the cluster's level take no part; more than 4,095 nodes |
+ * | 3 | unreleased | nodes whose engine is down are unschedulable |
  *
  * What two programs say to each other is by the peer's own level, which its hello tells, not by the cluster's.
  */
@@ -21,7 +22,7 @@ import type { ClusterView } from "./view.ts";
 /** Set by scripts/build.ts for a program of the future, by which today's is tried. */
 declare const SHOAL_LEVEL: number | undefined;
 /** The feature level that this program understands. */
-export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 2;
+export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
 /** Nodes from this one on take what all nodes have in steps (core/dispatcher/shared-table.ts). */
 export const STEPS_LEVEL = 2;
 /** Peers from this one on take large messages in parts (net/rpc/outgoing.ts). */
