@@ -24,8 +24,8 @@ const TASK_FILES_DIR = "/run/shoal/tasks";
 /** Is there once a reconciler has run since the host's boot. */
 const BOOT_MARK = "/run/shoal/has-run";
 /**
- * The MTU that networks are made for: Ethernet's. Where less is left on the way to another node, this host says so to
- * its containers, as every router does.
+ * The underlay MTU of networks without the MTU option: Ethernet's. Where less is left on the way to another node, this
+ * host says so to its containers, as every router does.
  */
 const UNDERLAY_MTU = 1_500;
 

@@ -25,9 +25,28 @@ export function overlayMtu(underlayMtu: number): number {
   return underlayMtu - VXLAN_OVERHEAD_BYTES;
 }
 
-/** MTU of one overlay network. */
-export function networkMtu(network: Pick<Network, "spec">, underlayMtu: number): number {
-  return isEncrypted(network) ? encryptedMtu(underlayMtu) : overlayMtu(underlayMtu);
+/** The driver option that gives the MTU of the path between the hosts. */
+export const MTU_OPTION = "com.docker.network.driver.mtu";
+/** The lower bound leaves IPv4's minimum of 68 bytes after encapsulation and encryption. */
+export const MTU_OPTION_RANGE = { min: 156, max: 65_535 };
+/** Linux turns IPv6 off on a device with a smaller MTU. Source: RFC 8200, section 5. */
+export const IPV6_MTU_MIN = 1_280;
+
+/** Returns the value of the MTU option, or undefined when it is absent, 0 or unusable. */
+export function mtuOption(options: Record<string, string>): number | undefined {
+  const text = options[MTU_OPTION] ?? "";
+  const mtu = /^\+?\d+$/.test(text) ? Number(text) : 0;
+  return mtu >= MTU_OPTION_RANGE.min && mtu <= MTU_OPTION_RANGE.max ? mtu : undefined;
+}
+
+/**
+ * Returns the MTU of an overlay network's containers. As in Swarm, the MTU option describes the
+ * underlay, so encapsulation is subtracted from it. Source: moby libnetwork/drivers/overlay, maxMTU.
+ */
+export function networkMtu(network: Pick<Network, "spec">, defaultUnderlayMtu: number): number {
+  const underlayMtu = mtuOption(network.spec.Options) ?? defaultUnderlayMtu;
+  const mtu = isEncrypted(network) ? encryptedMtu(underlayMtu) : overlayMtu(underlayMtu);
+  return network.spec.EnableIPv6 ? Math.max(mtu, IPV6_MTU_MIN) : mtu;
 }
 
 /**
@@ -59,7 +78,7 @@ export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkB
       "com.docker.network.bridge.name": bridgeName(network.id),
       // Egress is masqueraded by our own rule, which knows the other nodes' containers.
       "com.docker.network.bridge.enable_ip_masquerade": "false",
-      "com.docker.network.driver.mtu": String(mtu),
+      [MTU_OPTION]: String(mtu),
       // Docker 28.2 and later drop packets to container addresses that come from other devices,
       // except from those named here; earlier engines ignore the option.
       "com.docker.network.bridge.trusted_host_interfaces": isEncrypted(network)

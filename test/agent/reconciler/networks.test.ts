@@ -103,3 +103,35 @@ test("another network that has the name or the subnet is waited for", async () =
   }
   expect(await refusal("no such driver")).toBe("docker");
 });
+
+/** Returns a fake engine and an overlay network with the given driver options. */
+function overlayWith(options: Record<string, string>, hasIpv6 = false) {
+  const overlay = { ...aNetwork("neto"), subnet: "10.9.0.0/24", gateway: "10.9.0.1" };
+  overlay.spec = { ...overlay.spec, Options: options, EnableIPv6: hasIpv6 };
+  return { ...fake({}), overlay };
+}
+const MTU = "com.docker.network.driver.mtu";
+
+test.each([
+  ["no option", {}, false, "1450"],
+  ["a smaller underlay", { [MTU]: "1200" }, false, "1150"],
+  ["jumbo frames", { [MTU]: "9000" }, false, "8950"],
+  ["encryption", { [MTU]: "1400", encrypted: "" }, false, "1316"],
+  ["the smallest encrypted underlay", { [MTU]: "156", encrypted: "" }, false, "72"],
+  ["zero, which means the default", { [MTU]: "0" }, false, "1450"],
+  ["a value that is not a number", { [MTU]: "big" }, false, "1450"],
+  ["a value that is too small", { [MTU]: "60" }, false, "1450"],
+  ["IPv6, which needs 1280", { [MTU]: "1200" }, true, "1280"],
+])("the MTU of an overlay network with %s", async (_name, options, hasIpv6, mtu) => {
+  const { made, networks, overlay } = overlayWith(options, hasIpv6);
+  await networks.ensure(overlay, "cluster1");
+  expect(made).toMatchObject([{ Options: { [MTU]: mtu } }]);
+});
+
+test("a bridge that an older version created with another MTU is kept", async () => {
+  const { made, networks, overlay } = overlayWith({});
+  await networks.ensure(overlay, "cluster1");
+  overlay.spec.Options = { [MTU]: "1200" };
+  await networks.ensure(overlay, "cluster1");
+  expect(made).toMatchObject([{ Options: { [MTU]: "1450" } }]);
+});
