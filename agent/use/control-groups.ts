@@ -48,13 +48,27 @@ export function groupOf(
   return { dir: join(at, below), isUnified: !own };
 }
 
+/**
+ * Cuts each path of /proc/<pid>/cgroup after the container's own cgroup. Docker-in-Docker and systemd move the first
+ * process into a child cgroup, which has neither the container's limit nor the usage of its other processes.
+ */
+export function containerGroups(processGroups: string, id: string): string {
+  const lines = processGroups.split("\n").map((line) => {
+    const start = id === "" ? -1 : line.indexOf(id);
+    const end = start === -1 ? -1 : line.indexOf("/", start);
+    return end === -1 ? line : line.slice(0, end);
+  });
+  return lines.join("\n");
+}
+
 /** Undefined when it does not run any more; its process id may be another's by now. */
 export function containerCounters(
   hierarchies: Hierarchies,
   { id, pid }: { id: string; pid: number },
 ): Counters | undefined {
-  const groups = read(`/proc/${pid}/cgroup`);
-  if (!groups?.includes(id)) return undefined;
+  const processGroups = read(`/proc/${pid}/cgroup`);
+  if (!processGroups?.includes(id)) return undefined;
+  const groups = containerGroups(processGroups, id);
   const cpu = cpuSeconds(groupOf(hierarchies, groups, "cpuacct"));
   const memory = memoryOf(groupOf(hierarchies, groups, "memory"));
   if (cpu === undefined || !memory) return undefined;
@@ -102,9 +116,11 @@ function memoryOf(
 
 function diskBytesOf(group: Group | undefined): number | undefined {
   if (!group) return undefined;
-  const text = read(
-    join(group.dir, group.isUnified ? "io.stat" : "blkio.throttle.io_service_bytes"),
-  );
+  // Only the recursive file of cgroup v1 includes child cgroups; kernels before 4.16 lack it.
+  const text = group.isUnified
+    ? read(join(group.dir, "io.stat"))
+    : (read(join(group.dir, "blkio.throttle.io_service_bytes_recursive")) ??
+      read(join(group.dir, "blkio.throttle.io_service_bytes")));
   return text === undefined ? undefined : bytesOfDisks(text, isMadeOfOthers);
 }
 

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import {
   bytesOfDisks,
   containerCounters,
+  containerGroups,
   groupOf,
   type Hierarchies,
   readHierarchies,
@@ -46,6 +47,16 @@ test.each([
     dir: join("/sys/fs/cgroup", path),
     isUnified,
   });
+});
+
+test.each([
+  ["Docker-in-Docker", V2, `0::/docker/${ID}/init`, `docker/${ID}`],
+  ["systemd", V2, `0::/a.slice/docker-${ID}.scope/init.scope`, `a.slice/docker-${ID}.scope`],
+  ["cgroup v1", V1, `5:pids:/\n4:memory:/docker/${ID}/a/docker/${ID}\n0::/`, `memory/docker/${ID}`],
+  ["no child cgroup", V2, `0::/docker/${ID}`, `docker/${ID}`],
+])("a process in a child cgroup is counted with its container: %s", (_name, mounts, text, path) => {
+  const group = groupOf(readHierarchies(mounts), containerGroups(text, ID), "memory");
+  expect(group?.dir).toBe(join("/sys/fs/cgroup", path));
 });
 
 /** This process stands for a container: it has groups, whose files lie in the test's folder. */
