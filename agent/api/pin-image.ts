@@ -7,6 +7,7 @@ import { z } from "zod";
 import type { ServiceSpec } from "../../core/objects/service.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { imageReference } from "../reconciler/container-spec.ts";
+import { canonicalRegistryAuth } from "../specs/registry-auth.ts";
 import type { Engine } from "../host/engine.ts";
 
 /** The first API version whose clients pin images themselves. */
@@ -43,7 +44,8 @@ async function digestOf(
   registryAuth: string | undefined,
 ): Promise<string | undefined> {
   try {
-    const headers = registryAuth === undefined ? {} : { "X-Registry-Auth": registryAuth };
+    const headers =
+      registryAuth === undefined ? {} : { "X-Registry-Auth": canonicalRegistryAuth(registryAuth) };
     const answer = await engine.request(`/distribution/${reference}/json`, { headers });
     if (answer.status !== 200) return undefined;
     return distributionSchema.safeParse(await answer.json()).data?.Descriptor.digest;

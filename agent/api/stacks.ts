@@ -22,6 +22,7 @@ import { isOwnStack } from "./caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { goTime, parseFlag } from "../specs/go-values.ts";
 import { pinImage } from "./pin-image.ts";
+import { registryOfImage } from "../images/image-name.ts";
 
 /** How often a deployment is tried: the allocator writes services meanwhile, another network takes the subnet. */
 const DEPLOY_TRIES_MAX = 10;
@@ -266,7 +267,8 @@ async function imagesOf(context: ApiContext, wanted: Wanted, options: Options): 
 }
 
 function authsOf({ RegistryAuth }: Options) {
-  return (spec: ServiceSpec) => RegistryAuth[registryOf(spec.TaskTemplate.ContainerSpec.Image)];
+  return (spec: ServiceSpec) =>
+    RegistryAuth[registryOfImage(spec.TaskTemplate.ContainerSpec.Image)];
 }
 
 async function deploy(
@@ -349,13 +351,6 @@ async function resolveImages(
 /** The image as it was written. Source: docker CLI, cli/compose/convert. */
 function imageLabel(spec: ServiceSpec): string {
   return spec.Labels?.["com.docker.stack.image"] ?? spec.TaskTemplate.ContainerSpec.Image;
-}
-
-/** As the engine reads references: what looks like a host is one. */
-function registryOf(image: string): string {
-  const [first = "", rest] = image.split("/", 2);
-  const isHost = rest !== undefined && (/[.:]/.test(first) || first === "localhost");
-  return isHost ? first : "docker.io";
 }
 
 /**

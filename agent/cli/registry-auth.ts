@@ -1,105 +1,142 @@
 /**
- * What `docker login` has left on this machine, by registry, as X-Registry-Auth would be: in config.json, or with the
- * helpers that it names, which are asked as the docker CLI asks them.
+ * Looks up registry credentials in the Docker CLI's order: DOCKER_AUTH_CONFIG, the registry's credential helper, the
+ * default credential store, config.json.
  *
  * Source: docker CLI, cli/config/configfile and credentials; docker-credential-helpers.
  */
-import { existsSync, readFileSync } from "node:fs";
-import { homedir } from "node:os";
 import { join } from "node:path";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
+import {
+  dockerConfigDir,
+  type Env,
+  goObject,
+  parseDockerJson,
+  readOptionalFile,
+} from "../client/docker-config.ts";
+import { DOCKER_HUB, registryOfImage } from "../images/image-name.ts";
+import { canonicalRegistryAuth } from "../specs/registry-auth.ts";
 
 /** How long a credential helper may take: somebody may have to type a passphrase. */
 const HELPER_TIMEOUT_MS = 120_000;
 /** The name with which a helper says that it has a token and no password. */
 const TOKEN_NAME = "<token>";
+/** The key under which `docker login` stores Docker Hub credentials. */
+const HUB_SERVER = "https://index.docker.io/v1/";
 
-const configSchema = z.looseObject({
-  auths: z
-    .record(
-      z.string(),
-      z.looseObject({
-        auth: z.string().optional(),
-        identitytoken: z.string().optional(),
-        registrytoken: z.string().optional(),
-      }),
-    )
-    .nullish(),
-  credsStore: z.string().nullish(),
+const optionalText = z.string().nullish();
+const authsSchema = z
+  .record(
+    z.string(),
+    goObject({
+      auth: optionalText,
+      username: optionalText,
+      password: optionalText,
+      identitytoken: optionalText,
+      registrytoken: optionalText,
+    }),
+  )
+  .nullish();
+const configSchema = goObject({
+  auths: authsSchema,
+  credsStore: optionalText,
   credHelpers: z.record(z.string(), z.string()).nullish(),
 });
+type Auths = z.output<typeof authsSchema>;
 type Credentials = {
   username?: string;
   password?: string;
   identitytoken?: string;
   registrytoken?: string;
+  serveraddress: string;
 };
 
-/** @throws {ClusterError} invalid-argument for a file that cannot be read or a helper that does not answer. */
+/**
+ * Returns X-Registry-Auth values for the registries of `images`, keyed by registry. Other registries are not looked
+ * up: their helpers may fail or prompt, and the cluster has no use for their credentials.
+ * @throws {ClusterError} invalid-argument if config.json is unreadable or a required helper fails.
+ */
 export function registryAuths(
-  path = join(process.env["DOCKER_CONFIG"] ?? join(homedir(), ".docker"), "config.json"),
+  images: readonly string[],
+  env: Env = process.env,
 ): Record<string, string> {
-  if (!existsSync(path)) return {};
-  const { auths, credsStore, credHelpers } = readConfig(path);
-  const found: Record<string, string> = {};
-  const add = (server: string, credentials: Credentials | undefined) => {
-    if (!credentials) return;
-    const text = JSON.stringify({ ...credentials, serveraddress: server });
-    found[registryOf(server)] = Buffer.from(text).toString("base64url");
+  const path = join(dockerConfigDir(env), "config.json");
+  const config = parseDockerJson(path, readOptionalFile(path) ?? "", configSchema);
+  const envAuths = authsFromEnv(env);
+  const lookUp = (registry: string) => {
+    const fromEnv = storedCredentials(envAuths, registry);
+    if (fromEnv) return fromEnv;
+    const helperKey = keyFor(config.credHelpers, registry);
+    // An empty helper name selects config.json for this registry, even if there is a default store.
+    const helper = helperKey === undefined ? config.credsStore : config.credHelpers?.[helperKey];
+    if (!helper) return storedCredentials(config.auths, registry);
+    const server = helperKey ?? keyFor(config.auths, registry) ?? serverOf(registry);
+    return helperCredentials(path, helper, server);
   };
-  if (credsStore) {
-    for (const server of Object.keys(listSchema.parse(ask(path, credsStore, "list") ?? {}))) {
-      add(server, credentialsOf(path, credsStore, server));
-    }
-  } else {
-    for (const [server, { auth = "", identitytoken, registrytoken }] of Object.entries(
-      auths ?? {},
-    )) {
-      const [username = "", ...rest] = Buffer.from(auth, "base64").toString("utf8").split(":");
-      const password = rest.join(":").replaceAll("\0", "");
-      if (!username && !identitytoken && !registrytoken) continue;
-      add(server, {
-        username,
-        password,
-        ...(identitytoken ? { identitytoken } : {}),
-        ...(registrytoken ? { registrytoken } : {}),
-      });
-    }
-  }
-  for (const [server, helper] of Object.entries(credHelpers ?? {})) {
-    add(server, credentialsOf(path, helper, server));
+  const found: Record<string, string> = {};
+  for (const registry of new Set(images.map(registryOfImage))) {
+    const credentials = lookUp(registryOf(registry));
+    if (!credentials) continue;
+    found[registry] = canonicalRegistryAuth(
+      Buffer.from(JSON.stringify(credentials)).toString("base64"),
+    );
   }
   return found;
 }
 
-/** The file has passwords: what is wrong with it is told without a word of it. */
-function readConfig(path: string): z.output<typeof configSchema> {
-  let parsed: unknown;
+/** A malformed value is only a warning, as in the Docker CLI: CI systems set the variable for their own use too. */
+function authsFromEnv(env: Env): Auths {
+  const text = env["DOCKER_AUTH_CONFIG"] ?? "";
   try {
-    parsed = JSON.parse(readFileSync(path, "utf8"));
+    return parseDockerJson("DOCKER_AUTH_CONFIG", text, goObject({ auths: authsSchema })).auths;
   } catch (error) {
-    const why = error instanceof SyntaxError ? "it is no JSON" : String(error);
-    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${why}`);
+    if (!(error instanceof ClusterError)) throw error;
+    process.stderr.write(`warning: ${error.message}; using config.json instead\n`);
+    return undefined;
   }
-  const config = configSchema.safeParse(parsed);
-  if (config.success) return config.data;
-  const field = config.error.issues[0]?.path.join(".") ?? "";
-  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${field} is of a wrong type`);
 }
 
-const listSchema = z.record(z.string(), z.unknown());
+/** Finds a registry's key, which may also be written as a URL. The exact spelling wins. */
+function keyFor(entries: object | null | undefined, registry: string): string | undefined {
+  const keys = Object.keys(entries ?? {}).filter((key) => registryOf(key) === registry);
+  return keys.find((key) => key === serverOf(registry)) ?? keys[0];
+}
+
+function serverOf(registry: string): string {
+  return registry === DOCKER_HUB ? HUB_SERVER : registry;
+}
+
+function storedCredentials(auths: Auths, registry: string): Credentials | undefined {
+  const serveraddress = keyFor(auths, registry);
+  const entry = serveraddress === undefined ? undefined : auths?.[serveraddress];
+  if (serveraddress === undefined || !entry) return undefined;
+  const { auth, identitytoken, registrytoken } = entry;
+  const [username = "", ...rest] = auth
+    ? Buffer.from(auth, "base64").toString("utf8").split(":")
+    : [entry.username ?? "", entry.password ?? ""];
+  if (!username && !identitytoken && !registrytoken) return undefined;
+  return {
+    username,
+    password: rest.join(":").replaceAll("\0", ""),
+    ...(identitytoken ? { identitytoken } : {}),
+    ...(registrytoken ? { registrytoken } : {}),
+    serveraddress,
+  };
+}
+
 const answerSchema = z.object({ Username: z.string(), Secret: z.string() });
 
 /** `undefined` when the helper has none for it. */
-function credentialsOf(path: string, helper: string, server: string): Credentials | undefined {
-  const answer = answerSchema.safeParse(ask(path, helper, "get", server)).data;
+function helperCredentials(path: string, helper: string, server: string): Credentials | undefined {
+  const answer = answerSchema.safeParse(runHelper(path, helper, server)).data;
   if (!answer) return undefined;
   const { Username: username, Secret } = answer;
-  return username === TOKEN_NAME ? { identitytoken: Secret } : { username, password: Secret };
+  const secret =
+    username === TOKEN_NAME ? { identitytoken: Secret } : { username, password: Secret };
+  return { ...secret, serveraddress: server };
 }
 
-function ask(path: string, helper: string, verb: "list" | "get", server = ""): unknown {
+function runHelper(path: string, helper: string, server: string): unknown {
   const program = `docker-credential-${helper}`;
   const fail = (why: string) =>
     new ClusterError(
@@ -110,7 +147,7 @@ function ask(path: string, helper: string, verb: "list" | "get", server = ""): u
     ? Bun.which(program, { PATH: process.env["PATH"] ?? "" })
     : null;
   if (found === null) throw fail("which is not installed");
-  const { exitCode, stdout } = Bun.spawnSync([found, verb], {
+  const { exitCode, stdout } = Bun.spawnSync([found, "get"], {
     stdin: Buffer.from(server),
     stderr: "inherit",
     timeout: HELPER_TIMEOUT_MS,
@@ -118,7 +155,7 @@ function ask(path: string, helper: string, verb: "list" | "get", server = ""): u
   const text = stdout.toString("utf8").trim();
   if (exitCode !== 0) {
     if (/credentials not found/.test(text)) return undefined;
-    throw fail(`which failed for "${verb}"${server === "" ? "" : ` of ${server}`}`);
+    throw fail(`which failed for ${server}`);
   }
   try {
     return JSON.parse(text || "null");
@@ -131,5 +168,5 @@ function ask(path: string, helper: string, verb: "list" | "get", server = ""): u
 /** As images name it. */
 function registryOf(server: string): string {
   const host = server.replace(/^https?:\/\//, "").split("/")[0] ?? "";
-  return host === "index.docker.io" ? "docker.io" : host;
+  return host === "index.docker.io" ? DOCKER_HUB : host;
 }

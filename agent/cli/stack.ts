@@ -3,6 +3,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
+import type { StackModel } from "../../core/objects/stack.ts";
 import type {
   PlanAnswer,
   RollbackRequestBody,
@@ -11,7 +12,7 @@ import type {
   StackSummary,
 } from "../api/stacks.ts";
 import { plainText } from "../host/plain-text.ts";
-import { neededContents } from "../stacks/compose/compose.ts";
+import { neededContents, neededImages } from "../stacks/compose/compose.ts";
 import { decodeText, NO_TEXT } from "../stacks/text-file.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { print } from "./print.ts";
@@ -67,7 +68,9 @@ export async function rollBackStack(name: string, flags: WaitFlags & RollbackFla
   });
   const path = `${pathOf(name)}/rollback?${query.toString()}`;
   const body: RollbackRequestBody =
-    flags.withRegistryAuth === true ? { RegistryAuth: registryAuths() } : {};
+    flags.withRegistryAuth === true
+      ? { RegistryAuth: registryAuths(await rollbackImages(flags.socket, name, flags.revision)) }
+      : {};
   const answer = await send<PlanAnswer>(flags.socket, path, "POST", body);
   print(renderPlan(answer, flags.plan !== true));
   if (flags.plan !== true) await untilSettled(name, flags);
@@ -134,6 +137,28 @@ async function send<T>(
 }
 
 /**
+ * Returns the images that a rollback may deploy. Without `revision`, the manager chooses the newest revision that
+ * differs in its model or only in its digests, so the images are those of the two newest distinct models.
+ */
+async function rollbackImages(socket: string, name: string, revision?: string): Promise<string[]> {
+  const numbers = revision
+    ? [revision]
+    : (await get<StackDetails>(socket, pathOf(name))).Revisions.map(
+        (one) => one.Number,
+      ).toReversed();
+  const models: StackModel[] = [];
+  for (const number of numbers) {
+    const path = `${pathOf(name)}/revisions/${encodeURIComponent(number)}`;
+    const { Model } = await get<{ Model: StackModel }>(socket, path);
+    models.push(Model);
+    if (!Bun.deepEquals(Model, models[0])) break;
+  }
+  return models.flatMap(({ services }) =>
+    services.map((spec) => spec.TaskTemplate.ContainerSpec.Image),
+  );
+}
+
+/**
  * The files, and what they need from here: variables, of the environment and of `.env` beside the first file (or
  * of --env-file), and the files that they name, found beside the first file too.
  */
@@ -167,7 +192,9 @@ function requestOf(flags: FileFlags): StackRequestBody {
     Contents,
     Prune: flags.prune,
     ResolveImage: flags.resolveImage,
-    ...(flags.withRegistryAuth === true ? { RegistryAuth: registryAuths() } : {}),
+    ...(flags.withRegistryAuth === true
+      ? { RegistryAuth: registryAuths(neededImages({ files, env })) }
+      : {}),
   };
 }
 

@@ -34,3 +34,10 @@ export function parseImageName(reference: string): ImageName | undefined {
     version,
   };
 }
+
+/** Returns the registry as the image name spells it: the key of `RegistryAuth` in stack requests. */
+export function registryOfImage(image: string): string {
+  const [first = "", rest] = image.split("/", 2);
+  const isHost = rest !== undefined && (/[.:]/.test(first) || first === "localhost");
+  return isHost ? first : DOCKER_HUB;
+}

@@ -3,6 +3,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { apiPrefix } from "../host/engine-api.ts";
 import { type FailedLine, failureIn } from "./pull-progress.ts";
 import type { EnginePlugin, Plugins, Privilege } from "./plugins.ts";
+import { canonicalRegistryAuth } from "../specs/registry-auth.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
 /** How long a pull may take; the registry may be slow, and there is no progress to follow without reading it all. */
@@ -33,7 +34,9 @@ export function createPlugins(socketPath: string): Plugins {
         method,
         headers: {
           ...(more.body === undefined ? {} : { "content-type": "application/json" }),
-          ...(more.registryAuth === undefined ? {} : { "x-registry-auth": more.registryAuth }),
+          ...(more.registryAuth === undefined
+            ? {}
+            : { "x-registry-auth": canonicalRegistryAuth(more.registryAuth) }),
         },
         ...(more.body === undefined ? {} : { body: JSON.stringify(more.body) }),
         signal: AbortSignal.timeout(more.timeoutMs ?? CALL_TIMEOUT_MS),

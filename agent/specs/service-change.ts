@@ -9,6 +9,7 @@ import { isJob, modeOf, type Service, type ServiceSpec } from "../../core/object
 import type { StoreAction } from "../../core/store/action.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../sealing/vault.ts";
 import { controlError } from "./problem.ts";
+import { canonicalRegistryAuth } from "./registry-auth.ts";
 
 /** A service that is new, for its first proposal. */
 export function createServiceAction(id: ServiceId, spec: ServiceSpec, nowMs: UnixMs): StoreAction {
@@ -92,7 +93,8 @@ export function sameAuth(
   const stored = service.spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;
   if (given === undefined || stored === undefined) return undefined;
   try {
-    return openRegistryAuth(vault, stored) === given ? stored : undefined;
+    const opened = canonicalRegistryAuth(openRegistryAuth(vault, stored));
+    return opened === canonicalRegistryAuth(given) ? stored : undefined;
   } catch (error) {
     // Sealed by a key that is not here: what was given is sealed by one that is.
     if (error instanceof ClusterError) return undefined;

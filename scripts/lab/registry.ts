@@ -1,5 +1,5 @@
 /**
- * An image registry for a lab: Debian's docker-registry with one user, in the router's network
+ * An image registry for a lab: Debian's docker-registry with basic authentication, in the router's network
  * namespace, so that a host whose cable is pulled cannot reach it. The engines take it without TLS
  * (host.ts). It is in the lab's control group and directory, and goes with the lab.
  */
@@ -21,13 +21,19 @@ export type Registry = {
 
 const PORT = 5000;
 
-/** Starts one; a lab has at most one. */
-export async function startRegistry(lab: Pick<Lab, "name" | "dir">): Promise<Registry> {
+/** Starts one; a lab has at most one. `moreUsers` maps further user names to their passwords. */
+export async function startRegistry(
+  lab: Pick<Lab, "name" | "dir">,
+  moreUsers: Record<string, string> = {},
+): Promise<Registry> {
   const [user, password] = ["lab", "registry-password-77"];
   const dir = join(lab.dir, "registry");
   mkdirSync(join(dir, "data"), { recursive: true });
-  const hash = await Bun.password.hash(password, { algorithm: "bcrypt", cost: 4 });
-  writeFileSync(join(dir, "htpasswd"), `${user}:${hash}\n`);
+  const entries = Object.entries({ [user]: password, ...moreUsers }).map(
+    ([name, secret]) =>
+      `${name}:${Bun.password.hashSync(secret, { algorithm: "bcrypt", cost: 4 })}\n`,
+  );
+  writeFileSync(join(dir, "htpasswd"), entries.join(""));
   const config = {
     version: "0.1",
     log: { level: "warn" },

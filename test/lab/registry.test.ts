@@ -4,6 +4,7 @@
  * each other, in order, in one lab.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { type Registry, startRegistry } from "../../scripts/lab/registry.ts";
@@ -73,6 +74,9 @@ const updateIs = (service: string, state: string) =>
       state,
   );
 
+/** One password for each amount of base64 padding. */
+const PASSWORDS = { u1: "pass", u2: "pass1", u3: "pass12" };
+
 const quick = ["--update-monitor", "1s", "--stop-grace-period", "1s"];
 /** One task on each host. */
 const spread = ["--replicas", "2", "--replicas-max-per-node", "1", ...quick];
@@ -80,7 +84,7 @@ const spread = ["--replicas", "2", "--replicas-max-per-node", "1", ...quick];
 describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, (made) => {
   beforeAll(async () => {
     lab = made();
-    registry = await startRegistry(lab);
+    registry = await startRegistry(lab, PASSWORDS);
     repository = `${registry.address}/app`;
     await formSwarm(lab, "worker");
     await waitFor("two ready nodes", async () => {
@@ -150,6 +154,53 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     expect(await errorsOf("shop_web")).toEqual([]);
     await registry.start();
     await docker("stack", "rm", "shop");
+  });
+
+  test("shoal stack deploy follows a moved tag with passwords of every length", async () => {
+    const name = `${repository}:padded`;
+    const compose = JSON.stringify({ services: { web: { image: name, deploy: { replicas: 0 } } } });
+    const dir = join(lab.dir, "padded");
+    await Bun.write(join(dir, "stack.json"), compose);
+    const stack = (...args: string[]) =>
+      lab
+        .host(1)
+        .run([
+          "env",
+          `DOCKER_CONFIG=${dir}`,
+          "shoal",
+          "stack",
+          ...args,
+          "-d",
+          "--with-registry-auth",
+        ]);
+    const image = () =>
+      docker("service", "inspect", "-f", "{{.Spec.TaskTemplate.ContainerSpec.Image}}", "pad_web");
+    const digests: string[] = [];
+    for (const [username, password] of Object.entries(PASSWORDS)) {
+      const auths = { [registry.address]: { auth: btoa(`${username}:${password}`) } };
+      const credHelpers = { "unused.invalid": "not-installed" };
+      await Bun.write(join(dir, "config.json"), JSON.stringify({ auths, credHelpers }));
+      const digest = await push(digests.length === 1 ? 2 : 1, "padded");
+      digests.push(digest);
+      await stack("deploy", "pad", "-c", join(dir, "stack.json"));
+      expect(await image()).toBe(`${name}@${digest}`);
+
+      // Released clients send the same credentials without padding.
+      const credentials = JSON.stringify({ username, password, serveraddress: registry.address });
+      const response = await fetch("http://lab/shoal/v1/stacks/pad/plan", {
+        method: "POST",
+        unix: lab.host(1).agentSocket(),
+        headers: { "content-type": "application/json" },
+        body: JSON.stringify({
+          Files: [{ Name: "stack.json", Text: compose }],
+          RegistryAuth: { [registry.address]: Buffer.from(credentials).toString("base64url") },
+        }),
+      });
+      expect(await response.json()).toMatchObject({ Warnings: [], IsChange: false });
+    }
+    await stack("rollback", "pad");
+    expect(await image()).toBe(`${name}@${digests[1]}`);
+    await lab.host(1).run(["shoal", "stack", "rm", "pad"]);
   });
 
   test("a bare tag is asked for again by a forced update, and what is there runs without the registry", async () => {

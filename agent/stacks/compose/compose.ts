@@ -69,6 +69,15 @@ export function neededContents(input: Omit<ComposeInput, "contents" | "stack">):
   return [...new Set(paths)];
 }
 
+/** Returns the images of all services. @throws {ClusterError} invalid-argument when the files cannot be read. */
+export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): string[] {
+  const ignored = newReport(input.files);
+  const services = sectionOf(ignored, readFiles(ignored, input), "services");
+  return [...(services?.entries.values() ?? [])].flatMap(
+    (service) => readText(ignored, child(readMap(ignored, service), "image")) ?? [],
+  );
+}
+
 /**
  * All files as one, with variables replaced and in long notations. What is wrong with single values is reported.
  * @throws {ClusterError} invalid-argument when a file cannot be read at all.

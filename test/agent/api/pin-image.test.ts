@@ -31,7 +31,7 @@ describe("pinImage()", () => {
     });
     expect(await imageOf(engine, "app:2")).toEqual({ image: `app:2@${DIGEST}`, warnings: [] });
     expect(engine.asked).toEqual([
-      "/distribution/registry:5000/team/app:latest/json e1",
+      "/distribution/registry:5000/team/app:latest/json e1==",
       "/distribution/app:2/json -",
     ]);
   });
