@@ -31,6 +31,7 @@ import {
 } from "../../core/objects/task.ts";
 import { CLUSTER_ID_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
 import { type ApiSockets, shareApiSocket } from "./api-socket.ts";
+import { type EngineIsolation, fileMounts, withHostOwner } from "./file-mounts.ts";
 import { applyContainerOptions, requireEngine } from "../specs/container-options.ts";
 import { RESOLV_CONF, resolvConf } from "../specs/resolv-conf.ts";
 import {
@@ -133,6 +134,7 @@ export type ContainerInput = {
     os: string;
     engineVersion?: string;
     hasContainerdStore?: boolean;
+    isolation?: EngineIsolation;
   };
   networks: ReadonlyMap<string, Network>;
   secrets: ReadonlyMap<string, Secret>;
@@ -163,6 +165,8 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     (spec.Mounts ?? []).map((mount) => expandMount(mount, context)),
     input.platform.engineVersion,
   );
+  const { isolation = {} } = input.platform;
+  const mounted = fileMounts(files, input.filesDir, isolation);
   const hostPorts = (task.ports ?? []).filter((port) => port.PublishMode === "host");
 
   const body: ContainerBody = {
@@ -190,15 +194,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     HostConfig: {
       NetworkMode: legs[0]?.dockerNetwork ?? predefinedMode(input) ?? "default",
       RestartPolicy: { Name: "no" },
-      Mounts: [
-        ...mounts,
-        ...files.map((file) => ({
-          Type: "bind",
-          Source: `${input.filesDir}/${file.name}`,
-          Target: file.target,
-          ReadOnly: true,
-        })),
-      ],
+      Mounts: [...mounts, ...mounted.mounts],
       ...definedOnly({
         PortBindings:
           hostPorts.length === 0
@@ -218,7 +214,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
         CapDrop: nonEmpty(spec.CapabilityDrop),
         Ulimits: nonEmpty(spec.Ulimits),
         OomScoreAdj: spec.OomScoreAdj,
-        Binds: nonEmpty(binds),
+        Binds: nonEmpty([...binds, ...mounted.binds]),
         Memory: task.spec.Resources?.Limits?.MemoryBytes,
         ...swapLimits(task.spec.Resources),
         NanoCpus: task.spec.Resources?.Limits?.NanoCPUs,
@@ -251,7 +247,9 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
       dockerNetwork,
       endpoint,
     })),
-    files: files.map(({ target: _target, ...file }) => file),
+    files: files.map(({ target: _target, ...file }) =>
+      withHostOwner(file, isolation, options?.UsernsMode),
+    ),
     volumes: mounts.flatMap(volumeBody),
   };
 }

@@ -11,6 +11,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { apiPrefix } from "../host/engine-api.ts";
 import { firewallProblem } from "../host/engine-firewall.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
+import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
 import { decodeRegistryAuth } from "./registry-auth.ts";
 import { createPullProgress, type FailedLine, failureIn, type PullLine } from "./pull-progress.ts";
 
@@ -35,6 +36,7 @@ export type EngineInfo = {
   dataDir?: string;
   /** Images and containers lie with containerd, not with a storage driver of the engine's own. */
   hasContainerdStore?: boolean;
+  isolation?: EngineIsolation;
   /** Why it drops what the mesh brings, and what to set (engine-firewall.ts). */
   firewall?: string;
   /** `k=v` lines. */
@@ -412,6 +414,7 @@ type RawInfo = {
   NCPU?: number;
   MemTotal?: number;
   DockerRootDir?: string;
+  SecurityOptions?: string[] | null;
   DriverStatus?: unknown[] | null;
   Labels?: string[] | null;
   Plugins?: EngineInfo["plugins"];
@@ -431,6 +434,7 @@ function engineInfo(info: RawInfo): EngineInfo {
     ...(JSON.stringify(info.DriverStatus ?? []).includes('"io.containerd.snapshotter.v1"')
       ? { hasContainerdStore: true }
       : {}),
+    isolation: engineIsolation(info),
     labels: info.Labels ?? [],
     plugins: info.Plugins ?? {},
     genericResources: info.GenericResources ?? [],

@@ -60,7 +60,13 @@ export function createEngineLink(options: {
     describedAtMs = nowMs();
     const info = await docker.info();
     const { architecture, os, version: engineVersion, hasContainerdStore = false } = info;
-    platform = { architecture, os, engineVersion, hasContainerdStore };
+    platform = {
+      architecture,
+      os,
+      engineVersion,
+      hasContainerdStore,
+      isolation: info.isolation ?? {},
+    };
     ({ dataDir } = info);
     const description = nodeDescription(info);
     if (note(description)) output({ type: "description-changed", description });

@@ -5,6 +5,7 @@ import {
   imageReference,
   stopGraceSeconds,
 } from "../../../agent/reconciler/container-spec.ts";
+import { engineIsolation } from "../../../agent/reconciler/file-mounts.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import type { Config, Secret } from "../../../core/objects/secret.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -369,6 +370,33 @@ describe("containerPlan()", () => {
       "xyzzy",
     ]);
     expect(plan.files[0]).toMatchObject({ name: "secret-0", mode: 0o400, uid: 1, gid: 2 });
+  });
+
+  /** Plans a task with one secret of owner 1:2, for an engine that reports `SecurityOptions`. */
+  function planSecret(SecurityOptions: string[], EngineOptions = {}, target = "pass") {
+    const File = { Name: target, UID: "1", GID: "2", Mode: 0o400 };
+    const Secrets = [{ File, SecretID: "s1", SecretName: "pass" }];
+    const given = input(aTask("t1", { container: { Secrets, EngineOptions } }), {
+      objects: [aSecret("s1", "pass", "xyzzy")],
+    });
+    const DockerRootDir = "/var/lib/docker/100000.200000";
+    const isolation = engineIsolation({ SecurityOptions, DockerRootDir });
+    return containerPlan({ ...given, platform: { ...given.platform, isolation } });
+  }
+
+  test("userns-remap shifts a secret's owner, unless the container opts out", () => {
+    expect(planSecret(["name=userns"]).files).toMatchObject([{ uid: 100_001, gid: 200_002 }]);
+    const unshifted = [{ uid: 1, gid: 2 }];
+    expect(planSecret(["name=userns"], { UsernsMode: "host" }).files).toMatchObject(unshifted);
+    expect(planSecret(["name=seccomp,profile=default"]).files).toMatchObject(unshifted);
+  });
+
+  test("an engine with SELinux is asked to label a secret for its container", () => {
+    const { Binds, Mounts } = planSecret(["name=selinux"], { Binds: ["/a:/b"] }).body.HostConfig;
+    expect(Binds).toEqual(["/run/shoal/tasks/t1/secret-0:/run/secrets/pass:ro,Z", "/a:/b"]);
+    expect(Mounts).toEqual([]);
+    const withColon = planSecret(["name=selinux"], {}, "a:b").body.HostConfig;
+    expect(withColon.Mounts).toMatchObject([{ Target: "/run/secrets/a:b" }]);
   });
 
   test.each(["{{ hunter2", '{{secret "hunter2"}}'])(

@@ -1,0 +1,55 @@
+/**
+ * Mounts a task's secrets and configs so that its container can read them, also on engines with `userns-remap` or
+ * `selinux-enabled`. Pure.
+ *
+ * Source: moby daemon/container_operations_unix.go, setupSecretDir.
+ */
+
+/** The engine's settings that decide who may read a mounted file. */
+export type EngineIsolation = {
+  /** The host's IDs of a container's root user, with `userns-remap`. */
+  remappedRoot?: { uid: number; gid: number };
+  hasSelinux?: boolean;
+};
+
+/** Reads the isolation settings from the engine's response to GET /info. */
+export function engineIsolation(info: {
+  SecurityOptions?: string[] | null;
+  DockerRootDir?: string;
+}): EngineIsolation {
+  const has = (name: string) =>
+    (info.SecurityOptions ?? []).some((option) => option.split(",").includes(`name=${name}`));
+  // The API reports the mapping only in the name of the data directory: /var/lib/docker/<uid>.<gid>.
+  const root = has("userns") ? /\/(\d+)\.(\d+)$/.exec(info.DockerRootDir ?? "") : null;
+  return {
+    ...(root ? { remappedRoot: { uid: Number(root[1]), gid: Number(root[2]) } } : {}),
+    ...(has("selinux") ? { hasSelinux: true } : {}),
+  };
+}
+
+/** Returns the file with the owner that it needs on the host. `usernsMode` "host" turns remapping off. */
+export function withHostOwner<File extends { uid: number; gid: number }>(
+  file: File,
+  { remappedRoot }: EngineIsolation,
+  usernsMode: string | undefined,
+): File {
+  if (!remappedRoot || usernsMode === "host") return file;
+  return { ...file, uid: remappedRoot.uid + file.uid, gid: remappedRoot.gid + file.gid };
+}
+
+/** Returns the entries of HostConfig.Mounts and HostConfig.Binds for files in the directory `dir`. */
+export function fileMounts(
+  files: readonly { name: string; target: string }[],
+  dir: string,
+  { hasSelinux = false }: EngineIsolation,
+): { mounts: Record<string, unknown>[]; binds: string[] } {
+  const mounts: Record<string, unknown>[] = [];
+  const binds: string[] = [];
+  for (const { name, target } of files) {
+    const source = `${dir}/${name}`;
+    // Only Binds can make the engine apply the container's private label, and their syntax allows no colon in a path.
+    if (hasSelinux && !target.includes(":")) binds.push(`${source}:${target}:ro,Z`);
+    else mounts.push({ Type: "bind", Source: source, Target: target, ReadOnly: true });
+  }
+  return { mounts, binds };
+}

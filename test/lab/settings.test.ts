@@ -1,0 +1,51 @@
+/** Settings of networks, services and the engine, observed from inside containers. */
+import { beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
+import { loadImage } from "../../scripts/lab/image.ts";
+import { describeLab, formSwarm, waitFor } from "./lab.ts";
+
+describeLab("settings", { hosts: 1, agents: true }, (lab) => {
+  const host = () => lab().host(1);
+  const sh = (script: string) => host().run(["sh", "-ec", script]);
+  const create = (name: string, flags: string) =>
+    sh(
+      `docker service create --detach --no-resolve-image --stop-grace-period 0s --name ${name} ${flags} lab:latest sleep 600`,
+    );
+  const containerOf = (service: string) =>
+    waitFor(`${service} to run`, async () => {
+      const label = `label=com.docker.swarm.service.name=${service}`;
+      const id = await host().engine("ps", "-q", "--filter", label);
+      if (id !== "") return id;
+      throw new Error(await host().docker("service", "ps", "--no-trunc", service));
+    });
+  const inside = async (service: string, script: string) =>
+    host().engine("exec", await containerOf(service), "sh", "-ec", script);
+
+  beforeAll(async () => {
+    await host().stopDockerd();
+    // The lab can fail to give a host its own /etc, and the machine's must not be changed.
+    expect(await sh("findmnt -n -o SOURCE /etc")).toEndWith("shoal-lab");
+    await sh("echo daemon:200000:65536 > /etc/subuid; echo daemon:300000:65536 > /etc/subgid");
+    await host().startDockerd({ "userns-remap": "daemon" });
+    // A remapped engine has its own data directory, without the lab's images.
+    await loadImage(host().engineSocket(), join(lab().dir, "image.tar"));
+    await formSwarm(lab());
+  });
+
+  test("the MTU option reaches containers, less the encapsulation", async () => {
+    await sh("docker network create -d overlay --opt com.docker.network.driver.mtu=1200 small");
+    await create("small", "--network small");
+    expect(await inside("small", "cat /sys/class/net/eth0/mtu")).toBe("1150");
+  });
+
+  test("secrets and configs keep their owners under userns-remap", async () => {
+    await sh("printf s | docker secret create s -; printf c | docker config create c -");
+    const files = "--secret source=s,mode=0400 --config source=c,uid=7,gid=8,mode=0440";
+    await create("remapped", files);
+    await create("unmapped", `${files} --label shoal.userns=host`);
+    const script = "stat -c '%u:%g %a' /run/secrets/s /c; cat /run/secrets/s /c";
+    expect(await inside("remapped", "head -n 1 /proc/self/uid_map")).toMatch(/^0 +200000 /);
+    expect(await inside("remapped", script)).toBe("0:0 400\n7:8 440\nsc");
+    expect(await inside("unmapped", script)).toBe("0:0 400\n7:8 440\nsc");
+  });
+});
