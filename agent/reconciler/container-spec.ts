@@ -174,7 +174,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     Labels: { ...spec.Labels, ...systemLabels(task, settings) },
     StopTimeout: stopGraceSeconds(spec),
     ...definedOnly({
-      Entrypoint: nonEmpty(spec.Command),
+      Entrypoint: entrypointOf(spec),
       Cmd: nonEmpty(spec.Args),
       Hostname: spec.Hostname
         ? expandTemplate(spec.Hostname, { ...context, of: "the hostname" })
@@ -252,6 +252,14 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
     ),
     volumes: mounts.flatMap(volumeBody),
   };
+}
+
+/**
+ * The command `[""]` clears the image's entrypoint. The engine gets `[]` for it, because with `[""]` it would also drop
+ * the image's default command.
+ */
+function entrypointOf({ Command }: ContainerSpec): string[] | undefined {
+  return Command?.length === 1 && Command[0] === "" ? [] : nonEmpty(Command);
 }
 
 /** A stateful service's task is named after its slot, but where the name is the node's. */

@@ -38,6 +38,24 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
     expect(await inside("small", "cat /sys/class/net/eth0/mtu")).toBe("1150");
   });
 
+  test("an empty entrypoint in a compose file clears the image's", async () => {
+    const base = await host().engine("create", "lab:latest", "true");
+    const changes = ["-c", 'ENTRYPOINT ["false"]', "-c", 'CMD ["sleep", "601"]'];
+    await host().engine("commit", ...changes, base, "entry:1");
+    const service = { image: "entry:1", stop_grace_period: "0s" };
+    const services = {
+      list: { ...service, entrypoint: [], command: ["sleep", "602"] },
+      text: { ...service, entrypoint: "" },
+    };
+    const file = JSON.stringify({ services });
+    await sh(
+      `echo '${file}' > /run/entry.yml; shoal stack deploy --detach -c /run/entry.yml entry`,
+    );
+    const script = "tr '\\0' ' ' < /proc/1/cmdline";
+    expect(await inside("entry_list", script)).toBe("sleep 602");
+    expect(await inside("entry_text", script)).toBe("sleep 601");
+  });
+
   test("secrets and configs keep their owners under userns-remap", async () => {
     await sh("printf s | docker secret create s -; printf c | docker config create c -");
     const files = "--secret source=s,mode=0400 --config source=c,uid=7,gid=8,mode=0440";

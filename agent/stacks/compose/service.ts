@@ -35,7 +35,7 @@ import {
   readWhole,
   readWord,
 } from "./read.ts";
-import { refuse, type Report } from "./report.ts";
+import { refuse, type Report, warn } from "./report.ts";
 import { readVolumes } from "./volumes.ts";
 
 const IMAGE_LABEL = "com.docker.stack.image";
@@ -136,8 +136,7 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
       ...readLabelFiles(context, at("label_file")),
       ...readTextMap(report, at("labels")),
     }),
-    Command: some(readCommand(report, at("entrypoint"))),
-    Args: some(readCommand(report, at("command"))),
+    ...readInvocation(report, service),
     Hostname: text("hostname"),
     Env: some(readEnvironment(context, service)),
     Dir: text("working_dir"),
@@ -168,6 +167,22 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
   const given = Object.entries(spec).filter(([, value]) => value !== undefined);
   // Only what is absent was left out.
   return Object.fromEntries(given) as ContainerSpec;
+}
+
+function readInvocation(report: Report, service: Mapping) {
+  const entrypoint = readCommand(report, child(service, "entrypoint"));
+  const commandNode = child(service, "command");
+  const command = readCommand(report, commandNode);
+  // The engine drops the image's default command only when it is given an entrypoint.
+  if (commandNode && command?.length === 0 && !entrypoint?.length) {
+    warn(
+      report,
+      commandNode,
+      "an empty command has no effect, and the image's default command is used: to run without it, set `entrypoint` to the program",
+    );
+  }
+  // In a service spec an empty list means "not set", and [""] means "no entrypoint".
+  return { Command: entrypoint?.length === 0 ? [""] : entrypoint, Args: some(command) };
 }
 
 function readHealthcheck(

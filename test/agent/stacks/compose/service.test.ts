@@ -17,6 +17,8 @@ const CONTAINER: [string, Record<string, unknown>][] = [
   ["command: echo 'a b'", { Args: ["echo", "a b"] }],
   ["command: [echo, 1]", { Args: ["echo", "1"] }],
   ["entrypoint: /run me", { Command: ["/run", "me"] }],
+  ["entrypoint: []\ncommand: [a]", { Command: [""], Args: ["a"] }],
+  ["entrypoint: ''", { Command: [""] }],
   [
     "dns: 1.1.1.1\ndns_search: [a, b]\ndns_opt: [ndots:2]",
     { DNSConfig: { Nameservers: ["1.1.1.1"], Search: ["a", "b"], Options: ["ndots:2"] } },
@@ -455,4 +457,11 @@ test("what an external network has beside its name is of no use, and no error", 
   const { model, warnings } = compose(fileOf("networks: [proxy]", top));
   expect(model.externals.networks).toEqual(["proxy"]);
   expect(warnings.join()).toContain("networks.proxy: it is external, so driver means nothing");
+});
+
+test("an empty command warns when the image's default command would still run", () => {
+  const warningsOf = (lines: string) => compose(fileOf(lines)).warnings.join();
+  expect(warningsOf("command: []")).toContain("command: an empty command has no effect");
+  expect(warningsOf("command: ''\nentrypoint: []")).toContain("an empty command has no effect");
+  expect(warningsOf("command: []\nentrypoint: /run")).toBe("");
 });
