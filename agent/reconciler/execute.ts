@@ -50,6 +50,8 @@ export type ExecutePorts = {
   sockets?: ApiSockets;
   /** Absent: services of runtime plugin are refused. */
   plugins?: Plugins;
+  /** See tcp-drain.ts. Absent: tasks stop without waiting for their connections. */
+  drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
 
 export type ExecuteInput = {
@@ -125,12 +127,17 @@ async function runStep(ports: ExecutePorts, input: ExecuteInput): Promise<string
       await ports.docker.startContainer(step.containerId);
       return undefined;
     }
-    case "stop":
+    case "stop": {
+      const { container } = input;
+      const drainMs = input.wanted.tasks.get(step.taskId)?.connectionDrainMs;
+      if (container && drainMs !== undefined)
+        await ports.drainConnections?.(container.pid, drainMs);
       await ports.docker.stopContainer(
         step.containerId,
-        input.container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
+        container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
       );
       return undefined;
+    }
     case "remove":
       ports.files.remove(step.taskId);
       await ports.docker.removeContainer(step.containerId);

@@ -4,7 +4,7 @@
  * by a child process is found as well. About half a millisecond, however many connections the host has, for only
  * listening sockets are looked through; /proc/PID/net/tcp walks the table of all connections each time.
  *
- * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h.
+ * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h, linux/tcp.h.
  */
 import { ClusterError } from "../../core/errors.ts";
 import {
@@ -16,11 +16,25 @@ import {
   NLMSG_DONE,
   NLMSG_ERROR,
   openNetlink,
+  parseAttributes,
 } from "../../net/mesh/kernel/netlink.ts";
 
 const NETLINK_SOCK_DIAG = 4;
 const SOCK_DIAG_BY_FAMILY = 20;
 const REQUEST_BYTES = 56;
+const MESSAGE_BYTES = 72;
+const INET_DIAG_INFO = 2;
+/** Offsets in struct tcp_info. */
+const TCPI_LAST_DATA_SENT = 44;
+const TCPI_LAST_DATA_RECV = 52;
+
+type Query = { protocol: number; states: number; extensions?: number };
+/** The states in which a response may be outstanding: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT and LAST_ACK. */
+const CONNECTIONS: Query = {
+  protocol: 6,
+  states: (1 << 1) | (1 << 3) | (1 << 4) | (1 << 8) | (1 << 9),
+  extensions: 1 << (INET_DIAG_INFO - 1),
+};
 /** Sockets that count as open ports: TCP ones that listen, and UDP ones that are bound but connected to nobody. */
 const KINDS = [
   { name: "tcp", protocol: 6, states: 1 << 10 },
@@ -34,18 +48,39 @@ const DATAGRAMS_MAX = 1_000;
  * name server. `undefined` when it cannot be known: the process is gone, or the kernel has no sock_diag.
  */
 export function readOpenPorts(pid: number): string[] | undefined {
+  return withSockDiag(pid, (socket) => {
+    const ports = new Set<string>();
+    for (const kind of KINDS) {
+      const found = dumpSockets(socket, kind);
+      if (!found) return undefined;
+      for (const message of found) ports.add(`${localPort(message)}/${kind.name}`);
+    }
+    return [...ports].sort();
+  });
+}
+
+/**
+ * Returns the time since data last moved on any TCP connection to a listening port: Infinity without connections,
+ * `undefined` when it cannot be known. Loopback connections, such as health checks, do not count. This query walks
+ * the host's connection table, so it is only used while a task drains.
+ */
+export function readConnectionIdleMs(pid: number): number | undefined {
+  return withSockDiag(pid, (socket) => {
+    const listeners = dumpSockets(socket, KINDS[0]);
+    if (!listeners) return undefined;
+    const ports = new Set(listeners.map(localPort));
+    if (ports.size === 0) return Infinity;
+    return dumpSockets(socket, CONNECTIONS)
+      ?.filter((message) => ports.has(localPort(message)))
+      .reduce((least, message) => Math.min(least, idleMs(message)), Infinity);
+  });
+}
+
+function withSockDiag<T>(pid: number, read: (socket: NetlinkSocket) => T): T | undefined {
   let socket: NetlinkSocket | undefined;
   try {
     socket = openNetlink(NETLINK_SOCK_DIAG, `/proc/${pid}/ns/net`);
-    const ports = new Set<string>();
-    for (const kind of KINDS) {
-      for (const family of [ADDRESS_FAMILY.ipv4, ADDRESS_FAMILY.ipv6]) {
-        const found = listeners(socket, family, kind);
-        if (!found) return undefined;
-        for (const port of found) ports.add(`${port}/${kind.name}`);
-      }
-    }
-    return [...ports].sort();
+    return read(socket);
   } catch (error) {
     if (error instanceof ClusterError) return undefined;
     throw error;
@@ -54,28 +89,47 @@ export function readOpenPorts(pid: number): string[] | undefined {
   }
 }
 
-function listeners(
+/** Returns the inet_diag_msg of each matching IPv4 and IPv6 socket that is not on loopback. */
+function dumpSockets(socket: NetlinkSocket, query: Query): Buffer[] | undefined {
+  const ipv4 = dumpFamily(socket, ADDRESS_FAMILY.ipv4, query);
+  const ipv6 = ipv4 && dumpFamily(socket, ADDRESS_FAMILY.ipv6, query);
+  return ipv6 && [...ipv4, ...ipv6];
+}
+
+function dumpFamily(
   socket: NetlinkSocket,
   family: number,
-  { protocol, states }: (typeof KINDS)[number],
-): number[] | undefined {
+  { protocol, states, extensions = 0 }: Query,
+): Buffer[] | undefined {
   const body = Buffer.alloc(REQUEST_BYTES);
   body.writeUInt8(family, 0);
   body.writeUInt8(protocol, 1);
+  body.writeUInt8(extensions, 2);
   body.writeUInt32LE(states, 4);
   const flags = NLM_F_REQUEST | NLM_F_DUMP;
   socket.send(netlinkMessage({ type: SOCK_DIAG_BY_FAMILY, flags, sequence: 1, body }));
-  const ports: number[] = [];
+  const messages: Buffer[] = [];
   for (let count = 0; count < DATAGRAMS_MAX; count++) {
     for (const { type, payload } of socket.receive()) {
       if (type === NLMSG_ERROR) return undefined;
       // Ends with an error number where the kernel lacks the protocol's part.
-      if (type === NLMSG_DONE) return payload.readInt32LE(0) < 0 ? undefined : ports;
-      // inet_diag_msg: port and address of the socket's own side.
-      if (!isLoopback(family, payload.subarray(8, 24))) ports.push(payload.readUInt16BE(4));
+      if (type === NLMSG_DONE) return payload.readInt32LE(0) < 0 ? undefined : messages;
+      // inet_diag_msg: address of the socket's own side.
+      if (!isLoopback(family, payload.subarray(8, 24))) messages.push(Buffer.from(payload));
     }
   }
   return undefined;
+}
+
+function localPort(message: Buffer): number {
+  return message.readUInt16BE(4);
+}
+
+function idleMs(message: Buffer): number {
+  const info = parseAttributes(message.subarray(MESSAGE_BYTES)).get(INET_DIAG_INFO);
+  // A connection has no tcp_info until its handshake is complete.
+  if (!info) return 0;
+  return Math.min(info.readUInt32LE(TCPI_LAST_DATA_SENT), info.readUInt32LE(TCPI_LAST_DATA_RECV));
 }
 
 function isLoopback(family: number, address: Buffer): boolean {

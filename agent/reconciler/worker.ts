@@ -15,6 +15,7 @@ import type { ReconcilerAnswer, ReconcilerInput, ReconcilerOutput } from "./prot
 import { type Reconciler, startReconciler } from "./reconciler.ts";
 import { createSiteSeeds } from "./site-seeds.ts";
 import { createTaskFiles } from "./task-files.ts";
+import { drainConnections } from "./tcp-drain.ts";
 import { containerCounters, readHierarchies } from "../use/control-groups.ts";
 import { hostCounters, spaceOf } from "../use/host-counters.ts";
 import { type Sampler, startSampler } from "../use/sampler.ts";
@@ -54,6 +55,7 @@ export function startReconcilerWorker(): void {
           journal: openJournal(input.dir, join(dirname(input.dir), "pki", "journal.key")),
           isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
           readOpenPorts,
+          drainConnections,
           nowMs: () => Date.now(),
           output: (output) => server.notify(output),
         });

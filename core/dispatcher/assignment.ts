@@ -101,6 +101,11 @@ export type MeshKeys = { keys: { id: string; secret: string }[] };
 export type AssignedTask = Task & {
   /** It goes for good as soon as no node sends to it any more: its node does not start it again. */
   isLeaving?: true;
+  /**
+   * Sent with the request to stop a withdrawn task: the longest wait for its open connections. Older nodes ignore it,
+   * and older leaders do not send it.
+   */
+  connectionDrainMs?: number;
 };
 
 export type AssignmentBodies = {

@@ -35,6 +35,7 @@ import {
   type NodeSettings,
   type ServiceEntry,
 } from "./assignment.ts";
+import { connectionDrainMs } from "./withdrawal.ts";
 
 export type AssignmentSet = ReadonlyMap<string, AssignmentItem>;
 export type AssignmentDiff = { put: AssignmentItem[]; removed: string[] };
@@ -84,7 +85,7 @@ export function ownAssignments(
   }
   for (const task of view.tasksByNode(nodeId)) {
     if (!isAssigned(task)) continue;
-    const body = isHeld(task.id) ? heldTask(task) : task;
+    const body = isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task);
     items.set(`task/${task.id}`, { key: `task/${task.id}`, kind: "task", body });
     if (isTaskDead(task.status.state)) continue;
     for (const id of secretIdsOf(task.spec)) {
@@ -103,6 +104,11 @@ export function ownAssignments(
 function heldTask(task: Task): AssignedTask {
   const isForGood = task.desiredState === "remove";
   return { ...task, desiredState: "running", ...(isForGood ? { isLeaving: true } : {}) };
+}
+
+function withConnectionDrain(view: ClusterView, task: Task): AssignedTask {
+  const timeoutMs = connectionDrainMs(view, task);
+  return timeoutMs === undefined ? task : { ...task, connectionDrainMs: timeoutMs };
 }
 
 /**

@@ -9,13 +9,16 @@
  *    its begin, and its drain time has passed; at once when the task is dead, gone, or its service is.
  * 3. In the memory of the leader only. A new one knows of no acknowledgements: it waits ACK_WAIT_MS for
  *    the tasks that it finds leaving. A node that was told to stop before does not go back on it.
+ * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
  *
  * Pure: time is passed in.
  */
 import type { TaskId } from "../ids.ts";
+import { mayServe } from "../objects/node.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import type { Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
+import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
 
 /**
  * A node that does not answer for so long is not waited for. Usual are 50 to 150 ms, seconds on a host
@@ -23,8 +26,8 @@ import type { ClusterView } from "../store/view.ts";
  */
 export const ACK_WAIT_MS = 5_000;
 /**
- * The time between the last acknowledgement and the stop of a task, for connections that are just being opened or
- * answered. Longer by a label of the service.
+ * The default time between the last acknowledgement and the stop request. It covers connections that are being opened,
+ * which the task's node cannot observe yet.
  */
 export const DRAIN_MS = 300;
 /**
@@ -32,6 +35,8 @@ export const DRAIN_MS = 300;
  * name up keeps an address for as long as the answer allowed (net/dns, LIST_TTL_S).
  */
 export const DRAIN_MS_DNSRR = 3_300;
+/** The longest wait for open connections. A busy long-lived connection delays every stop by this much. */
+export const CONNECTION_DRAIN_MS = 3_000;
 export const DRAIN_LABEL = "shoal.drain";
 export const DRAIN_MS_MAX = 3_600_000;
 
@@ -66,16 +71,41 @@ export function beginWithdrawal(
   if (withdrawals.has(task.id) || !isLeaving(view, task)) return false;
   withdrawals.set(task.id, {
     waiting: isToldLater ? undefined : new Map(),
-    drainMs: drainMsOf(task.serviceLabels) ?? usualDrainMs(view, task),
+    drainMs: drainTimeMs(view, task),
     ackDueMs: nowMs + ACK_WAIT_MS,
     stopAtMs: undefined,
   });
   return true;
 }
 
-function usualDrainMs(view: ClusterView, task: Task): number {
-  const isByName = view.service(task.serviceId)?.endpoint?.mode === "dnsrr";
-  return isByName ? DRAIN_MS_DNSRR : DRAIN_MS;
+/** Reads the service's labels, not the task's copy: changing a label replaces no task. */
+function drainTimeMs(view: ClusterView, task: Task): number {
+  const service = view.service(task.serviceId);
+  const labels = service?.spec.Labels;
+  const explicitMs = drainMsOf(labels);
+  if (explicitMs !== undefined) return explicitMs;
+  if (isBehindPollingProxy(labels) && canProxySwitch(view, task)) return PROXY_DRAIN_MS;
+  return service?.endpoint?.mode === "dnsrr" ? DRAIN_MS_DNSRR : DRAIN_MS;
+}
+
+/**
+ * Reports whether the task can serve until the proxy switches to another task. Without another task, as in a
+ * stop-first update of one replica, waiting for the proxy would only prolong the outage.
+ */
+function canProxySwitch(view: ClusterView, task: Task): boolean {
+  const isUp = ({ nodeId, status }: Task) =>
+    status.state === "running" && nodeId !== undefined && mayServe(view.node(nodeId));
+  if (!isUp(task)) return false;
+  return view
+    .tasksByService(task.serviceId)
+    .some((other) => other.desiredState === "running" && isUp(other));
+}
+
+/** Returns how long the node may wait for open connections before it stops the task, or undefined for no wait. */
+export function connectionDrainMs(view: ClusterView, task: Task): number | undefined {
+  if (!isLeaving(view, task)) return undefined;
+  const isExplicit = drainMsOf(view.service(task.serviceId)?.spec.Labels) !== undefined;
+  return isExplicit ? undefined : CONNECTION_DRAIN_MS;
 }
 
 /** The sessions were sent that the tasks are out, each with its generation. */

@@ -6,9 +6,12 @@ import {
   dispatchRound,
   dropReceiver,
 } from "../../../core/dispatcher/dispatch.ts";
+import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
+import { PROXY_DRAIN_MS } from "../../../core/dispatcher/polling-proxy.ts";
 import { createRecent } from "../../../core/dispatcher/recent.ts";
 import {
   ACK_WAIT_MS,
+  CONNECTION_DRAIN_MS,
   DRAIN_MS,
   DRAIN_MS_DNSRR,
   drainMsOf,
@@ -42,7 +45,11 @@ function serving(labels: Record<string, string> = {}, mode: "vip" | "dnsrr" = "v
     create("network", networkDraft("net1")),
     create(
       "service",
-      serviceDraft("s1", {}, { endpoint: { specVersion: 0, mode, ports: [], virtualIps: [] } }),
+      serviceDraft(
+        "s1",
+        { Labels: labels },
+        { endpoint: { specVersion: 0, mode, ports: [], virtualIps: [] } },
+      ),
     ),
     create(
       "task",
@@ -190,6 +197,56 @@ describe("a task that serves and is wanted no more", () => {
     const task = messages[0]?.message.put.find((item) => item.kind === "task");
     expect(task?.body.desiredState).toBe("running");
     expect(wakeAtMs).toBeLessThanOrEqual(100 + ACK_WAIT_MS);
+  });
+});
+
+describe("the drain time", () => {
+  const TRAEFIK = { "traefik.enable": "true" };
+  const replica = create(
+    "task",
+    taskDraft("t2", "s1", { nodeId: "n2", slot: 2, status: taskStatus("running") }),
+  );
+  const relabel = (labels: Record<string, string>): StoreAction => {
+    const { spec } = serviceDraft("s1", { Labels: labels });
+    return { type: "update", table: "service", id: "s1", set: { spec } };
+  };
+  /** Withdraws t1 after the actions; returns the leader's wait and the node's. */
+  const waits = (labels: Record<string, string>, ...actions: StoreAction[]) => {
+    const { rows, dispatch, round } = serving(labels);
+    round(0, ...actions);
+    round(1_000, shutdown);
+    for (const sessionId of ["a", "b"]) acknowledge(dispatch, { sessionId, generation: Infinity });
+    const leaderMs = (round(1_000).wakeAtMs ?? 1_000) - 1_000;
+    const item = ownAssignments(rows, "n1").get("task/t1");
+    return [leaderMs, item?.kind === "task" ? item.body.connectionDrainMs : "no task"];
+  };
+
+  test.each<[Record<string, string>, number]>([
+    [{}, DRAIN_MS],
+    [TRAEFIK, PROXY_DRAIN_MS],
+    [{ "Traefik.http.routers.web.rule": "Host(`web`)" }, PROXY_DRAIN_MS],
+    [{ ...TRAEFIK, "traefik.swarm.lbswarm": "false" }, PROXY_DRAIN_MS],
+    [{ ...TRAEFIK, "traefik.swarm.lbswarm": "true" }, DRAIN_MS],
+    [{ ...TRAEFIK, "traefik.docker.LBSwarm": "1" }, DRAIN_MS],
+    [{ "traefik.http.routers.web.rule": "Host(`web`)", "traefik.enable": "False" }, DRAIN_MS],
+  ])("with labels %j is %d ms, followed by a wait for connections", (labels, ms) => {
+    expect(waits(labels, replica)).toEqual([ms, CONNECTION_DRAIN_MS]);
+  });
+
+  test("is exactly an explicit shoal.drain", () => {
+    expect(waits({ ...TRAEFIK, "shoal.drain": "1s" }, replica)).toEqual([1_000, undefined]);
+    expect(waits({ ...TRAEFIK, "shoal.drain": "0s" }, replica)).toEqual([0, undefined]);
+  });
+
+  test("follows labels that were added or removed after the task was created", () => {
+    expect(waits({}, relabel({ "shoal.drain": "7s" }))).toEqual([7_000, undefined]);
+    expect(waits({ "shoal.drain": "7s" }, relabel({}))).toEqual([DRAIN_MS, CONNECTION_DRAIN_MS]);
+    expect(waits({}, replica, relabel(TRAEFIK))[0]).toBe(PROXY_DRAIN_MS);
+  });
+
+  test("does not include the proxy's interval for the only task, or on a node that is down", () => {
+    expect(waits(TRAEFIK)[0]).toBe(DRAIN_MS);
+    expect(waits(TRAEFIK, replica, setNode("down"))[0]).toBe(DRAIN_MS);
   });
 });
 

@@ -1,0 +1,34 @@
+/**
+ * Recognizes services behind a reverse proxy that polls the API for task addresses. Such a proxy bypasses the
+ * load balancer and keeps sending requests to a withdrawn task until its next poll.
+ *
+ * Source: Traefik's documentation of its Swarm provider.
+ */
+import type { Labels } from "../objects/object-meta.ts";
+
+/** Traefik polls every 15 s and throttles reloads by 2 s; the remainder covers the poll itself. */
+export const PROXY_DRAIN_MS = 20_000;
+
+/** Labels that make Traefik 3, 2 and 1 send requests to the VIP. */
+const VIP_LABELS = [
+  "traefik.swarm.lbswarm",
+  "traefik.docker.lbswarm",
+  "traefik.backend.loadbalancer.swarm",
+];
+
+/**
+ * Reports whether the labels make Traefik route to task addresses. `traefik.enable` is optional, because Traefik
+ * exposes services by default.
+ */
+export function isBehindPollingProxy(labels: Labels | undefined): boolean {
+  let isLabelled = false;
+  for (const [name, value] of Object.entries(labels ?? {})) {
+    const key = name.toLowerCase();
+    if (!key.startsWith("traefik.")) continue;
+    // Go's strconv.ParseBool.
+    if (key === "traefik.enable" && /^(?:0|f|false)$/i.test(value)) return false;
+    if (VIP_LABELS.includes(key) && /^(?:1|t|true)$/i.test(value)) return false;
+    isLabelled = true;
+  }
+  return isLabelled;
+}
