@@ -27,6 +27,37 @@ function oneOf<const W extends string>(words: readonly W[], say: (given: string)
     .exactOptional();
 }
 
+/**
+ * Accepts the `words` in any letter case, as Swarm does for the enums that it converts with ToUpper. Other values reach
+ * `schema` unchanged, so that an error quotes them as they were given.
+ */
+function anyCase<T extends z.ZodType>(words: readonly string[], schema: T) {
+  const fold = (given: unknown) =>
+    typeof given === "string" && words.includes(given.toLowerCase()) ? given.toLowerCase() : given;
+  return z.preprocess(fold, schema).exactOptional();
+}
+
+const MOUNT_TYPES = ["bind", "volume", "tmpfs", "image", "cluster", "npipe"];
+export const PROPAGATIONS = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
+const PROTOCOLS = ["tcp", "udp", "sctp"] as const;
+const PUBLISH_MODES = ["ingress", "host"] as const;
+
+/** An object whose fields are named only so that alignKeys() corrects their letter case. */
+function named(...fields: string[]) {
+  const shape = Object.fromEntries(fields.map((field) => [field, z.unknown().exactOptional()]));
+  return z.looseObject(shape).exactOptional();
+}
+
+const privilegesSchema = z
+  .looseObject({
+    CredentialSpec: named("Config", "File", "Registry"),
+    SELinuxContext: named("Disable", "User", "Role", "Type", "Level"),
+    Seccomp: named("Mode", "Profile"),
+    AppArmor: named("Mode"),
+    NoNewPrivileges: flag,
+  })
+  .transform((given): Record<string, unknown> => omitEmpty(given));
+
 /** An object whose Go zeros are left out; `keep` names pointer fields, `maps` maps. */
 function struct<S extends z.ZodRawShape>(
   shape: S,
@@ -45,12 +76,12 @@ function struct<S extends z.ZodRawShape>(
 
 const mountSchema = z
   .looseObject({
-    Type: text,
+    Type: anyCase(MOUNT_TYPES, z.string()),
     Source: text,
     Target: text,
     ReadOnly: flag,
     Consistency: text,
-    BindOptions: z.looseObject({ Propagation: text }).exactOptional(),
+    BindOptions: z.looseObject({ Propagation: anyCase(PROPAGATIONS, z.string()) }).exactOptional(),
     VolumeOptions: z
       .looseObject({
         NoCopy: flag,
@@ -132,7 +163,7 @@ const containerSpecFields = struct(
     Dir: text,
     User: text,
     Groups: texts,
-    Privileges: record.transform((given) => omitEmpty(given)).exactOptional(),
+    Privileges: privilegesSchema.exactOptional(),
     Init: flag,
     StopSignal: text,
     TTY: flag,
@@ -256,15 +287,21 @@ const portNumber = z.int().min(0).max(65_535);
 const portSchema = struct(
   {
     Name: text,
-    Protocol: oneOf(
-      ["tcp", "udp", "sctp"],
-      (given) => `invalid port protocol "${given}": use tcp, udp or sctp`,
+    Protocol: anyCase(
+      PROTOCOLS,
+      oneOf(
+        PROTOCOLS,
+        (given) => `invalid port protocol "${given}": use tcp, udp or sctp`,
+      ).unwrap(),
     ),
     TargetPort: portNumber.default(0),
     PublishedPort: portNumber.exactOptional(),
-    PublishMode: oneOf(
-      ["ingress", "host"],
-      (given) => `invalid publish mode "${given}": use ingress or host`,
+    PublishMode: anyCase(
+      PUBLISH_MODES,
+      oneOf(
+        PUBLISH_MODES,
+        (given) => `invalid publish mode "${given}": use ingress or host`,
+      ).unwrap(),
     ),
   },
   { keep: ["TargetPort"] },
@@ -386,7 +423,8 @@ export const clusterSpecSchema = z.object({
 });
 export type ParsedClusterSpec = z.output<typeof clusterSpecSchema>;
 
-const availability = z.enum(["active", "pause", "drain"]);
+const AVAILABILITIES = ["active", "pause", "drain"] as const;
+const availability = anyCase(AVAILABILITIES, z.enum(AVAILABILITIES).or(z.literal("")));
 
 /** Body of POST /swarm/init. */
 export const initSchema = z.object({
@@ -424,7 +462,7 @@ export const initSchema = z.object({
     })
     .exactOptional(),
   AutoLockManagers: flag,
-  Availability: availability.or(z.literal("")).exactOptional(),
+  Availability: availability,
   DefaultAddrPool: texts,
   SubnetSize: whole,
 });
@@ -439,5 +477,5 @@ export const joinSchema = z.object({
   DataPathAddr: text,
   RemoteAddrs: z.array(z.string()).default([]),
   JoinToken: z.string().default(""),
-  Availability: availability.or(z.literal("")).exactOptional(),
+  Availability: availability,
 });

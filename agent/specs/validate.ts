@@ -32,11 +32,10 @@ import { expandTemplate, expandVariable, sampleTemplateContext } from "./templat
 import { findNetwork } from "./lookup.ts";
 import { requireLabels } from "./new-labels.ts";
 import { controlError } from "./problem.ts";
-import type { ParsedServiceSpec } from "./spec-schema.ts";
+import { type ParsedServiceSpec, PROPAGATIONS } from "./spec-schema.ts";
 import { sizeProblem, startProblem } from "./startable.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
-const PROPAGATIONS = new Set(["", "rprivate", "private", "rshared", "shared", "rslave", "slave"]);
 const NAME_LENGTH_MAX = 63;
 const CPU_NANO_MIN = 1_000_000;
 const MEMORY_BYTES_MIN = 4 * 1024 * 1024;
@@ -287,7 +286,7 @@ function validateMount(mount: Record<string, unknown>, target: string): void {
     typeof bind === "object" && bind !== null && "Propagation" in bind
       ? String(bind.Propagation)
       : "";
-  if (!PROPAGATIONS.has(propagation)) {
+  if (propagation !== "" && !PROPAGATIONS.includes(propagation)) {
     throw new ClusterError("invalid-argument", `invalid MountPropagation: "${propagation}"`);
   }
   if (type === "bind" && !mount["Source"]) {
