@@ -1,9 +1,9 @@
-/** The binary's entry: `shoal agent` runs the node, the other verbs are thin clients of its socket. */
+/** The binary's entry: `shoal agent` runs the node, the other verbs are clients of the API. */
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
 import { addClientCommands } from "./cli/commands.ts";
-import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./cli/socket.ts";
+import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
 import { forbidCoreDumps } from "./host/core-dumps.ts";
 import { startDnsEarly } from "./node/dns-thread.ts";
 import { spawnWorker } from "./spawn-workers.ts";

@@ -480,8 +480,9 @@ clean_host() {
   for candidate in "$program" "$binary" "$here/shoal" "$here/../dist/shoal"; do
     [ -x "$candidate" ] || continue
     wiped=0
-    if [ $force = 1 ]; then said=$("$candidate" wipe --force 2>&1) || wiped=$?
-    else said=$("$candidate" wipe 2>&1) || wiped=$?; fi
+    # --socket overrides DOCKER_HOST and the Docker context.
+    if [ $force = 1 ]; then said=$("$candidate" wipe --socket $sockets/docker.sock --force 2>&1) || wiped=$?
+    else said=$("$candidate" wipe --socket $sockets/docker.sock 2>&1) || wiped=$?; fi
     case $said in *"unknown command"*) continue ;; esac
     if [ -n "$said" ]; then printf '%s\n' "$said" >&2; fi
     if [ $wiped = 0 ] || [ $force = 1 ]; then return 0; fi

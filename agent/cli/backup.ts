@@ -1,5 +1,5 @@
 /**
- * `shoal backup`: fetches the backup from the local manager, proves it, encrypts it if asked to (the
+ * `shoal backup`: fetches the backup from a manager, proves it, encrypts it if asked to (the
  * passphrase never leaves this process) or if the cluster is locked (by the unlock key in it), and writes it
  * whole or not at all, readable by its owner only.
  */
@@ -15,19 +15,19 @@ import {
 import { basename, dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { decodeSnapshot } from "../../core/store/sqlite-snapshot.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { type Backup, decodeBackup, encodeBackup, unlockKeyIn } from "../node/backup.ts";
-import { callAgent } from "./socket.ts";
 
-export type BackupFlags = { output?: string; passphraseFile?: string; socket: string };
+export type BackupFlags = { output?: string; passphraseFile?: string };
 
 /** @throws {ClusterError} what the agent refused, or the file system. */
-export async function runBackup(flags: BackupFlags): Promise<void> {
+export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<void> {
   const passphrase = readPassphrase(flags.passphraseFile);
   const isToStdout = flags.output === "-";
   if (isToStdout && process.stdout.isTTY) {
     throw new ClusterError("invalid-argument", "Cannot write a backup to a terminal: name a file");
   }
-  const response = await callAgent(flags.socket, "/shoal/v1/backup");
+  const response = await api.request("/shoal/v1/backup");
   const plain = new Uint8Array(await response.arrayBuffer());
   const backup = decodeBackup(plain);
   const unlockKey = unlockKeyIn(backup);

@@ -4,7 +4,15 @@ import { ACCESSES, type Access } from "../specs/access.ts";
 import { lastWord } from "./last-word.ts";
 import type { KeeperFlags } from "../socket/keeper.ts";
 import type { SpawnWorker } from "../host/worker-client.ts";
-import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET, orExit } from "./socket.ts";
+import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "../host/default-paths.ts";
+import {
+  acceptVersionEverywhere,
+  addGlobalEndpointOptions,
+  runLocally,
+  runWithClient,
+  withEndpoint,
+} from "./endpoint-options.ts";
+import { orExit } from "./or-exit.ts";
 import { TOPICS } from "./topics.ts";
 import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
 import type { EventFlags } from "./events.ts";
@@ -20,6 +28,7 @@ const WITH_REGISTRY_AUTH = [
 
 /** Adds them to the program. */
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
+  addGlobalEndpointOptions(program);
   program
     .helpCommand(false)
     .command("help")
@@ -33,46 +42,39 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
   program.addHelpText("after", `\nManual: shoal help <topic>, of ${TOPICS.join(", ")}`);
 
-  program
-    .command("status")
+  withEndpoint(program.command("status"))
     .description("this node and its cluster, as JSON")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: { socket: string }) =>
-      orExit(async () => {
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { printStatus } = await import("./status.ts");
-        await printStatus(flags.socket);
+        await printStatus(api);
       }),
     );
 
-  program
-    .command("why")
+  withEndpoint(program.command("why"))
     .description("why a service or a task does not run: node by node, and its last failures")
     .argument("<service or task>", "name, id or prefix of an id")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((ref: string, flags: { socket: string }) =>
-      orExit(async () => {
+    .action((ref: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { printWhy } = await import("./why.ts");
-        await printWhy(ref, flags.socket);
+        await printWhy(api, ref);
       }),
     );
 
-  program
-    .command("ui")
+  withEndpoint(program.command("ui"))
     .description(
       "the cluster in a browser on this machine: what needs a look, logs, shells, buttons",
     )
     .option("--read-only", "only look: for a wall")
     .option("--port <number>", "of 127.0.0.1 (default: any free one)", "0")
-    .option("--socket <path>", `shoal's socket (default: DOCKER_HOST, else ${DEFAULT_SOCKET})`)
-    .action((flags: UiFlags) =>
-      orExit(async () => {
+    .action((flags: UiFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
         const { runConsole } = await import("./ui.ts");
-        await runConsole(flags);
+        await runConsole(api, flags);
       }),
     );
 
-  program
-    .command("events")
+  withEndpoint(program.command("events"))
     .description(
       "what has happened in the cluster: specs that changed, tasks that failed, nodes, leaders",
     )
@@ -81,37 +83,32 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     .option("--until <time>", "as --since")
     .option("--at <time>", "what services and nodes were like then, and what has changed since")
     .option("--json", "as JSON")
-    .option("--socket <path>", `shoal's socket (default: DOCKER_HOST, else ${DEFAULT_SOCKET})`)
-    .action((name: string | undefined, flags: EventFlags) =>
-      orExit(async () => {
+    .action((name: string | undefined, flags: EventFlags, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { printEvents } = await import("./events.ts");
-        await printEvents(name, flags);
+        await printEvents(api, name, flags);
       }),
     );
 
-  program
-    .command("top")
+  withEndpoint(program.command("top"))
     .description(
       "the cluster in a terminal: what needs a look, with keys to logs, shells and what helps",
     )
-    .option("--socket <path>", `shoal's socket (default: DOCKER_HOST, else ${DEFAULT_SOCKET})`)
-    .action((flags: { socket?: string }) =>
-      orExit(async () => {
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
         const { runTop } = await import("./top.ts");
-        await runTop(flags.socket);
+        await runTop(api);
       }),
     );
 
-  program
-    .command("forward")
+  withEndpoint(program.command("forward"))
     .description("a port of this machine that leads to one of a task, on whichever host it runs")
     .argument("<task>", "such as web.2")
     .argument("<port:port>", "here and there, such as 8080:80")
-    .option("--socket <path>", `shoal's socket (default: DOCKER_HOST, else ${DEFAULT_SOCKET})`)
-    .action((task: string, ports: string, flags: { socket?: string }) =>
-      orExit(async () => {
+    .action((task: string, ports: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { forwardPort } = await import("./forward.ts");
-        await forwardPort(task, ports, flags.socket);
+        await forwardPort(api, task, ports);
       }),
     );
 
@@ -151,44 +148,39 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
       const { printAsked } = await import("./net.ts");
       await printAsked(server, name, Number(timeoutMs));
     });
-  net
-    .command("doctor")
+  withEndpoint(net.command("doctor"))
     .description("look at the network of every node: what is wrong, and what to do (exit code 1)")
     .option("--node <node>", "one node only: name, id or prefix of an id")
     .option("--json", "the report as JSON")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: { node?: string; json?: boolean; socket: string }) =>
-      orExit(async () => {
+    .action((flags: { node?: string; json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { runDoctor } = await import("./net.ts");
-        await runDoctor(flags);
+        await runDoctor(api, flags);
       }),
     );
 
-  program
-    .command("upgrade")
+  withEndpoint(program.command("upgrade"))
     .description("bring another version of shoal to the hosts, one by one; run it on a manager")
     .requiredOption("--to <file>", "the new program")
     .option("--only <host...>", "names or ids; the others stay as they are")
     .option("--dry-run", "only say what would be done, in which order")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: UpgradeFlags) =>
-      orExit(async () => {
+    .action((flags: UpgradeFlags, command: Command) =>
+      runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
         const { upgradeSite } = await import("./upgrade.ts");
-        await upgradeSite(flags);
+        await upgradeSite(api, flags);
       }),
     );
 
-  program
+  const vault = program
     .command("vault")
-    .description("the keys by which secrets are sealed at rest")
-    .command("rotate")
+    .description("the keys by which secrets are sealed at rest");
+  withEndpoint(vault.command("rotate"))
     .description("replace the key, and seal everything anew; run it on a manager")
     .option("--detach", "do not wait for the end")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: { detach?: boolean; socket: string }) =>
-      orExit(async () => {
+    .action((flags: { detach?: boolean }, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
         const { rotateVault } = await import("./vault.ts");
-        await rotateVault(flags);
+        await rotateVault(api, flags);
       }),
     );
 
@@ -227,8 +219,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         }),
     );
 
-  program
-    .command("backup")
+  withEndpoint(program.command("backup"))
     .description("write the whole cluster into one file; run it on a manager")
     .option(
       "--output <file>",
@@ -238,16 +229,14 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
       "--passphrase-file <file>",
       "encrypt it; the first line of the file is the passphrase (default: of a locked cluster, its unlock key)",
     )
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: { output?: string; passphraseFile?: string; socket: string }) =>
-      orExit(async () => {
+    .action((flags: { output?: string; passphraseFile?: string }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { runBackup } = await import("./backup.ts");
-        await runBackup(flags);
+        await runBackup(api, flags);
       }),
     );
 
-  program
-    .command("restore")
+  withEndpoint(program.command("restore"))
     .description("make this node, which is in no cluster, the only manager of a backup's cluster")
     .argument("<file>", "what shoal backup wrote; - is standard input")
     .option(
@@ -258,17 +247,18 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     .option("--listen-addr <address>", "as of docker swarm init")
     .option("--data-path-addr <address>", "as of docker swarm init")
     .option("--availability <kind>", "active, pause, drain", "active")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((file: string, flags: RestoreFlags) =>
-      orExit(async () => {
+    .action((file: string, flags: RestoreFlags, command: Command) =>
+      runLocally(command, async (socket) => {
         const { runRestore } = await import("./restore.ts");
-        await runRestore(file, flags);
+        const { createClusterApi } = await import("../client/api-client.ts");
+        await runRestore(createClusterApi({ type: "unix", path: socket }), file, flags);
       }),
     );
 
   addStackCommands(program);
   addSlotCommands(program);
   addWipeCommand(program, spawn);
+  acceptVersionEverywhere(program);
 }
 
 /** Of scripts/install.sh --uninstall. */
@@ -277,55 +267,54 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
     .command("wipe", { hidden: true })
     .description("remove from this host what a node left that is in no cluster any more")
     .option("--data-dir <dir>", "as of shoal agent", DEFAULT_DATA_DIR)
-    .option("--socket <path>", "as of shoal agent", DEFAULT_SOCKET)
+    .option("--socket <path>", `as of shoal agent (default: ${DEFAULT_SOCKET})`)
     .option("--engine <path>", "as of shoal agent", DEFAULT_ENGINE)
     .option("--force", "also of a node that is in a cluster: its containers and state are gone")
-    .action((flags: WipeFlags) =>
-      orExit(async () => {
+    .action((flags: Omit<WipeFlags, "socket">, command: Command) =>
+      runLocally(command, async (socket) => {
         const { wipeHost } = await import("./wipe.ts");
-        await wipeHost(flags, spawn);
+        await wipeHost({ ...flags, socket }, spawn);
       }),
     );
 }
 
 function addSlotCommands(program: Command): void {
   const slots = program.command("slots").description("the slots of a stateful service");
-  slots
-    .command("ls")
+  withEndpoint(slots.command("ls"))
     .description("where each lives, and its addresses")
     .argument("<service>")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((service: string, flags: { socket: string }) =>
-      orExit(async () => {
+    .action((service: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { listSlots } = await import("./slots.ts");
-        await listSlots(service, flags.socket);
+        await listSlots(api, service);
       }),
     );
-  slots
-    .command("move")
+  withEndpoint(slots.command("move"))
     .description("give a slot another home; its volumes are not moved")
     .argument("<service>")
     .argument("<slot>", "its number")
     .option("--node <node>", "name or id (default: the scheduler chooses)")
     .option("--force", "also to a node that cannot take it now: the slot waits there")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
     .action(
-      (service: string, slot: string, flags: { node?: string; force?: boolean; socket: string }) =>
-        orExit(async () => {
+      (
+        service: string,
+        slot: string,
+        flags: { node?: string; force?: boolean },
+        command: Command,
+      ) =>
+        runWithClient(command, "changes", async (api) => {
           const { moveSlot } = await import("./slots.ts");
-          await moveSlot(service, slot, flags);
+          await moveSlot(api, service, slot, flags);
         }),
     );
-  slots
-    .command("forget")
+  withEndpoint(slots.command("forget"))
     .description("forget home and addresses of a slot that the service was scaled below")
     .argument("<service>")
     .argument("<slot>", "its number")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((service: string, slot: string, flags: { socket: string }) =>
-      orExit(async () => {
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
         const { forgetSlot } = await import("./slots.ts");
-        await forgetSlot(service, slot, flags.socket);
+        await forgetSlot(api, service, slot);
       }),
     );
 }
@@ -335,7 +324,7 @@ function addStackCommands(program: Command): void {
     .command("stack")
     .description("stacks as objects of the cluster: compose files with plan, revisions, rollback");
   const withFiles = (command: Command) =>
-    command
+    withEndpoint(command)
       .requiredOption("-c, --compose-file <path...>", "compose files; - is standard input")
       .option("--env-file <path>", "variables of the files (default: .env beside the first one)")
       .option("--no-prune", "leave services that the files lack")
@@ -344,8 +333,7 @@ function addStackCommands(program: Command): void {
           .choices(["always", "changed", "never"])
           .default("always"),
       )
-      .option(...WITH_REGISTRY_AUTH)
-      .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET);
+      .option(...WITH_REGISTRY_AUTH);
   const withWait = (command: Command) =>
     command
       .option("-d, --detach", "do not wait until it runs")
@@ -354,72 +342,75 @@ function addStackCommands(program: Command): void {
   withFiles(stack.command("plan").description("what a deployment would change; changes nothing"))
     .argument("[name]")
     .option("--json", "as JSON")
-    .action((given: string | undefined, flags: FileFlags & { json?: boolean }) =>
-      orExit(async () => {
+    .action((given: string | undefined, flags: FileFlags & { json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const name = lastWord(given, flags.composeFile, "name");
         const { planDeployment } = await import("./stack.ts");
-        await planDeployment(name, flags);
+        await planDeployment(api, name, flags);
       }),
     );
   withWait(withFiles(stack.command("deploy").description("make it so, and wait until it runs")))
     .argument("[name]")
     .option("--token <token>", "of a plan: do what it says, or nothing")
-    .action((given: string | undefined, flags: FileFlags & WaitFlags & { token?: string }) =>
-      orExit(async () => {
-        const name = lastWord(given, flags.composeFile, "name");
-        const { deployStack } = await import("./stack.ts");
-        await deployStack(name, flags);
-      }),
+    .action(
+      (
+        given: string | undefined,
+        flags: FileFlags & WaitFlags & { token?: string },
+        command: Command,
+      ) =>
+        runWithClient(command, "changes", async (api) => {
+          const name = lastWord(given, flags.composeFile, "name");
+          const { deployStack } = await import("./stack.ts");
+          await deployStack(api, name, flags);
+        }),
     );
-  withWait(stack.command("rollback").description("back to an earlier revision, as a new one"))
+  withWait(
+    withEndpoint(stack.command("rollback")).description(
+      "back to an earlier revision, as a new one",
+    ),
+  )
     .argument("<name>")
     .option("--revision <number>", "which one (default: the last that differs)")
     .option("--plan", "only say what it would change")
     .option(...WITH_REGISTRY_AUTH)
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((name: string, flags: WaitFlags & RollbackFlags) =>
-      orExit(async () => {
+    .action((name: string, flags: WaitFlags & RollbackFlags, command: Command) =>
+      runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
         const { rollBackStack } = await import("./stack.ts");
-        await rollBackStack(name, flags);
+        await rollBackStack(api, name, flags);
       }),
     );
-  stack
-    .command("ls")
+  withEndpoint(stack.command("ls"))
     .description("all stacks")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((flags: { socket: string }) =>
-      orExit(async () => {
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
         const { listStacks } = await import("./stack.ts");
-        await listStacks(flags.socket);
+        await listStacks(api);
       }),
     );
-  stack
-    .command("show")
+  withEndpoint(stack.command("show"))
     .description("services, states and revisions of a stack")
     .argument("<name>")
     .option("--files", "the compose files as they were given")
     .option("--revision <number>", "whose files")
     .option("--json", "as JSON")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
     .action(
       (
         name: string,
-        flags: { json?: boolean; files?: boolean; revision?: string; socket: string },
+        flags: { json?: boolean; files?: boolean; revision?: string },
+        command: Command,
       ) =>
-        orExit(async () => {
+        runWithClient(command, "reads", async (api) => {
           const { showStack } = await import("./stack.ts");
-          await showStack(name, flags);
+          await showStack(api, name, flags);
         }),
     );
-  stack
-    .command("rm")
+  withEndpoint(stack.command("rm"))
     .description("remove a stack and all that is its")
     .argument("<name>")
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
-    .action((name: string, flags: { socket: string }) =>
-      orExit(async () => {
+    .action((name: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
         const { removeStack } = await import("./stack.ts");
-        await removeStack(name, flags.socket);
+        await removeStack(api, name);
       }),
     );
 }

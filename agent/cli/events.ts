@@ -2,9 +2,8 @@
 import { type Facts, type JournalEntry, sentenceOf } from "../journal/entry.ts";
 import type { PastCluster, PastObject } from "../journal/past.ts";
 import { momentOf } from "../specs/moment.ts";
-import { createClusterApi, targetOf } from "../ui/cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { DEFAULT_SOCKET } from "./socket.ts";
 import { table } from "./table.ts";
 
 export type EventFlags = {
@@ -12,12 +11,14 @@ export type EventFlags = {
   until?: string;
   at?: string;
   json?: boolean;
-  socket?: string;
 };
 
 /** @throws {ClusterError} unavailable, docker with what the cluster answered. */
-export async function printEvents(name: string | undefined, flags: EventFlags): Promise<void> {
-  const api = createClusterApi(targetOf(flags.socket, process.env, DEFAULT_SOCKET));
+export async function printEvents(
+  api: ClusterApi,
+  name: string | undefined,
+  flags: EventFlags,
+): Promise<void> {
   const now = new Date();
   if (flags.at !== undefined) {
     const path = `/shoal/v1/journal/at/${encodeURIComponent(momentOf(flags.at, now))}`;

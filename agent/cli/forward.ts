@@ -2,20 +2,14 @@
 import net from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 import { plainText } from "../host/plain-text.ts";
-import { createClusterApi, targetOf } from "../ui/cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { DEFAULT_SOCKET } from "./socket.ts";
 
 const CONNECTIONS_MAX = 500;
 
 /** Goes on until it is ended. @throws {ClusterError} invalid-argument, unavailable when the port is taken. */
-export async function forwardPort(
-  task: string,
-  ports: string,
-  socket: string | undefined,
-): Promise<void> {
+export async function forwardPort(api: ClusterApi, task: string, ports: string): Promise<void> {
   const [here, there] = parsePorts(ports);
-  const api = createClusterApi(targetOf(socket, process.env, DEFAULT_SOCKET));
   const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${there}`;
   const serve = async (client: net.Socket) => {
     client.on("error", () => client.destroy());

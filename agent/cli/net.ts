@@ -2,21 +2,22 @@
 import type { NetReport } from "../../net/rpc/methods.ts";
 import { askDns } from "../doctor/probes.ts";
 import { renderReport } from "../doctor/render.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { callAgent } from "./socket.ts";
 
 /**
  * GET /shoal/v1/net/doctor. Exit code 1 when there is an error; warnings alone are none.
  * @throws {ClusterError} unavailable, docker.
  */
-export async function runDoctor(flags: {
-  node?: string;
-  json?: boolean;
-  socket: string;
-}): Promise<void> {
+export async function runDoctor(
+  api: ApiClient,
+  flags: {
+    node?: string;
+    json?: boolean;
+  },
+): Promise<void> {
   const query = flags.node === undefined ? "" : `?node=${encodeURIComponent(flags.node)}`;
-  const response = await callAgent(flags.socket, `/shoal/v1/net/doctor${query}`);
-  // The agent is this binary.
+  const response = await api.request(`/shoal/v1/net/doctor${query}`);
   const report = (await response.json()) as NetReport;
   const text = flags.json === true ? JSON.stringify(report, null, 2) : renderReport(report);
   print(text);

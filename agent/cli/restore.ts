@@ -5,8 +5,8 @@
 import { readFileSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { decodeBackup, encodeBackup } from "../node/backup.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { readPassphrase } from "./backup.ts";
-import { callAgent } from "./socket.ts";
 
 export type RestoreFlags = {
   passphraseFile?: string;
@@ -14,11 +14,10 @@ export type RestoreFlags = {
   listenAddr?: string;
   dataPathAddr?: string;
   availability: string;
-  socket: string;
 };
 
 /** @throws {ClusterError} what is wrong with the file, or what the agent refused. */
-export async function runRestore(file: string, flags: RestoreFlags): Promise<void> {
+export async function runRestore(api: ApiClient, file: string, flags: RestoreFlags): Promise<void> {
   const bytes = await read(file);
   const backup = decodeBackup(bytes, readPassphrase(flags.passphraseFile));
   const plain = backup.header.encryption ? encodeBackup(backup) : bytes;
@@ -26,11 +25,11 @@ export async function runRestore(file: string, flags: RestoreFlags): Promise<voi
   if (flags.advertiseAddr) query.set("advertise-addr", flags.advertiseAddr);
   if (flags.listenAddr) query.set("listen-addr", flags.listenAddr);
   if (flags.dataPathAddr) query.set("data-path-addr", flags.dataPathAddr);
-  const response = await callAgent(flags.socket, `/shoal/v1/restore?${query.toString()}`, {
+  const response = await api.request(`/shoal/v1/restore?${query.toString()}`, {
     method: "POST",
     body: plain,
   });
-  // The agent is this binary; see RestoreResult.
+  // See RestoreResult.
   const result = (await response.json()) as Record<string, string | number>;
   const { header } = backup;
   process.stdout.write(

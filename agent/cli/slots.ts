@@ -1,7 +1,7 @@
 /** `shoal slots`: where the slots of a stateful service live, moving and forgetting them. */
 import type { SlotLine } from "../api/slots.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { callAgent } from "./socket.ts";
 import { table } from "./table.ts";
 
 const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(service)}/slots`;
@@ -9,9 +9,8 @@ const slotPath = (service: string, slot: string) =>
   `${pathOf(service)}/${encodeURIComponent(slot)}`;
 
 /** @throws {ClusterError} what the agent refused. */
-export async function listSlots(service: string, socket: string): Promise<void> {
-  const answer = await callAgent(socket, pathOf(service));
-  // The agent is this binary.
+export async function listSlots(api: ApiClient, service: string): Promise<void> {
+  const answer = await api.request(pathOf(service));
   const slots = (await answer.json()) as SlotLine[];
   const rows = slots.map((one) => [
     one.Name,
@@ -27,14 +26,14 @@ export async function listSlots(service: string, socket: string): Promise<void> 
 
 /** Without a node the scheduler chooses. @throws {ClusterError} as listSlots. */
 export async function moveSlot(
+  api: ApiClient,
   service: string,
   slot: string,
-  flags: { node?: string; force?: boolean; socket: string },
+  flags: { node?: string; force?: boolean },
 ): Promise<void> {
-  await callAgent(flags.socket, slotPath(service, slot), {
+  await api.request(slotPath(service, slot), {
     method: "POST",
-    headers: { "content-type": "application/json" },
-    body: JSON.stringify({ Node: flags.node ?? "", Force: flags.force === true }),
+    body: { Node: flags.node ?? "", Force: flags.force === true },
   });
   const where = flags.node === undefined ? "the next node that can have it" : flags.node;
   process.stdout.write(
@@ -43,8 +42,8 @@ export async function moveSlot(
 }
 
 /** @throws {ClusterError} as listSlots. */
-export async function forgetSlot(service: string, slot: string, socket: string): Promise<void> {
-  await callAgent(socket, slotPath(service, slot), { method: "DELETE" });
+export async function forgetSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(slotPath(service, slot), { method: "DELETE" });
   process.stdout.write(
     `Slot ${slot} of ${service} has no home and no addresses any more; its volumes stay where they are.\n`,
   );

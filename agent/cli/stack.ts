@@ -14,10 +14,10 @@ import type {
 import { plainText } from "../host/plain-text.ts";
 import { neededContents, neededImages } from "../stacks/compose/compose.ts";
 import { decodeText, NO_TEXT } from "../stacks/text-file.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { print } from "./print.ts";
 import { registryAuths } from "./registry-auth.ts";
-import { callAgent } from "./socket.ts";
 import { ago, table } from "./table.ts";
 
 const POLL_MS = 500;
@@ -29,38 +29,38 @@ export type FileFlags = {
   prune: boolean;
   resolveImage: "always" | "changed" | "never";
   withRegistryAuth?: boolean;
-  socket: string;
 };
 export type RollbackFlags = { revision?: string; plan?: boolean; withRegistryAuth?: boolean };
-export type WaitFlags = { detach?: boolean; timeout?: string; socket: string };
+export type WaitFlags = { detach?: boolean; timeout?: string };
 
 /** @throws {ClusterError} as the other verbs here: what the agent refused, or what cannot be read. */
 export async function planDeployment(
+  api: ApiClient,
   name: string,
   flags: FileFlags & { json?: boolean },
 ): Promise<void> {
-  const answer = await send<PlanAnswer>(
-    flags.socket,
-    `${pathOf(name)}/plan`,
-    "POST",
-    requestOf(flags),
-  );
+  const answer = await send<PlanAnswer>(api, `${pathOf(name)}/plan`, "POST", requestOf(flags));
   if (flags.json === true) process.stdout.write(`${JSON.stringify(answer, null, 2)}\n`);
   else print(renderPlan(answer));
 }
 
 export async function deployStack(
+  api: ApiClient,
   name: string,
   flags: FileFlags & WaitFlags & { token?: string },
 ): Promise<void> {
   waitSecondsOf(flags);
   const request = { ...requestOf(flags), Token: flags.token ?? "" };
-  const answer = await send<PlanAnswer>(flags.socket, pathOf(name), "PUT", request);
+  const answer = await send<PlanAnswer>(api, pathOf(name), "PUT", request);
   print(renderPlan(answer, true));
-  await untilSettled(name, flags);
+  await untilSettled(api, name, flags);
 }
 
-export async function rollBackStack(name: string, flags: WaitFlags & RollbackFlags): Promise<void> {
+export async function rollBackStack(
+  api: ApiClient,
+  name: string,
+  flags: WaitFlags & RollbackFlags,
+): Promise<void> {
   waitSecondsOf(flags);
   const query = new URLSearchParams({
     ...(flags.revision === undefined ? {} : { revision: flags.revision }),
@@ -69,15 +69,15 @@ export async function rollBackStack(name: string, flags: WaitFlags & RollbackFla
   const path = `${pathOf(name)}/rollback?${query.toString()}`;
   const body: RollbackRequestBody =
     flags.withRegistryAuth === true
-      ? { RegistryAuth: registryAuths(await rollbackImages(flags.socket, name, flags.revision)) }
+      ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
       : {};
-  const answer = await send<PlanAnswer>(flags.socket, path, "POST", body);
+  const answer = await send<PlanAnswer>(api, path, "POST", body);
   print(renderPlan(answer, flags.plan !== true));
-  if (flags.plan !== true) await untilSettled(name, flags);
+  if (flags.plan !== true) await untilSettled(api, name, flags);
 }
 
-export async function listStacks(socket: string): Promise<void> {
-  const stacks = await get<StackSummary[]>(socket, "/shoal/v1/stacks");
+export async function listStacks(api: ApiClient): Promise<void> {
+  const stacks = await get<StackSummary[]>(api, "/shoal/v1/stacks");
   const rows = stacks.map((one) => [
     one.Name,
     String(one.Revision),
@@ -89,26 +89,24 @@ export async function listStacks(socket: string): Promise<void> {
 }
 
 export async function showStack(
+  api: ApiClient,
   name: string,
-  flags: { json?: boolean; files?: boolean; revision?: string; socket: string },
+  flags: { json?: boolean; files?: boolean; revision?: string },
 ): Promise<void> {
   if (flags.files === true) {
     const path =
       flags.revision === undefined ? "" : `/revisions/${encodeURIComponent(flags.revision)}`;
-    const { Files } = await get<Pick<StackDetails, "Files">>(
-      flags.socket,
-      `${pathOf(name)}${path}`,
-    );
+    const { Files } = await get<Pick<StackDetails, "Files">>(api, `${pathOf(name)}${path}`);
     process.stdout.write(Files.map(({ Text }) => Text).join("\n---\n"));
     return;
   }
-  const stack = await get<StackDetails>(flags.socket, pathOf(name));
+  const stack = await get<StackDetails>(api, pathOf(name));
   if (flags.json === true) process.stdout.write(`${JSON.stringify(stack, null, 2)}\n`);
   else print(renderStack(stack, Date.now()));
 }
 
-export async function removeStack(name: string, socket: string): Promise<void> {
-  await callAgent(socket, pathOf(name), { method: "DELETE" });
+export async function removeStack(api: ApiClient, name: string): Promise<void> {
+  await api.request(pathOf(name), { method: "DELETE" });
   process.stdout.write(`Removed stack ${name}\n`);
 }
 
@@ -118,21 +116,18 @@ function pathOf(name: string): string {
   return `/shoal/v1/stacks/${encodeURIComponent(name)}`;
 }
 
-async function get<T>(socket: string, path: string): Promise<T> {
-  const answer = await callAgent(socket, path);
-  // The agent is this binary.
+async function get<T>(api: ApiClient, path: string): Promise<T> {
+  const answer = await api.request(path);
   return (await answer.json()) as T;
 }
 
 async function send<T>(
-  socket: string,
+  api: ApiClient,
   path: string,
   method: "POST" | "PUT",
   body: unknown,
 ): Promise<T> {
-  const headers = { "content-type": "application/json" };
-  const answer = await callAgent(socket, path, { method, headers, body: JSON.stringify(body) });
-  // As above.
+  const answer = await api.request(path, { method, body });
   return (await answer.json()) as T;
 }
 
@@ -140,16 +135,14 @@ async function send<T>(
  * Returns the images that a rollback may deploy. Without `revision`, the manager chooses the newest revision that
  * differs in its model or only in its digests, so the images are those of the two newest distinct models.
  */
-async function rollbackImages(socket: string, name: string, revision?: string): Promise<string[]> {
+async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
   const numbers = revision
     ? [revision]
-    : (await get<StackDetails>(socket, pathOf(name))).Revisions.map(
-        (one) => one.Number,
-      ).toReversed();
+    : (await get<StackDetails>(api, pathOf(name))).Revisions.map((one) => one.Number).toReversed();
   const models: StackModel[] = [];
   for (const number of numbers) {
     const path = `${pathOf(name)}/revisions/${encodeURIComponent(number)}`;
-    const { Model } = await get<{ Model: StackModel }>(socket, path);
+    const { Model } = await get<{ Model: StackModel }>(api, path);
     models.push(Model);
     if (!Bun.deepEquals(Model, models[0])) break;
   }
@@ -225,13 +218,13 @@ function waitSecondsOf({ timeout }: WaitFlags): number {
 const SETTLED = ["scheduled", "completed", "running"];
 
 /** @throws {ClusterError} failed-precondition when an update was given up, deadline when it takes too long. */
-async function untilSettled(name: string, flags: WaitFlags): Promise<void> {
+async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
   if (flags.detach === true) return;
   const waitS = waitSecondsOf(flags);
   const endsAtMs = performance.now() + waitS * 1_000;
   const told = new Map<string, string>();
   for (;;) {
-    const stack = await get<StackDetails>(flags.socket, pathOf(name));
+    const stack = await get<StackDetails>(api, pathOf(name));
     for (const one of stack.Services) {
       const line = progressOf(one);
       if (told.get(one.Name) !== line) print(line);

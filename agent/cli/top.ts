@@ -3,7 +3,7 @@ import { emitKeypressEvents } from "node:readline";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeUse } from "../../net/rpc/methods.ts";
 import { act } from "../ui/actions.ts";
-import { type ClusterApi, createClusterApi, targetOf } from "../ui/cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 import { nothingKnown, seenOf, takeUpdate } from "../ui/known.ts";
 import { openLog } from "../ui/log-lines.ts";
 import { openShell } from "../ui/shell.ts";
@@ -11,7 +11,6 @@ import { type Effect, FIRST_STATE, pressKey, renderPlain, renderTop, rowsOf } fr
 import { type UseSeen, useSeen } from "../ui/use.ts";
 import { createWatch } from "../ui/watch.ts";
 import { print } from "./print.ts";
-import { DEFAULT_SOCKET } from "./socket.ts";
 
 const OWN_SCREEN = "\u001b[?1049h\u001b[?25l";
 const USUAL_SCREEN = "\u001b[?25h\u001b[?1049l";
@@ -21,8 +20,7 @@ const USE_PERIOD_MS = 2_000;
 type Key = { name?: string; ctrl?: boolean };
 
 /** Goes on until q; where there is no terminal it says once what needs a look. */
-export async function runTop(socket: string | undefined): Promise<void> {
-  const api = createClusterApi(targetOf(socket, process.env, DEFAULT_SOCKET));
+export async function runTop(api: ClusterApi): Promise<void> {
   // Says why there is nothing to see, while that can be read.
   await api.json("/shoal/v1/picture");
   const known = nothingKnown();

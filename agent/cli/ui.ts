@@ -1,14 +1,13 @@
 /** `shoal ui`: serves the console to this machine's browser until it is ended. */
 import { ClusterError } from "../../core/errors.ts";
-import { createClusterApi, targetOf } from "../ui/cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 import { startConsole } from "../ui/serve.ts";
 import { print } from "./print.ts";
-import { DEFAULT_SOCKET } from "./socket.ts";
 
-export type UiFlags = { readOnly?: boolean; port: string; socket?: string };
+export type UiFlags = { readOnly?: boolean; port: string };
 
 /** @throws {ClusterError} invalid-argument for a port that is none; unavailable when there is no cluster to show. */
-export async function runConsole(flags: UiFlags): Promise<void> {
+export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void> {
   const port = Number(flags.port);
   if (!/^\d{1,5}$/.test(flags.port) || port > 65_535) {
     throw new ClusterError(
@@ -16,7 +15,6 @@ export async function runConsole(flags: UiFlags): Promise<void> {
       `Cannot use port "${flags.port}": give a number up to 65535, 0 for any free one`,
     );
   }
-  const api = createClusterApi(targetOf(flags.socket, process.env, DEFAULT_SOCKET));
   // Says why there is nothing to see, before a browser is opened for it.
   await api.json("/shoal/v1/picture");
   const shown = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });

@@ -17,11 +17,11 @@ import {
   ownVersion,
   sha256Of,
 } from "../upgrade/program.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { callAgent } from "./socket.ts";
 import { table } from "./table.ts";
 
-export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean; socket: string };
+export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
 
 /** The new program's trial, the old one's return, and a line that is broken for some minutes. */
 const BACK_WITHIN_MS = 10 * 60_000;
@@ -50,7 +50,7 @@ type Node = Host & { state: string; isReachable: boolean };
 type Surveyed = Node & { report?: ProgramReport; obstacle?: string };
 
 type Site = {
-  socket: string;
+  api: ApiClient;
   calls: NodeCalls;
   program: Program;
   level: number;
@@ -59,16 +59,15 @@ type Site = {
 };
 
 /** @throws {ClusterError} naming the first host that failed, and why; the others stay as they are. */
-export async function upgradeSite(flags: UpgradeFlags): Promise<void> {
-  const { socket } = flags;
+export async function upgradeSite(api: ApiClient, flags: UpgradeFlags): Promise<void> {
   const program = await readProgram(flags.to);
-  const level = await clusterLevelOf(socket);
-  const nodes = chooseNodes(await listNodes(socket), flags.only);
+  const level = await clusterLevelOf(api);
+  const nodes = chooseNodes(await listNodes(api), flags.only);
   await checkHere(flags.to, program, level);
-  const calls = createNodeCalls(socket);
+  const calls = createNodeCalls(api);
   try {
-    const isLocking = await isAutoLocked(socket);
-    const site = { socket, calls, program, level, isLocking };
+    const isLocking = await isAutoLocked(api);
+    const site = { api, calls, program, level, isLocking };
     const hosts = await survey(site, nodes);
     print(table(["HOST", "ROLE", "SHOAL", ""], planRows(hosts, program)));
     if (flags.dryRun !== true) await upgradeAll(site, hosts);
@@ -108,14 +107,14 @@ async function checkHere(path: string, { bytes }: Program, level: number): Promi
   }
 }
 
-async function clusterLevelOf(socket: string): Promise<number> {
-  const answer = await callAgent(socket, "/shoal/v1/status");
+async function clusterLevelOf(api: ApiClient): Promise<number> {
+  const answer = await api.request("/shoal/v1/status");
   const { level } = (await answer.json()) as { level?: { cluster?: number | null } };
   return level?.cluster ?? ownVersion().level;
 }
 
-async function isAutoLocked(socket: string): Promise<boolean> {
-  const answer = await callAgent(socket, "/swarm");
+async function isAutoLocked(api: ApiClient): Promise<boolean> {
+  const answer = await api.request("/swarm");
   // Docker's API, as far as it is read.
   const swarm = (await answer.json()) as {
     Spec?: { EncryptionConfig?: { AutoLockManagers?: boolean } };
@@ -123,9 +122,9 @@ async function isAutoLocked(socket: string): Promise<boolean> {
   return swarm.Spec?.EncryptionConfig?.AutoLockManagers === true;
 }
 
-async function listNodes(socket: string): Promise<Node[]> {
+async function listNodes(api: ApiClient): Promise<Node[]> {
   const signal = AbortSignal.timeout(LIST_TIMEOUT_MS);
-  const answer = await callAgent(socket, "/nodes", { signal });
+  const answer = await api.request("/nodes", { signal });
   return ((await answer.json()) as ApiNode[]).map((node) => ({
     id: node.ID,
     name: node.Description?.Hostname ?? node.ID,
@@ -146,7 +145,7 @@ function chooseNodes(nodes: Node[], only: readonly string[] | undefined): Node[]
   return nodes.filter(({ id, name }) => only.includes(id) || only.includes(name));
 }
 
-async function survey({ calls, program }: Site, nodes: readonly Node[]): Promise<Surveyed[]> {
+async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Promise<Surveyed[]> {
   const architecture = architectureOf(program.bytes);
   const look = async (node: Node): Promise<Surveyed> => {
     if (node.state === "down") return { ...node, obstacle: "it is down" };
@@ -160,7 +159,7 @@ async function survey({ calls, program }: Site, nodes: readonly Node[]): Promise
       if (tooOld === "here") {
         throw new ClusterError(
           "failed-precondition",
-          `The agent of this host is too old to upgrade others: install the new one here by hand (install.sh --binary FILE), or ask another manager`,
+          `The agent at ${api.name} is too old to upgrade others: install the new one there by hand (install.sh --binary FILE), or ask another manager`,
           { cause: error },
         );
       }
@@ -331,18 +330,18 @@ async function until(host: Node, what: string, isSo: () => Promise<boolean>): Pr
 }
 
 /** Managers are only taken away while the others can do without. */
-async function mayLeave({ socket }: Site, host: Surveyed): Promise<void> {
+async function mayLeave({ api }: Site, host: Surveyed): Promise<void> {
   await until(host, "the managers were not complete", async () => {
-    const managers = (await listNodes(socket)).filter(({ role }) => role === "manager");
+    const managers = (await listNodes(api)).filter(({ role }) => role === "manager");
     const problem = quorumProblem(managers, host.id);
     if (problem !== undefined) throw new ClusterError("unavailable", problem);
     return true;
   });
 }
 
-async function untilIn({ socket }: Site, host: Surveyed): Promise<void> {
+async function untilIn({ api }: Site, host: Surveyed): Promise<void> {
   await until(host, "the managers do not see it", async () => {
-    const node = (await listNodes(socket)).find(({ id }) => id === host.id);
+    const node = (await listNodes(api)).find(({ id }) => id === host.id);
     return node?.state === "ready" && (host.role === "worker" || node.isReachable);
   });
 }

@@ -1,7 +1,7 @@
 /** `shoal vault rotate`: begins the rotation (agent/sealing/data-keys.ts) and waits for its end. */
 import { ClusterError } from "../../core/errors.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import type { VaultStatus } from "../sealing/data-keys.ts";
-import { callAgent } from "./socket.ts";
 
 const POLL_MS = 250;
 /**
@@ -10,13 +10,12 @@ const POLL_MS = 250;
 const WAIT_MS = 120_000;
 
 /** @throws {ClusterError} what the agent refused; deadline when it has not ended in time. */
-export async function rotateVault(flags: { detach?: boolean; socket: string }): Promise<void> {
-  await callAgent(flags.socket, "/shoal/v1/vault/rotate", { method: "POST" });
+export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
+  await api.request("/shoal/v1/vault/rotate", { method: "POST" });
   if (flags.detach === true) return;
   const endsAtMs = performance.now() + WAIT_MS;
   for (;;) {
-    const answer = await callAgent(flags.socket, "/shoal/v1/vault");
-    // Of the same binary.
+    const answer = await api.request("/shoal/v1/vault");
     const status = (await answer.json()) as VaultStatus;
     if (status.nextKeyId === undefined && status.staleCount === 0) {
       process.stdout.write(`Everything is sealed by data key ${status.sealingKeyId ?? ""}.\n`);

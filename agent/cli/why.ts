@@ -1,13 +1,12 @@
 /** `shoal why`: the answer of GET /shoal/v1/why as text for people. */
 import type { WhyReport } from "../api/why.ts";
+import type { ApiClient } from "../client/api-client.ts";
 import { print } from "./print.ts";
-import { callAgent } from "./socket.ts";
 import { ago, table } from "./table.ts";
 
 /** @throws {ClusterError} unavailable, docker with what the agent answered. */
-export async function printWhy(ref: string, socket: string): Promise<void> {
-  const response = await callAgent(socket, `/shoal/v1/why/${encodeURIComponent(ref)}`);
-  // The agent is this binary.
+export async function printWhy(api: ApiClient, ref: string): Promise<void> {
+  const response = await api.request(`/shoal/v1/why/${encodeURIComponent(ref)}`);
   const report = (await response.json()) as WhyReport;
   print(renderWhy(report, Date.now()));
 }

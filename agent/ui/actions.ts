@@ -1,7 +1,7 @@
 /** What the console's buttons do, in calls of the Docker API: as the docker CLI would. */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
-import type { ClusterApi } from "./cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 import type { StackRequestBody } from "../api/stacks.ts";
 import type { Action, StackWish } from "./messages.ts";
 

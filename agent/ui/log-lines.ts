@@ -1,7 +1,7 @@
 /** Docker's log streams as lines of text for a page: what containers wrote is no markup, and no terminal's orders. */
 import { ClusterError } from "../../core/errors.ts";
 import { plainLine } from "../host/plain-text.ts";
-import { type ClusterApi, messageOf, textOf } from "./cluster.ts";
+import { type ClusterApi, messageOf, textOf } from "../client/api-client.ts";
 import type { LogLine } from "./messages.ts";
 
 const FRAME_HEAD_BYTES = 8;

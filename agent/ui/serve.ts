@@ -8,7 +8,7 @@ import { renderProblem } from "../specs/problem.ts";
 import type { Access } from "../specs/access.ts";
 import { act, parseAction, parseWish } from "./actions.ts";
 import { loadAssets } from "./bundle.ts";
-import { type ClusterApi, messageOf, textOf } from "./cluster.ts";
+import { type ClusterApi, messageOf, textOf } from "../client/api-client.ts";
 import { ConsoleDocument } from "./document.tsx";
 import { createGuard } from "./guard.ts";
 import { openLog } from "./log-lines.ts";

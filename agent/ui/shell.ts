@@ -1,7 +1,7 @@
 /** A terminal in a page: the stream of an exec behind a WebSocket, on whichever host the container runs. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
-import type { ClusterApi } from "./cluster.ts";
+import type { ClusterApi } from "../client/api-client.ts";
 
 /** How many bytes a page may leave untaken before the program waits. */
 const WAITING_BYTES_MAX = 1024 * 1024;

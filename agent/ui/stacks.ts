@@ -1,7 +1,7 @@
 /** Stacks as a page shows them, of /shoal/v1/stacks. */
 import type { PlanAnswer, StackDetails } from "../api/stacks.ts";
 import { requestOf, rollbackPath } from "./actions.ts";
-import { type ClusterApi, messageOf, textOf } from "./cluster.ts";
+import { type ClusterApi, messageOf, textOf } from "../client/api-client.ts";
 import type { DeployPlan, StackFile, StackPlan, StackRevisions, StackWish } from "./messages.ts";
 import { ClusterError } from "../../core/errors.ts";
 

@@ -3,7 +3,7 @@
  * what has changed.
  */
 import { ClusterError } from "../../core/errors.ts";
-import { type ClusterApi, messageOf, textOf } from "./cluster.ts";
+import { type ClusterApi, messageOf, textOf } from "../client/api-client.ts";
 import type { NodeUse } from "../../net/rpc/methods.ts";
 import type { ClusterState, Parts, Update } from "./messages.ts";
 import { fullHosts } from "./use.ts";

@@ -2,7 +2,7 @@
  * Calls of a node's program by way of a manager, with one connection for each node: where the way is poor, a new one
  * costs much.
  */
-import http from "node:http";
+import type http from "node:http";
 import { ClusterError } from "../../core/errors.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import type { ProgramReport } from "./host-upgrade.ts";
@@ -47,17 +47,18 @@ export type NodeCalls = {
 
 const REPORT_TIMEOUT_MS = 30_000;
 
-export function createNodeCalls(socketPath: string): NodeCalls {
-  const agents = new Map<string, http.Agent>();
-  const agentOf = (nodeId: string) => {
-    const found = agents.get(nodeId) ?? new http.Agent({ keepAlive: true, maxSockets: 1 });
-    agents.set(nodeId, found);
+/** The API client's `openConnection`. Declared here because the agent imports this folder and not the client. */
+type Connection = { request(options: http.RequestOptions): http.ClientRequest; close(): void };
+
+export function createNodeCalls(api: { openConnection(): Connection }): NodeCalls {
+  const connections = new Map<string, Connection>();
+  const connectionOf = (nodeId: string) => {
+    const found = connections.get(nodeId) ?? api.openConnection();
+    connections.set(nodeId, found);
     return found;
   };
   const call: NodeCalls["call"] = async (nodeId, { method, path = "", body, timeoutMs }) => {
-    const { status, text } = await request({
-      socketPath,
-      agent: agentOf(nodeId),
+    const { status, text } = await request(connectionOf(nodeId), {
       method,
       path: `/shoal/v1/nodes/${encodeURIComponent(nodeId)}/program${path}`,
       headers: { "content-length": body?.length ?? 0 },
@@ -84,23 +85,27 @@ export function createNodeCalls(socketPath: string): NodeCalls {
       })) as ProgramReport;
     },
     close: () => {
-      for (const agent of agents.values()) agent.destroy();
+      for (const connection of connections.values()) connection.close();
     },
   };
 }
 
-function request({
-  body,
-  timeoutMs,
-  ...options
-}: http.RequestOptions & { body: Uint8Array | undefined; timeoutMs: number }): Promise<{
+function request(
+  connection: Connection,
+  {
+    body,
+    timeoutMs,
+    ...options
+  }: http.RequestOptions & { body: Uint8Array | undefined; timeoutMs: number },
+): Promise<{
   status: number;
   text: string;
 }> {
   return new Promise((resolve, reject) => {
     const fail = (cause: Error) =>
       reject(new ClusterError("unavailable", cause.message, { cause }));
-    const asked = http.request(options, (answer) => {
+    const asked = connection.request(options);
+    asked.on("response", (answer) => {
       let text = "";
       answer.on("data", (bytes: Buffer) => {
         text += bytes.toString();

@@ -4,7 +4,7 @@
  * `--seconds N` says for how long (60).
  */
 import type { CDPSession, Page } from "playwright-core";
-import { createClusterApi } from "../../agent/ui/cluster.ts";
+import { createClusterApi } from "../../agent/client/api-client.ts";
 import { startConsole } from "../../agent/ui/serve.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import { makeNode } from "../../test/agent/api/fake-ports.ts";

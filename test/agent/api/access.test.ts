@@ -11,8 +11,8 @@ import {
   type CallOptions,
   type ClusterApi,
   createClusterApi,
-  targetOf,
-} from "../../../agent/ui/cluster.ts";
+} from "../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import type { Access } from "../../../agent/specs/access.ts";
 import { identityOf } from "../../../net/pki/read.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "../ui/fake-cluster.ts";
@@ -26,11 +26,10 @@ let cluster: FakeCluster;
 let front: TlsFront;
 const apiOf = (name: string): ClusterApi =>
   createClusterApi(
-    targetOf(
-      undefined,
+    resolveEndpoint(
+      {},
       { DOCKER_HOST: `tcp://127.0.0.1:${front.port}`, DOCKER_CERT_PATH: at(`client-${name}`) },
-      "",
-    ),
+    ).target,
   );
 const post = (body: unknown): CallOptions => ({ method: "POST", body });
 /** As the docker CLI changes a service: all of its spec comes back. */

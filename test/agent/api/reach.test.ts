@@ -12,7 +12,8 @@ import { createVisits } from "../../../agent/api/visits.ts";
 import { createLineServer } from "../../../agent/api/serve-line.ts";
 import { makeApiCertificates } from "../../../agent/cli/api-certs.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
-import { createClusterApi, targetOf } from "../../../agent/ui/cluster.ts";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { makeNode, makeTask } from "./fake-ports.ts";
@@ -200,7 +201,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
       DOCKER_HOST: `tcp://127.0.0.1:${tls.port}`,
       DOCKER_CERT_PATH: at(`certs/client-${name}`),
     };
-    return createClusterApi(targetOf(undefined, env, ""));
+    return createClusterApi(resolveEndpoint({}, env).target);
   };
   const [alice, bob] = [apiOf("alice"), apiOf("bob")];
   await alice.json("/containers/web.3/exec", { method: "POST", body: {} });

@@ -1,7 +1,7 @@
 /** The console in a real browser, over a cluster of objects. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Browser } from "playwright-core";
-import { createClusterApi } from "../../../agent/ui/cluster.ts";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
 import { type Console, startConsole } from "../../../agent/ui/serve.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { makeNode } from "../api/fake-ports.ts";

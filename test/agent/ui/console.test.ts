@@ -5,7 +5,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { startTlsFront } from "../../../agent/api/front-tls.ts";
 import { makeApiCertificates } from "../../../agent/cli/api-certs.ts";
-import { createClusterApi, targetOf } from "../../../agent/ui/cluster.ts";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import { loadAssets } from "../../../agent/ui/bundle.ts";
 import type { Update } from "../../../agent/ui/messages.ts";
 import { type Console, startConsole } from "../../../agent/ui/serve.ts";
@@ -174,17 +175,6 @@ describe("a page", () => {
   });
 });
 
-test("the console asks the cluster that docker would ask", () => {
-  expect(targetOf(undefined, {}, "/s")).toEqual({ type: "unix", path: "/s" });
-  expect(targetOf("/t", { DOCKER_HOST: "tcp://a:1" }, "/s")).toEqual({ type: "unix", path: "/t" });
-  expect(targetOf(undefined, { DOCKER_HOST: "unix:///u" }, "/s")).toEqual({
-    type: "unix",
-    path: "/u",
-  });
-  const env = { DOCKER_HOST: "tcp://a:2376", DOCKER_CERT_PATH: "/no/such" };
-  expect(() => targetOf(undefined, env, "/s")).toThrow("/no/such/ca.pem");
-});
-
 test("over TLS the console shows the certificate that docker would, and its streams go both ways", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-console-tls-"));
   const said = console.log;
@@ -206,7 +196,7 @@ test("over TLS the console shows the certificate that docker would, and its stre
   });
   const DOCKER_HOST = `tcp://127.0.0.1:${front.port}`;
   const apiOf = (name: string) =>
-    createClusterApi(targetOf(undefined, { DOCKER_HOST, DOCKER_CERT_PATH: at(name) }, ""));
+    createClusterApi(resolveEndpoint({}, { DOCKER_HOST, DOCKER_CERT_PATH: at(name) }).target);
   const api = apiOf("client-alice");
   expect(await api.json("/shoal/v1/picture")).toMatchObject({ nodes: expect.any(Array) });
   const stream = await api.hijack("/exec/x/start", { Tty: true });

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
 import { startFront } from "../../../agent/api/front.ts";
-import { type ClusterApi, createClusterApi } from "../../../agent/ui/cluster.ts";
+import { type ClusterApi, createClusterApi } from "../../../agent/client/api-client.ts";
 import { type Console, startConsole } from "../../../agent/ui/serve.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { browserObstacle, openPage, startBrowser } from "./browser.ts";

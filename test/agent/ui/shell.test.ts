@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
-import { createClusterApi } from "../../../agent/ui/cluster.ts";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
 import { openShell } from "../../../agent/ui/shell.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { type FakeExec, startFakeExec } from "./fake-exec.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import type { ClusterApi } from "../../../agent/ui/cluster.ts";
+import type { ClusterApi } from "../../../agent/client/api-client.ts";
 import type { Update } from "../../../agent/ui/messages.ts";
 import { createWatch } from "../../../agent/ui/watch.ts";
 

@@ -11,6 +11,7 @@ import { createReach } from "../../../agent/api/reach.ts";
 import { createLineServer } from "../../../agent/api/serve-line.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
 import { createHostUpgrade } from "../../../agent/upgrade/host-upgrade.ts";
+import { createClusterApi } from "../../../agent/client/api-client.ts";
 import { createNodeCalls, type NodeCalls, NodeRefusal } from "../../../agent/upgrade/node-calls.ts";
 import { sha256 } from "../../../agent/upgrade/carry.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -55,7 +56,7 @@ beforeAll(async () => {
     isManager: () => true,
     choose: createReach(manager.ports),
   });
-  calls = createNodeCalls(at("front.sock"));
+  calls = createNodeCalls(createClusterApi({ type: "unix", path: at("front.sock") }));
   cleanups.push(() => front.close(), calls.close);
 });
 afterAll(async () => {

@@ -1,13 +1,14 @@
-/** The console's way to a cluster by ssh. A program in ssh's place runs here what is meant for the host. */
+/** The SSH transport. A program in ssh's place runs here what is meant for the host. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { delimiter, join } from "node:path";
 import { startFront } from "../../../agent/api/front.ts";
-import { type ClusterApi, createClusterApi, targetOf } from "../../../agent/ui/cluster.ts";
+import { type ClusterApi, createClusterApi } from "../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
-import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";
-import { type FakeExec, startFakeExec } from "./fake-exec.ts";
+import { type FakeCluster, fillCluster, startFakeCluster } from "../ui/fake-cluster.ts";
+import { type FakeExec, startFakeExec } from "../ui/fake-exec.ts";
 
 const MAIN = join(import.meta.dir, "../../../agent/main.ts");
 /** As sshd, it gives the words to a shell as one text. Hosts have names that no real ssh would find. */
@@ -23,7 +24,8 @@ shift 2
 exec sh -c "exec $*"
 `;
 
-const targetFor = (DOCKER_HOST: string) => targetOf(undefined, { DOCKER_HOST }, "/shoal.sock");
+const targetFor = (DOCKER_HOST: string) =>
+  resolveEndpoint({}, { DOCKER_HOST }, { shoal: "/shoal.sock", engines: [] }).target;
 
 test("an address is taken apart, and nothing in it can be an option or an order to a shell", () => {
   const ssh = { type: "ssh" as const, host: "h1", path: "/shoal.sock" };

@@ -1,26 +1,20 @@
-/**
- * The cluster's API as the console calls it: over shoal's socket, or where DOCKER_HOST says, as any client of Docker's.
- */
-import { readFileSync } from "node:fs";
+/** The client of the cluster's API for all commands and the console: over a unix socket, TLS or SSH. */
+import http from "node:http";
+import https from "node:https";
 import net from "node:net";
-import { homedir } from "node:os";
-import { join } from "node:path";
 import tls from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
-import { openSshSocket, parseSshTarget, sshName, type SshTarget } from "./ssh.ts";
+import { DEFAULT_SOCKET } from "../host/default-paths.ts";
+import { type Target, targetName } from "./endpoint.ts";
+import { openSshSocket, type SshTarget } from "./ssh.ts";
 
 /** How long an answer may take to begin; what follows may go on for hours. */
 const ANSWER_TIMEOUT_MS = 15_000;
 
-type TlsFiles = { ca: string; cert: string; key: string };
-export type Target =
-  | { type: "unix"; path: string }
-  | { type: "tcp"; host: string; port: number; tls: TlsFiles }
-  | SshTarget;
-
 export type CallOptions = {
   method?: "GET" | "POST" | "PUT" | "DELETE";
+  /** Bytes are sent unchanged, other values as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
@@ -37,98 +31,99 @@ export type ClusterApi = {
   hijack(path: string, body?: unknown): Promise<net.Socket>;
 };
 
-/**
- * Where the options and the environment of the docker CLI say.
- * @throws {ClusterError} invalid-argument saying what of it cannot be used.
- */
-export function targetOf(
-  socket: string | undefined,
-  env: Record<string, string | undefined>,
-  defaultSocket: string,
-): Target {
-  const host = env["DOCKER_HOST"] ?? "";
-  if (socket !== undefined || host === "") return { type: "unix", path: socket ?? defaultSocket };
-  if (host.startsWith("unix://")) return { type: "unix", path: host.slice("unix://".length) };
-  const ssh = parseSshTarget(host, defaultSocket);
-  if (ssh) return ssh;
-  const match = /^tcp:\/\/(?:\[([^\]]+)\]|([^:/]+)):(\d{1,5})\/?$/.exec(host);
-  const name = match?.[1] ?? match?.[2];
-  if (name === undefined) {
-    throw new ClusterError(
-      "invalid-argument",
-      `Cannot use DOCKER_HOST "${host}": unix://<path>, tcp://<host>:<port> and ssh://<user>@<host>:<port> are possible`,
-    );
-  }
-  const dir = env["DOCKER_CERT_PATH"] || join(homedir(), ".docker");
-  const read = (file: string) => {
-    try {
-      return readFileSync(join(dir, file), "utf8");
-    } catch (cause) {
-      throw new ClusterError(
-        "invalid-argument",
-        `Cannot use DOCKER_HOST "${host}": the cluster wants a client certificate, and ${join(dir, file)} cannot be read; set DOCKER_CERT_PATH ("shoal help security" makes certificates)`,
-        { cause },
-      );
-    }
-  };
-  const files = { ca: read("ca.pem"), cert: read("cert.pem"), key: read("key.pem") };
-  return { type: "tcp", host: name, port: Number(match?.[3]), tls: files };
-}
+export type ApiClient = ClusterApi & {
+  /**
+   * Returns a successful response. Unlike `call`, it has no timeout of its own: deployments and backups take long.
+   * @throws {ClusterError} unavailable; docker, with the message of an error response.
+   */
+  request(path: string, options?: CallOptions): Promise<Response>;
+  /** Opens one keep-alive connection that no other request shares. */
+  openConnection(): { request(options: http.RequestOptions): http.ClientRequest; close(): void };
+};
 
 /** @throws {ClusterError} unavailable when there is no way to it from this machine. */
-export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOUT_MS): ClusterApi {
+export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOUT_MS): ApiClient {
   const target: Exclude<Target, SshTarget> =
     wished.type === "ssh" ? { type: "unix", path: openSshSocket(wished) } : wished;
-  const name = nameOf(wished);
-  const authority =
-    target.type === "unix" ? "" : target.host.includes(":") ? `[${target.host}]` : target.host;
-  const origin = target.type === "unix" ? "http://shoal" : `https://${authority}:${target.port}`;
-  const way = target.type === "unix" ? { unix: target.path } : { tls: target.tls };
+  const name = targetName(wished);
+  const origin = target.type === "unix" ? "http://shoal" : name.replace("tcp:", "https:");
+  const transport = target.type === "unix" ? { unix: target.path } : { tls: target.tls };
 
-  const call: ClusterApi["call"] = async (path, options = {}) => {
-    const abort = new AbortController();
-    const timer = setTimeout(() => abort.abort(), answerTimeoutMs);
-    const onAbort = () => abort.abort();
-    options.signal?.addEventListener("abort", onAbort);
+  const send = async (path: string, { method = "GET", body, headers, signal }: CallOptions) => {
+    const isBytes = body instanceof Uint8Array;
     try {
       return await fetch(`${origin}${path}`, {
-        ...way,
-        method: options.method ?? "GET",
-        headers: { "content-type": "application/json", ...options.headers },
-        ...(options.body === undefined ? {} : { body: JSON.stringify(options.body) }),
-        signal: abort.signal,
+        ...transport,
+        method,
+        headers: {
+          "content-type": isBytes ? "application/octet-stream" : "application/json",
+          ...headers,
+        },
+        ...(body === undefined
+          ? {}
+          : { body: isBytes ? (body as Uint8Array<ArrayBuffer>) : JSON.stringify(body) }),
+        ...(signal ? { signal } : {}),
       });
     } catch (cause) {
-      const why = reasonOf(cause);
+      const why =
+        wished.type === "unix" && signal?.aborted !== true
+          ? 'is "shoal agent" running here, and may you use its socket?'
+          : reasonOf(signal?.aborted === true ? signal.reason : cause);
       throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${why}`, {
         cause,
       });
+    }
+  };
+  const call: ClusterApi["call"] = async (path, options = {}) => {
+    const abort = new AbortController();
+    const timer = setTimeout(
+      () => abort.abort(new Error(`no response within ${answerTimeoutMs / 1_000} s`)),
+      answerTimeoutMs,
+    );
+    options.signal?.addEventListener("abort", () => abort.abort());
+    try {
+      return await send(path, { ...options, signal: abort.signal });
     } finally {
       clearTimeout(timer);
     }
   };
+  const checked = async (path: string, response: Response) => {
+    if (response.ok) return response;
+    const { status } = response;
+    let message = messageOf(await textOf(response)) || `status ${status}`;
+    if (message === "page not found" && path.startsWith("/shoal/")) {
+      message += `: ${name} is a plain Docker Engine or an older shoal. Select a shoal endpoint; this host's is --socket ${DEFAULT_SOCKET} while its agent runs`;
+    }
+    throw new ClusterError("docker", message, { details: { status } });
+  };
   const json: ClusterApi["json"] = async (path, options) => {
-    const answer = await call(path, options);
-    const text = await textOf(answer);
-    if (!answer.ok) throw new ClusterError("docker", messageOf(text) || `status ${answer.status}`);
+    const text = await textOf(await checked(path, await call(path, options)));
     return text === "" ? undefined : JSON.parse(text);
   };
   const dial = () =>
     target.type === "unix"
       ? net.connect({ path: target.path, allowHalfOpen: true })
       : tls.connect({ host: target.host, port: target.port, ...target.tls });
+  const openConnection: ApiClient["openConnection"] = () => {
+    const [protocol, address] =
+      target.type === "unix"
+        ? [http, { socketPath: target.path }]
+        : [https, { host: target.host, port: target.port, ...target.tls }];
+    const agent = new protocol.Agent({ keepAlive: true, maxSockets: 1 });
+    return {
+      request: (options) => protocol.request({ ...options, ...address, agent }),
+      close: () => agent.destroy(),
+    };
+  };
 
   return {
     name,
     call,
     json,
+    request: async (path, options = {}) => checked(path, await send(path, options)),
+    openConnection,
     hijack: (path, body) => hijack(dial(), { path, body, timeoutMs: answerTimeoutMs }),
   };
-}
-
-function nameOf(target: Target): string {
-  if (target.type === "ssh") return sshName(target);
-  return target.type === "unix" ? `unix://${target.path}` : `tcp://${target.host}:${target.port}`;
 }
 
 /** The whole body. @throws {ClusterError} unavailable when the connection breaks before its end. */

@@ -1,0 +1,203 @@
+/**
+ * Selects the API endpoint from flags, environment variables and Docker contexts (DESIGN.md).
+ *
+ * Source: docker CLI, cli/command/cli.go (resolveContextName), cli/context/store and opts/hosts.go.
+ */
+import { createHash } from "node:crypto";
+import { existsSync, realpathSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { z } from "zod";
+import { ClusterError } from "../../core/errors.ts";
+import { DEFAULT_ENGINE, DEFAULT_SOCKET } from "../host/default-paths.ts";
+import {
+  dockerConfigDir,
+  type Env,
+  goObject,
+  parseDockerJson,
+  readOptionalFile,
+} from "./docker-config.ts";
+import { parseSshTarget, sshName, type SshTarget } from "./ssh.ts";
+
+export type TlsOptions = { ca?: string; cert: string; key: string; rejectUnauthorized: boolean };
+export type Target =
+  | { type: "unix"; path: string }
+  | { type: "tcp"; host: string; port: number; tls: TlsOptions }
+  | SshTarget;
+
+export type EndpointFlags = { socket?: string; host?: string; context?: string };
+
+export type Endpoint = {
+  target: Target;
+  /** The setting that selected the target, such as `DOCKER_HOST`. Unset for this host's shoal and for `--socket`. */
+  selectedBy?: string;
+};
+
+/** This host's sockets. */
+export type LocalSockets = { shoal: string; engines: readonly string[] };
+
+const LOCAL_SOCKETS: LocalSockets = {
+  shoal: DEFAULT_SOCKET,
+  // `shoal host-socket` moves the engine to the last path.
+  engines: [DEFAULT_ENGINE, "/var/run/docker.sock", "/run/docker-engine.sock"],
+};
+const DEFAULT_CONTEXT = "default";
+/** The Docker CLI uses this port with and without TLS. */
+const DEFAULT_PORT = 2_375;
+const TCP_ADDRESS = /^(?:tcp:\/\/)?(?:\[([\da-fA-F:.]+)\]|([\w.-]*))(?::(\d{1,5}))?\/?$/;
+
+const configSchema = goObject({ currentContext: z.string().nullish() });
+const contextSchema = goObject({
+  Endpoints: goObject({
+    docker: goObject({
+      Host: z.string().nullish(),
+      SkipTLSVerify: z.boolean().nullish(),
+    }).nullish(),
+  }).nullish(),
+});
+
+/** An address, the setting that it came from, and a loader for its TLS material. */
+type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
+
+/**
+ * Resolves the endpoint without connecting to it. A selection that cannot be used is an error and never falls back to
+ * this host, where the command would change the wrong cluster.
+ * @throws {ClusterError} invalid-argument
+ */
+export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
+  for (const name of ["socket", "host", "context"] as const) {
+    // Usually an unset shell variable.
+    if (flags[name]?.trim() === "") throw invalid(`--${name}`, "its value is empty");
+  }
+  if (flags.socket !== undefined) return { target: { type: "unix", path: flags.socket } };
+  const localShoal: Endpoint = { target: { type: "unix", path: local.shoal } };
+  const selection = select(flags, env);
+  if (!selection) return localShoal;
+  const target = parseTarget(selection, local.shoal);
+  if (target.type === "unix") {
+    const isSame = (path: string) => realPath(path) === realPath(target.path);
+    if (isSame(local.shoal)) return localShoal;
+    // A container that mounts docker.sock reaches the cluster there, and has no other socket.
+    if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
+  }
+  return { target, selectedBy: selection.selectedBy };
+}
+
+/** Returns the target as a URL for messages. */
+export function targetName(target: Target): string {
+  if (target.type === "ssh") return sshName(target);
+  if (target.type === "unix") return `unix://${target.path}`;
+  return `tcp://${target.host.includes(":") ? `[${target.host}]` : target.host}:${target.port}`;
+}
+
+function select({ host, context }: EndpointFlags, env: Env): Selection | undefined {
+  if (host !== undefined && context !== undefined) {
+    throw invalid("both --host and --context", "specify only one");
+  }
+  const fromAddress = (address: string, selectedBy: string): Selection => ({
+    address,
+    selectedBy,
+    loadTls: () => loadTls(`${selectedBy} "${address}"`, certificateDir(env), { needsCa: true }),
+  });
+  if (host !== undefined) return fromAddress(host, "--host");
+  const envHost = env["DOCKER_HOST"];
+  const name =
+    context ?? (envHost ? DEFAULT_CONTEXT : env["DOCKER_CONTEXT"] || currentContext(env));
+  if (name !== DEFAULT_CONTEXT) return fromContext(name, env);
+  return envHost ? fromAddress(envHost, "DOCKER_HOST") : undefined;
+}
+
+function currentContext(env: Env): string {
+  const path = join(dockerConfigDir(env), "config.json");
+  try {
+    const config = parseDockerJson(path, readOptionalFile(path) ?? "", configSchema);
+    return config.currentContext || DEFAULT_CONTEXT;
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    // `sudo docker login` often leaves a file that only root can read. This user's `docker` ignores it too.
+    if ((error.cause as NodeJS.ErrnoException | undefined)?.code === "EACCES") {
+      process.stderr.write(`warning: ${error.message}; using the default context\n`);
+      return DEFAULT_CONTEXT;
+    }
+    throw new ClusterError(
+      "invalid-argument",
+      `${error.message}. The file selects the Docker context: repair it, or pass --context or --socket`,
+      { cause: error },
+    );
+  }
+}
+
+function fromContext(name: string, env: Env): Selection {
+  const selectedBy = `Docker context ${JSON.stringify(name)}`;
+  const store = join(dockerConfigDir(env), "contexts");
+  const id = createHash("sha256").update(name).digest("hex");
+  const path = join(store, "meta", id, "meta.json");
+  const text = readOptionalFile(path);
+  if (text === undefined) {
+    throw invalid(
+      selectedBy,
+      `it does not exist in ${store}; "docker context ls" lists the contexts`,
+    );
+  }
+  const docker = parseDockerJson(path, text, contextSchema).Endpoints?.docker;
+  if (!docker?.Host)
+    throw invalid(selectedBy, `${path} has no Docker endpoint; recreate the context`);
+  const dir = join(store, "tls", id, "docker");
+  return {
+    address: docker.Host,
+    selectedBy,
+    loadTls: () => ({
+      ...loadTls(selectedBy, dir, { needsCa: false }),
+      rejectUnauthorized: docker.SkipTLSVerify !== true,
+    }),
+  };
+}
+
+function certificateDir(env: Env): string {
+  if (env["DOCKER_CERT_PATH"]) return env["DOCKER_CERT_PATH"];
+  const dir = dockerConfigDir(env);
+  // Version 0.2.0 read ~/.docker regardless of DOCKER_CONFIG.
+  const home = dockerConfigDir({ HOME: env["HOME"] });
+  return !existsSync(join(dir, "cert.pem")) && existsSync(join(home, "cert.pem")) ? home : dir;
+}
+
+/** The API accepts TCP connections only with mutual TLS, so a client certificate is always required. */
+function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }): TlsOptions {
+  const read = (file: string) => {
+    const text = readOptionalFile(join(dir, file));
+    if (text !== undefined) return text;
+    const hint = needsCa ? "Set DOCKER_CERT_PATH" : "Add ca, cert and key to the context";
+    throw invalid(
+      subject,
+      `a TCP endpoint requires a client certificate, and ${join(dir, file)} does not exist. ${hint} (see "shoal help security"), or pass --socket ${DEFAULT_SOCKET} for this host`,
+    );
+  };
+  const ca = needsCa ? read("ca.pem") : readOptionalFile(join(dir, "ca.pem"));
+  const identity = { cert: read("cert.pem"), key: read("key.pem") };
+  return { ...(ca === undefined ? {} : { ca }), ...identity, rejectUnauthorized: true };
+}
+
+function parseTarget(selection: Selection, shoalSocket: string): Target {
+  const address = selection.address.trim();
+  if (address.startsWith("unix://")) {
+    return { type: "unix", path: address.slice("unix://".length) || DEFAULT_ENGINE };
+  }
+  const ssh = parseSshTarget(address, shoalSocket);
+  if (ssh) return ssh;
+  const match = address === "" ? null : TCP_ADDRESS.exec(address);
+  const port = Number(match?.[3] ?? DEFAULT_PORT);
+  if (!match || port < 1 || port > 65_535) {
+    throw invalid(
+      `the address ${JSON.stringify(address)} of ${selection.selectedBy}`,
+      "unix://<path>, tcp://<host>:<port> and ssh://<user>@<host>:<port> are possible",
+    );
+  }
+  return { type: "tcp", host: match[1] || match[2] || "localhost", port, tls: selection.loadTls() };
+}
+
+function realPath(path: string): string {
+  return existsSync(path) ? realpathSync(path) : resolve(path);
+}
+
+function invalid(subject: string, reason: string): ClusterError {
+  return new ClusterError("invalid-argument", `Cannot use ${subject}: ${reason}`);
+}
