@@ -16,6 +16,7 @@ import { journalRoutes } from "./journal.ts";
 import { logRoutes } from "./logs.ts";
 import { networkRoutes } from "./networks.ts";
 import { nodeRoutes } from "./nodes.ts";
+import { ownResponses } from "./own-responses.ts";
 import { SLOTS_PATH, STACKS_PATH } from "./paths.ts";
 import { pictureRoutes } from "./picture.ts";
 import { programRoutes } from "./program.ts";
@@ -36,6 +37,7 @@ export function createApp(
   context: ApiContext = createContext(ports),
 ): Hono {
   return createRouted(context, (app) => {
+    app.route("/", ownResponses(context));
     app.route("/swarm", swarmRoutes(context));
     app.route("/nodes", nodeRoutes(context));
     app.route("/services", serviceRoutes(context));

@@ -6,12 +6,10 @@
  */
 import { Hono } from "hono";
 import { newId } from "../../core/ids.ts";
-import { ClusterError } from "../../core/errors.ts";
 import type { Secret, SecretSpec } from "../../core/objects/secret.ts";
-import { STACK_LABEL } from "../../core/objects/stack.ts";
 import { openSecret, sealSecret } from "../sealing/vault.ts";
 import { readBody } from "../specs/body.ts";
-import { isOwnStack } from "./caller.ts";
+import { ownView } from "./own.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { checkDataSpec, type DataKind, decodeBase64 } from "../specs/data-spec.ts";
 import {
@@ -35,7 +33,7 @@ export function dataRoutes(context: ApiContext, of: DataKind): Hono {
   app.get("/", async (c) => {
     const filters = parseFilters(c.req.query("filters"), FILTERS);
     const found = await ports.read((view) =>
-      of.list(view).filter((one) => isOwn(one) && matches(one, filters)),
+      of.list(ownView(view)).filter((one) => matches(one, filters)),
     );
     return c.json(found.map((one) => of.render(one)));
   });
@@ -54,17 +52,14 @@ export function dataRoutes(context: ApiContext, of: DataKind): Hono {
   });
 
   app.get("/:id", async (c) => {
-    const found = await ports.read((view) => of.find(view, c.req.param("id")));
-    if (!isOwn(found)) {
-      throw new ClusterError("forbidden", `${kind} ${found.spec.Name} is of none of your stacks`);
-    }
+    const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
     return c.json(of.render(found));
   });
 
   app.post("/:id/update", async (c) => {
     const version = parseVersion(kind, c.req.query("version"));
     const given = await readBody(c, dataSpecSchema);
-    const found = await ports.read((view) => of.find(view, c.req.param("id")));
+    const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
     const isOtherData =
       given.Data !== undefined &&
       decodeBase64(given.Data).compare(
@@ -82,7 +77,7 @@ export function dataRoutes(context: ApiContext, of: DataKind): Hono {
 
   app.delete("/:id", async (c) => {
     const found = await ports.read((view) => {
-      const one = of.find(view, c.req.param("id"));
+      const one = of.find(ownView(view), c.req.param("id"));
       const users = view.services().filter((service) => of.idsUsedBy(service).includes(one.id));
       if (users.length === 0) return one;
       const names = users.map((service) => service.spec.Name).join(", ");
@@ -96,11 +91,6 @@ export function dataRoutes(context: ApiContext, of: DataKind): Hono {
     return c.body(null, 204);
   });
   return app;
-}
-
-/** Configs show what is in them. */
-function isOwn({ spec }: Secret): boolean {
-  return isOwnStack(spec.Labels?.[STACK_LABEL]);
 }
 
 function matches(one: Secret, filters: Filters): boolean {

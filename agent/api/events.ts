@@ -11,6 +11,9 @@ import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { ClusterError } from "../../core/errors.ts";
 import { type EngineStream, openEngineStream } from "../logs/engine-stream.ts";
 import type { ClusterEvent } from "../manager/cluster-events.ts";
+import { isLimited } from "../specs/access.ts";
+import { currentCaller } from "./caller.ts";
+import { isVisibleEvent, visibleEngineEvents } from "./own-containers.ts";
 import type { ApiContext } from "./context.ts";
 import { type Filters, parseAnyFilters } from "../specs/filters.ts";
 
@@ -54,6 +57,10 @@ export function eventRoutes(context: ApiContext): Hono {
       openCount -= 1;
       throw error;
     }
+    const caller = currentCaller();
+    if (caller && isLimited(caller) && engine.status === 200) {
+      engine = visibleEngineEvents(ports, caller, engine);
+    }
     const { contentType } = engine;
     const headers: Record<string, string> = contentType ? { "Content-Type": contentType } : {};
     const onEnd = () => {
@@ -69,7 +76,8 @@ export function eventRoutes(context: ApiContext): Hono {
             onEnd,
             past: ports.clusterEvents.past().filter(isSince(c.req.query("since"), ports.nowMs())),
             listen: (handler) => ports.clusterEvents.listen(handler),
-            includes: (event) => isUntil(event) && matches(event, filters),
+            includes: (event) =>
+              isUntil(event) && matches(event, filters) && isVisibleEvent(event, caller?.stacks),
             mark: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
           })
         : mergedBody({

@@ -4,25 +4,29 @@
  *
  * Working in a container (exec, attach, cp, a forwarded port) is as good as being what runs there. So it is for
  * containers of the cluster's tasks only, of their stacks, that have no hold on their hosts; and a program that they
- * start there gets no more rights than the container has. Who has some stacks looks into containers of these alone.
+ * start there gets no more rights than the container has. Reads are limited to the same containers, and
+ * any other container is reported as not found.
  */
 import type { RequestHead } from "../../net/http/framing.ts";
-import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { createRecent } from "../host/recent.ts";
 import type { ApiPorts } from "../node/ports.ts";
 import { hostReachOf } from "../specs/host-reach.ts";
-import { type Caller, isAtLeast, isLimited, isOfStacks, refusalFor } from "../specs/access.ts";
+import { type Access, type Caller, isAtLeast, isLimited, refusalFor } from "../specs/access.ts";
 import { type ContainerCall, containerCall, targetOf, withTarget } from "./container-calls.ts";
 import { findById, findByName, type FoundContainer } from "./find-container.ts";
-import { routedPath } from "./paths.ts";
+import { ownView } from "./own.ts";
+import { routedPath, type UpstreamName, upstreamOf } from "./paths.ts";
 import { readExecId } from "./reach.ts";
-import { accessNeeded, isForAllStacks } from "./route-access.ts";
+import { accessNeeded } from "./route-access.ts";
 import type { FrontUpstreams, Refusal, Route } from "./serve-client.ts";
 import type { Visits } from "./visits.ts";
 
 /** How many programs that such users have made, and not yet forgotten, are remembered: those made last. */
 const EXECS_MAX = 10_000;
+
+/** Inspections of the local engine's own objects. `docker inspect NAME` tries each kind until one is not a 404. */
+const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))$/;
 
 type Choose = NonNullable<FrontUpstreams["choose"]>;
 
@@ -58,14 +62,15 @@ export function createLimits(
   ): Promise<Refusal | Route> => {
     const [request, client, , readBody] = args;
     if (call.kind === "exec") {
-      if (execs.get(call.ref) === caller.name) return pass(undefined, call, args);
-      return { status: 404, message: `No such exec instance of yours: ${call.ref}` };
+      if (execs.get(call.ref) === JSON.stringify(caller)) return pass(undefined, call, args);
+      return { status: 404, message: `No such exec instance: ${call.ref}` };
     }
     const place = ports?.node.logs.readLocal((view) => placeOf(view, call.ref, caller, isLook));
-    if (!place || "refusal" in place) return forbid(caller, request, place?.refusal);
+    if (!place) return noSuchContainer(call.ref);
+    if ("status" in place) return place;
     const isExec = call.rest === "/exec";
     if (isExec) {
-      const refusal = await refuseRights(caller, request, readBody);
+      const refusal = await refuseRights(caller, readBody);
       if (refusal) return refusal;
     }
     const entry = ports?.visits({ method: request.method, call, client }, place.found);
@@ -76,7 +81,7 @@ export function createLimits(
       ...way,
       watch: (upstream) => {
         way.watch?.(upstream);
-        readExecId(upstream, (id) => execs.set(id, caller.name));
+        readExecId(upstream, (id) => execs.set(id, JSON.stringify(caller)));
       },
     };
   };
@@ -87,61 +92,61 @@ export function createLimits(
     const choose: Choose = (...args) => {
       const [request] = args;
       const needed = accessNeeded(request);
-      if (!isAtLeast(caller.access, needed)) {
-        return Promise.resolve({
-          status: 403,
-          message: refusalFor(caller, whatOf(request), needed),
-        });
-      }
-      if (caller.stacks && isForAllStacks(request.target)) {
-        const why = "which is not for some stacks alone";
-        return Promise.resolve(forbid(caller, request, why));
-      }
+      if (!isAtLeast(caller.access, needed))
+        return Promise.resolve(refuseRoute(caller, request, needed));
       const call = containerCall(request.method, request.target);
-      const isLook = needed === "look";
-      if (!call || (isLook && !caller.stacks)) return upstreams.choose?.(...args);
-      return work(caller, call, args, isLook);
+      if (call) return work(caller, call, args, needed === "look");
+      return Promise.resolve(filteringUpstream(request));
     };
     return { ...named, choose };
   };
 }
 
-function whatOf({ method, target }: RequestHead): string {
-  return `"${method} ${routedPath(target)}"`;
+/** The engine does not know the caller, so only registry lookups go to it unfiltered. */
+function filteringUpstream({ method, target }: RequestHead): UpstreamName {
+  if (routedPath(target).startsWith("/distribution/")) return "engine";
+  return upstreamOf(method, target, true) === "streams" ? "streams" : "inner";
 }
 
-function forbid(caller: Caller, request: RequestHead, why?: string): Refusal {
-  const what = `${whatOf(request)}${why === undefined ? "" : `, ${why},`}`;
-  return { status: 403, message: refusalFor(caller, what, "all") };
+function refuseRoute(caller: Caller, { method, target }: RequestHead, needed: Access): Refusal {
+  const path = routedPath(target);
+  const match = method === "GET" ? ENGINE_INSPECTION.exec(path) : null;
+  if (!match) return forbid(caller, `${method} ${path}`, needed);
+  const [kind, name] = [match[1] ?? match[3], match[2] ?? match[4]];
+  return {
+    status: 404,
+    message: `No such ${kind}: ${name}: the ${caller.access} role cannot see a host's ${kind}s`,
+  };
 }
 
-/** Undefined for a container that is none of the cluster's tasks. */
+function forbid(caller: Caller, action: string, needed: Access): Refusal {
+  return { status: 403, message: refusalFor(caller, action, needed) };
+}
+
+function noSuchContainer(ref: string, hint?: string): Refusal {
+  return { status: 404, message: `No such container: ${ref}${hint ? `: ${hint}` : ""}` };
+}
+
+/** Finds the container among the tasks that the caller can see. */
 function placeOf(
-  view: ClusterView,
+  all: ClusterView,
   ref: string,
-  { stacks }: Caller,
+  caller: Caller,
   isLook: boolean,
-): { found: FoundContainer } | { refusal: string } {
+): { found: FoundContainer } | Refusal {
+  const view = ownView(all, caller.stacks);
   const finding = findByName(view, ref) ?? findById(view, ref);
-  if (!finding) return { refusal: "where no task of the cluster runs" };
-  if ("hint" in finding) return { refusal: `where no task of the cluster runs (${finding.hint})` };
-  const { found } = finding;
-  const task = view.task(found.taskId);
-  if (!task) return { refusal: "where no task of the cluster runs" };
-  const reach = isLook ? undefined : hostReachOf(view, task.spec);
-  if (reach !== undefined) {
-    return { refusal: `in a container with a hold on its host (${reach})` };
-  }
-  const stack = task.serviceLabels[STACK_LABEL];
-  return isOfStacks(stack, stacks)
-    ? { found }
-    : { refusal: `in a container of ${stack ?? "no stack"}` };
+  if (!finding || "hint" in finding) return noSuchContainer(ref, finding?.hint);
+  const task = view.task(finding.found.taskId);
+  if (!task) return noSuchContainer(ref);
+  const reach = isLook ? undefined : hostReachOf(all, task.spec);
+  if (reach === undefined) return finding;
+  return forbid(caller, `entering a container with host access (${reach})`, "all");
 }
 
 /** `docker exec --privileged` is root on the host. */
 async function refuseRights(
   caller: Caller,
-  request: RequestHead,
   readBody: () => Promise<string | undefined>,
 ): Promise<Refusal | undefined> {
   const body = await readBody();
@@ -162,5 +167,5 @@ async function refuseRights(
   const isPrivileged = Object.entries(asked ?? {}).some(
     ([name, value]) => name.toLowerCase() === "privileged" && Boolean(value),
   );
-  return isPrivileged ? forbid(caller, request, "with all privileges") : undefined;
+  return isPrivileged ? forbid(caller, "a privileged exec", "all") : undefined;
 }

@@ -6,13 +6,40 @@ import { ClusterError } from "../../core/errors.ts";
 import type { Labels } from "../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
+import type { TaskSpec } from "../../core/objects/task.ts";
 import type { StoreAction, TableName } from "../../core/store/action.ts";
-import { configIdsOf, networkIdsOf, secretIdsOf } from "../../core/store/claims.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { hostReachOf, volumesOf } from "../specs/host-reach.ts";
+import { hostReachOf } from "../specs/host-reach.ts";
 import { withWords } from "../specs/render.ts";
 import { diffFields, type FieldChange } from "../stacks/diff.ts";
-import { type Access, type Caller, isAtLeast, refusalFor } from "../specs/access.ts";
+import {
+  type Access,
+  type Caller,
+  isAtLeast,
+  isOfStacks,
+  refusalFor,
+  scopeRefusalFor,
+} from "../specs/access.ts";
+import { foreignUseProblem, reservedNameProblem, type Scope } from "./stack-ownership.ts";
+
+/** Lists whose order has no meaning. The Docker CLI sorts some of them on every update. */
+const UNORDERED: ReadonlySet<string> = new Set([
+  "Mounts",
+  "Ulimits",
+  "Secrets",
+  "Configs",
+  "Ports",
+  "Networks",
+  "CapabilityAdd",
+  "CapabilityDrop",
+  "Constraints",
+]);
+const DOING: Record<StoreAction["type"], string> = {
+  create: "creating",
+  update: "updating",
+  remove: "removing",
+  "task-status": "updating",
+};
 
 /** What is no more than another number of the same tasks, or the same tasks anew. */
 const RUN_FIELDS =
@@ -36,26 +63,35 @@ export function refuseBeyond(
   actions: readonly StoreAction[],
   caller: Caller,
 ): void {
-  const steps = actions.map((action) => stepOf(view, action));
-  for (const step of steps) {
+  const scope = caller.stacks && { view, actions, stacks: caller.stacks };
+  for (const step of actions.map((action) => stepOf(view, action))) {
     const { type, table, name, service } = step;
-    const what = `to ${type} ${table} ${name}`;
-    const refuseBelow = (needed: Access, why = "") => {
+    const kind = service ? kindOf(service) : "change";
+    const action = `${kind === "rollback" ? "rolling back" : DOING[type]} ${table} ${name}`;
+    const requireRole = (needed: Access, detail = "") => {
       if (isAtLeast(caller.access, needed)) return;
-      throw new ClusterError("forbidden", refusalFor(caller, `${what}${why}`, needed));
+      throw new ClusterError("forbidden", refusalFor(caller, `${action}${detail}`, needed));
     };
-    const isRun = service !== undefined && isRunOnly(service);
-    if (isRun) refuseBelow("run");
-    else refuseBelow(table === "cluster" || type === "task-status" ? "all" : "steer");
-    const why = caller.stacks && foreignPart(view, actions, step, caller.stacks, isRun);
-    if (why !== undefined) {
+    if (kind !== "change") requireRole("run");
+    else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
+    // A rollback is checked only for what it brings back: the current spec was accepted from someone entitled to it.
+    const kept = kind === "rollback" ? service?.before?.spec : undefined;
+    const checked = kind === "scale" ? undefined : service?.spec;
+    const problem =
+      scope && (ownerProblem(scope, step) ?? (checked && foreignUseProblem(scope, checked, kept)));
+    if (problem !== undefined) {
       throw new ClusterError(
         "forbidden",
-        `The certificate of "${caller.name}" is for stacks ${caller.stacks?.join(", ")} only: it does not let you ${what.slice(3)}, since ${why}`,
+        scopeRefusalFor(caller, `cannot ${type} ${table} ${name}: ${problem}`),
       );
     }
-    const reach = service && !isRun && hostReachOf(view, service.spec.TaskTemplate);
-    if (reach) refuseBelow("all", `, whose containers get a hold on their hosts by ${reach},`);
+    const reach =
+      checked &&
+      hostReachOf(
+        view,
+        kept ? addedTo(kept.TaskTemplate, checked.TaskTemplate) : checked.TaskTemplate,
+      );
+    if (reach) requireRole("all", ` with host access (${reach})`);
   }
 }
 
@@ -92,61 +128,72 @@ function objectOf(view: ClusterView, table: TableName, id: string): Named | unde
   return table === "stack" || table === "node" ? view[table](id) : undefined;
 }
 
-/** Also the way back to the spec before: somebody who might has wanted it. */
-function isRunOnly({ before, spec }: NonNullable<Step["service"]>): boolean {
-  if (!before || before.spec === spec) return false;
+/** `scale` includes restarts. `rollback` restores the previous spec. The run role may do both. */
+function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
+  if (!before || before.spec === spec) return "change";
+  if (changesOf(before.spec, spec).every(({ path }) => RUN_FIELDS.test(path))) return "scale";
   const { previousSpec } = before;
-  const isUndo = previousSpec !== undefined && changesOf(previousSpec, spec).length === 0;
-  return isUndo || changesOf(before.spec, spec).every(({ path }) => RUN_FIELDS.test(path));
+  return previousSpec && changesOf(previousSpec, spec).length === 0 ? "rollback" : "change";
 }
 
-/** A client sends back what it was shown: with words that its user never wrote. */
+/** Clients send back the spec that they were shown, with defaults filled in and lists reordered. */
 function changesOf(from: ServiceSpec, to: ServiceSpec): FieldChange[] {
-  return diffFields(withWords(from), withWords(to));
+  return diffFields(normalized(withWords(from)), normalized(withWords(to)));
 }
 
-/**
- * What of the change belongs to none of these stacks: the object, or what a service uses. One that mounts another
- * stack's secret or volume would show it. Networks of no stack are there for everybody.
- */
-function foreignPart(
-  view: ClusterView,
-  actions: readonly StoreAction[],
-  { table, before, after, service }: Step,
-  stacks: readonly string[],
-  isRun: boolean,
-): string | undefined {
-  for (const one of [before, after]) {
-    const stack = one && stackOf(table, one);
-    if (one && stack === undefined) return "it belongs to no stack";
-    if (stack !== undefined && !stacks.includes(stack)) return `it belongs to ${stack}`;
+/** Sorts keys and unordered lists, and drops the `false` and `null` fields that Go clients omit. */
+function normalized(value: unknown, field = ""): unknown {
+  if (Array.isArray(value)) {
+    const items = value.map((item) => normalized(item));
+    if (!UNORDERED.has(field)) return items;
+    return items.toSorted((one, other) => (JSON.stringify(one) < JSON.stringify(other) ? -1 : 1));
   }
-  if (!before && !after) return "it belongs to no stack";
-  if (!service || isRun) return undefined;
-  const { spec } = service;
-  const uses: [TableName, string][] = [
-    ...networkIdsOf(spec).map((id): [TableName, string] => ["network", id]),
-    ...secretIdsOf(spec.TaskTemplate).map((id): [TableName, string] => ["secret", id]),
-    ...configIdsOf(spec.TaskTemplate).map((id): [TableName, string] => ["config", id]),
-  ];
-  for (const [kind, id] of uses) {
-    const made = actions.find((one) => one.type === "create" && one.object.id === id);
-    const used = made?.type === "create" ? (made.object as Named) : objectOf(view, kind, id);
-    const stack = used && stackOf(kind, used);
-    if (kind === "network" && stack === undefined) continue;
-    if (stack === undefined || !stacks.includes(stack)) {
-      return `it uses ${kind} ${used?.spec?.Name ?? id}, which belongs to ${stack ?? "no stack"}`;
-    }
-  }
-  const volume = volumesOf(spec.TaskTemplate).find(
-    (name) => !stacks.some((stack) => name.startsWith(`${stack}_`)),
+  if (typeof value !== "object" || value === null) return value;
+  return Object.fromEntries(
+    Object.entries(value)
+      .filter(([, one]) => one !== false && one !== null)
+      .toSorted(([one], [other]) => (one < other ? -1 : 1))
+      .map(([key, one]) => [key, normalized(one, key)]),
   );
-  return volume === undefined
-    ? undefined
-    : `it uses volume ${volume}: theirs have names such as ${stacks[0]}_data`;
+}
+
+/** Returns `to` reduced to the settings that `from` does not have. */
+function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
+  const isSame = (one: unknown, other: unknown, field = "") =>
+    Bun.deepEquals(normalized(one, field), normalized(other, field));
+  const fields = <T extends object>(old: T | undefined, next: T | undefined) =>
+    Object.fromEntries(
+      Object.entries(next ?? {}).filter(
+        ([key, value]) => !isSame(old?.[key as keyof T], value, key),
+      ),
+    );
+  const items = <T>(old: readonly T[] = [], next: readonly T[] = []) =>
+    next.filter((item) => !old.some((other) => isSame(other, item)));
+  const [old, next] = [from.ContainerSpec, to.ContainerSpec];
+  return {
+    ...fields(from, to),
+    Networks: items(from.Networks, to.Networks),
+    ContainerSpec: {
+      ...fields(old, next),
+      Image: next.Image,
+      Mounts: items(old.Mounts, next.Mounts),
+      Privileges: fields(old.Privileges, next.Privileges),
+      EngineOptions: fields(old.EngineOptions, next.EngineOptions),
+    },
+  };
+}
+
+/** Returns why the object itself is outside the scope, before or after the change. */
+function ownerProblem(scope: Scope, { table, name, before, after }: Step): string | undefined {
+  const { stacks } = scope;
+  if (table === "node" || !after) return "this is unavailable to stack-scoped users";
+  if (before && !isOfStacks(stackOf(table, before), stacks)) return "it is not in your stacks";
+  if (!isOfStacks(stackOf(table, after), stacks)) {
+    return `its label ${STACK_LABEL} must name one of your stacks`;
+  }
+  return before || table === "stack" ? undefined : reservedNameProblem(scope, name);
 }
 
 function stackOf(table: TableName, { spec }: Named): string | undefined {
-  if (table === "stack") return spec?.Name;
-  return table === "node" ? undefined : spec?.Labels?.[STACK_LABEL];
+  return table === "stack" ? spec?.Name : spec?.Labels?.[STACK_LABEL];
 }

@@ -42,6 +42,7 @@ import {
   refusePredefinedName,
 } from "../specs/network-plan.ts";
 import { renderNetworkServices, renderPeers } from "./network-members.ts";
+import { isVisibleNetwork } from "./own.ts";
 import { passOn } from "./pass-on.ts";
 import { splitVersion, versionPrefix } from "./paths.ts";
 import { pruneNetworks } from "./prune-networks.ts";
@@ -92,7 +93,7 @@ export function networkRoutes(context: ApiContext): Hono {
     const text = await c.req.text();
     const request = parseBody(text, networkCreateSchema);
     if (!isClusterNetwork(request)) {
-      refuseLimited("to make a network of this host alone");
+      refuseLimited("creating a local network");
       const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
       if (taken && !taken.predefined) throw nameTaken(request.Name);
       const answer = await forward(context, c, "/networks/create", text);
@@ -151,7 +152,7 @@ export function networkRoutes(context: ApiContext): Hono {
   app.delete("/:id", async (c) => {
     const found = await findAny(context, c.req.param("id"), "");
     if (found.type === "local") {
-      refuseLimited("to remove a network of this host alone");
+      refuseLimited("removing a local network");
       // Without a manager's word a bridge of the cluster must not go from under its containers.
       if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
       await refuseConfigInUse(context, found.network);
@@ -236,7 +237,9 @@ async function findAny(context: ApiContext, ref: string, scope: string): Promise
   } else if (!candidates.some(({ ids, name }) => name === ref || ids.includes(ref))) {
     candidates.push(...(await clusterNetworksOfWorker(context, ref, local)));
   }
-  return choose(candidates, ref);
+  const isVisible = ({ found }: Candidate) =>
+    isVisibleNetwork(found.type === "local" ? found.network.Labels : found.network.spec.Labels);
+  return choose(candidates.filter(isVisible), ref);
 }
 
 /** @throws {ClusterError} not-found, invalid-argument when ambiguous */

@@ -118,16 +118,6 @@ export const ROUTE_ACCESS: Readonly<Record<string, Access>> = {
   "GET /distribution/:name/json": "steer",
 };
 
-/**
- * Of these calls the answers are whole, or the engine's own: who has access to some stacks alone gets none. All others
- * leave out what is of other stacks (own.ts).
- */
-const FOR_ALL_STACKS: ReadonlySet<string> = new Set(["/events", "/containers/json"]);
-
-export function isForAllStacks(target: string): boolean {
-  return FOR_ALL_STACKS.has(routedPath(target));
-}
-
 const PATTERNS = Object.entries(ROUTE_ACCESS).map(([route, access]) => {
   const [method = "", path = ""] = route.split(" ");
   // Names of images have slashes.

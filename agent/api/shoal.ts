@@ -11,6 +11,8 @@ import { vaultStatus } from "../sealing/data-keys.ts";
 import { currentCaller } from "./caller.ts";
 import type { ApiContext } from "./context.ts";
 import { whyReport } from "./why.ts";
+import { foreignNames, ownConnections, ownMetrics, ownNetReport, redact } from "./own-responses.ts";
+import { isVisibleNetwork } from "./own.ts";
 import { OPENAPI } from "./openapi.ts";
 import { listenerNotes, meshPortsOf } from "./why-network.ts";
 
@@ -122,6 +124,13 @@ export function shoalRoutes(context: ApiContext): Hono {
     const ref = c.req.param("ref");
     const { report, published } = await ports.read((view) => {
       const found = whyReport(view, ref, ports.nowMs());
+      // The scheduler names the tasks that hold a node's ports and resources.
+      const foreign = foreignNames(view);
+      for (const reason of found.pending
+        .flatMap(({ nodes }) => nodes)
+        .flatMap(({ reasons }) => reasons)) {
+        reason.text = redact(reason.text, foreign);
+      }
       const service = found.kind === "service" ? view.service(found.id) : undefined;
       return { report: found, published: service ? meshPortsOf(service) : [] };
     });
@@ -145,20 +154,22 @@ export function shoalRoutes(context: ApiContext): Hono {
 
   app.get("/v1/net/doctor", async (c) => {
     const node = c.req.query("node");
-    return c.json(await ports.netDoctor(node ? { node } : {}));
+    return c.json(await ownNetReport(context, await ports.netDoctor(node ? { node } : {})));
   });
 
   app.get("/v1/net/use", async (c) => {
     const networks = await ports.read((view) =>
-      [...openAddressPools(view).values()].map((pool) => ({
-        id: pool.network.id,
-        name: pool.network.spec.Name,
-        subnet: pool.network.subnet ?? "",
-        addresses: poolSize(pool),
-        free: freeCount(pool),
-      })),
+      [...openAddressPools(view).values()]
+        .filter(({ network }) => isVisibleNetwork(network.spec.Labels))
+        .map((pool) => ({
+          id: pool.network.id,
+          name: pool.network.spec.Name,
+          subnet: pool.network.subnet ?? "",
+          addresses: poolSize(pool),
+          free: freeCount(pool),
+        })),
     );
-    const nodes = await orError(() => ports.connections());
+    const nodes = await orError(async () => ownConnections(context, await ports.connections()));
     return c.json({
       networks,
       nodes: "value" in nodes ? nodes.value : [],
@@ -168,7 +179,7 @@ export function shoalRoutes(context: ApiContext): Hono {
 
   app.get("/v1/metrics", async (c) => {
     c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-    return c.body(await ports.metrics());
+    return c.body(ownMetrics(context, await ports.metrics()));
   });
 
   app.get("/v1/openapi.json", (c) => c.json(OPENAPI));

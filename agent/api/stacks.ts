@@ -18,7 +18,8 @@ import { planStack, type StackPlan, type StackWish } from "../stacks/plan.ts";
 import { type StackState, stackStatus } from "../stacks/status.ts";
 import { decodeText, NO_TEXT } from "../stacks/text-file.ts";
 import { parseBody } from "../specs/body.ts";
-import { isOwnStack } from "./caller.ts";
+import { scopeRefusalFor } from "../specs/access.ts";
+import { currentCaller, isOwnStack } from "./caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { goTime, parseFlag } from "../specs/go-values.ts";
 import { pinImage } from "./pin-image.ts";
@@ -73,7 +74,13 @@ export function stackRoutes(context: ApiContext): Hono {
 
   app.use("/:name/*", async (c, next) => {
     const name = c.req.param("name");
-    if (!isOwnStack(name)) throw new ClusterError("forbidden", `stack ${name} is none of yours`);
+    const caller = currentCaller();
+    if (caller && !isOwnStack(name)) {
+      throw new ClusterError(
+        "forbidden",
+        scopeRefusalFor(caller, `you cannot access stack ${name}`),
+      );
+    }
     await next();
   });
 

@@ -21,7 +21,7 @@ import { goTime } from "../specs/go-values.ts";
 import { nodeName } from "../specs/lookup.ts";
 import { partedNetworks } from "../specs/parted-networks.ts";
 import { findByPlace } from "./find-container.ts";
-import { findOwnService, findOwnTask } from "./own.ts";
+import { findOwnService, findOwnTask, ownView } from "./own.ts";
 import { delayOf, silenceOf, silentHostNotes, silentHostOf } from "./why-host.ts";
 
 export type WhyReport = {
@@ -102,7 +102,7 @@ function serviceOrTask(
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
   }
   try {
-    return { task: findOwnTask(view, findByPlace(view, ref)?.id ?? ref) };
+    return { task: findOwnTask(view, findByPlace(ownView(view), ref)?.id ?? ref) };
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
     throw new ClusterError(

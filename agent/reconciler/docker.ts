@@ -11,6 +11,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { apiPrefix } from "../host/engine-api.ts";
 import { firewallProblem } from "../host/engine-firewall.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
+import { checkVolumeOwner } from "./volume-owner.ts";
 import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
 import { decodeRegistryAuth } from "./registry-auth.ts";
 import { createPullProgress, type FailedLine, failureIn, type PullLine } from "./pull-progress.ts";
@@ -189,6 +190,7 @@ export function createDocker(
       );
       // dockerode keeps the answer to itself.
       const volume = await call("inspect volume", () => engine.getVolume(body.Name).inspect());
+      checkVolumeOwner(body, volume.Labels);
       return volume.Options ?? {};
     },
     listNetworks: async (label) => {

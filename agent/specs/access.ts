@@ -12,7 +12,7 @@ export type Caller = {
   stacks?: readonly string[];
 };
 
-/** What each access lets do, in refusals and in the console. */
+/** What each access lets do, in the console. */
 export const ACCESS_WORDS: Record<Access, string> = {
   look: "look",
   run: "look, scale, restart and undo",
@@ -34,7 +34,13 @@ export function isOfStacks(stack: string | undefined, stacks: Caller["stacks"]):
   return stacks === undefined || (stack !== undefined && stacks.includes(stack));
 }
 
-/** Why they may not, and who might. `what`: `"DELETE /services/web"` */
-export function refusalFor({ name, access }: Caller, what: string, needed: Access): string {
-  return `The certificate of "${name}" lets you ${ACCESS_WORDS[access]}: ${what} takes one of --access ${needed} (shoal help security)`;
+/** Returns the message for a request that needs a higher role. `action`: `creating service web` */
+export function refusalFor({ name, access }: Caller, action: string, needed: Access): string {
+  const role = needed === "all" ? "full access" : `the ${needed} role`;
+  return `Permission denied: ${action} requires ${role} (--access ${needed}). User "${name}" has the ${access} role; see "shoal help security"`;
+}
+
+/** Returns the message for a request that leaves the caller's stacks. */
+export function scopeRefusalFor({ name, stacks = [] }: Caller, problem: string): string {
+  return `Permission denied: ${problem}. User "${name}" is limited to ${stacks.length === 1 ? "stack" : "stacks"} ${stacks.join(", ")}`;
 }

@@ -58,6 +58,18 @@ const HARMLESS_OPTIONS: ReadonlySet<string> = new Set<keyof ContainerOptions>([
   "Shell",
   "PullPolicy",
 ]);
+const MOUNT_FIELDS = [
+  "Type",
+  "Source",
+  "Target",
+  "ReadOnly",
+  "Consistency",
+  "BindOptions",
+  "VolumeOptions",
+  "TmpfsOptions",
+  "ImageOptions",
+  "ClusterOptions",
+];
 type Mount = {
   Type?: string;
   Source?: string;
@@ -74,7 +86,7 @@ export function hostReachOf(
   if (onHost) return `the host's network ${view.network(onHost.Target)?.spec.Name}`;
   const { Mounts = [], EngineOptions = {}, Privileges = {}, ...fields } = spec.ContainerSpec;
   for (const mount of Mounts as Mount[]) {
-    const reach = mountReach(mount);
+    const reach = mountReach(mount) ?? unknownMountField(mount);
     if (reach !== undefined) return reach;
   }
   const privilege = Object.keys(Privileges).find((name) => name !== "NoNewPrivileges");
@@ -92,6 +104,18 @@ function mountReach({ Type, Source = "", VolumeOptions }: Mount): string | undef
   const isPlain = Type === "volume" && (Name === "" || Name === "local");
   if (isPlain && Object.keys(Options).length === 0 && !Source.startsWith("/")) return undefined;
   return `the ${Type ?? ""} mount of ${Source || "a volume with options"}`;
+}
+
+/** Mounts go to the engine as they are, and it ignores case: `type` would override the `Type` that was checked. */
+function unknownMountField(mount: Mount): string | undefined {
+  const { VolumeOptions } = mount;
+  const unknown = (object: object | undefined, known: readonly string[]) =>
+    Object.keys(object ?? {}).find((name) => !known.includes(name));
+  const name =
+    unknown(mount, MOUNT_FIELDS) ??
+    unknown(VolumeOptions, ["NoCopy", "Labels", "DriverConfig", "Subpath"]) ??
+    unknown(VolumeOptions?.DriverConfig, ["Name", "Options"]);
+  return name === undefined ? undefined : `the unknown mount field ${name}`;
 }
 
 /** Names of the volumes whose data are on one host alone: a task that goes to another one finds them empty. */

@@ -70,13 +70,13 @@ describeLab("the API over TLS", { hosts: 2 }, (made) => {
       return remote(`api/client-${user}`, "sh", "-c", command, `{version: "3.8", ${text}}`);
     };
     expect(await deploy("bob", "shop", file)).toMatchObject({ code: 0 });
-    expect((await deploy("bob", "bank", file)).stderr).toContain("it belongs to bank");
+    expect((await deploy("bob", "bank", file)).stderr).toContain("must name one of your stacks");
     const bound = file.replace("}}", ', volumes: ["/:/host"]}}');
     expect((await deploy("bob", "shop", bound)).stderr).toContain("--access all");
     await waitFor("the task", async () => (await docker("service ls")).includes("1/1"));
     expect(await as("bob", ...words("exec shop_db.1 echo inside"))).toBe("inside");
     expect(await as("bob", ...words("exec --privileged shop_db.1 true"))).toContain("--access all");
-    expect(await as("bob", ...words("exec web.1 true"))).toContain("in a container of no stack");
+    expect(await as("bob", ...words("exec web.1 true"))).toContain("No such container: web.1");
     expect(await as("bob", ...words("run --rm lab:latest true"))).toContain("--access all");
     expect(await as("carol", ...words("service scale -d shop_db=2"))).toContain("scaled to 2");
     expect(await as("carol", ...words("service update -d --image lab:2 shop_db"))).toContain(

@@ -119,7 +119,7 @@ test("who may only look sees the cluster, and can do nothing and get no secrets"
   const service = cluster.ports.rows.serviceByName("web");
   const remove = await wall.call(`/services/${service?.id}/update?version=1`, post({}));
   expect(remove.status).toBe(403);
-  expect(await remove.text()).toContain("lets you look: ");
+  expect(await remove.text()).toContain("requires the run role");
   for (const path of [
     "/swarm",
     "/swarm/unlockkey",
@@ -143,7 +143,7 @@ test("who may run scales, restarts and undoes, and changes nothing else", async 
   const toImage = (spec: Spec) => void (spec.TaskTemplate.ContainerSpec.Image = "evil:1");
   const refusal = await change("carol", "web", toImage);
   expect(refusal).toContain("403");
-  expect(refusal).toContain("to update service web takes one of --access steer");
+  expect(refusal).toContain("updating service web requires the steer role");
   expect(await change("dave", "web", toImage)).toBe("200 ");
   expect(await change("carol", "web", () => undefined, "&rollback=previous")).toBe("200 ");
   expect(cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "").spec).toMatchObject({
@@ -210,11 +210,11 @@ test("who has some stacks changes and uses what is of these alone", async () => 
   for (const name of ["bank_db", "alone"]) {
     const theirs = cluster.ports.rows.serviceByName(name);
     const path = `/services/${theirs?.id}/update?version=${theirs?.version}`;
-    expect((await erin.call(path, post(theirs?.spec))).status).toBe(403);
-    expect((await erin.call(`/services/${name}`, { method: "DELETE" })).status).toBe(403);
+    expect((await erin.call(path, post(theirs?.spec))).status).toBe(404);
+    expect((await erin.call(`/services/${name}`, { method: "DELETE" })).status).toBe(404);
   }
   const take = (spec: Spec) => void (spec.Labels[STACK] = "bank");
-  expect(await change("erin", "web", take)).toContain("it belongs to bank");
+  expect(await change("erin", "web", take)).toContain("must name one of your stacks");
 
   const data = (Name: string, stack: string) => ({
     Name,
@@ -228,7 +228,9 @@ test("who has some stacks changes and uses what is of these alone", async () => 
     Labels: { [STACK]: "shop" },
     container: {
       Secrets: [{ SecretID, SecretName, File: { Name: "k", UID: "0", GID: "0", Mode: 292 } }],
-      Mounts: [{ Type: "volume", Source, Target: "/data" }],
+      Mounts: [
+        { Type: "volume", Source, Target: "/data", VolumeOptions: { Labels: { [STACK]: "shop" } } },
+      ],
     },
   });
   const create = async (set: Record<string, unknown>) =>
@@ -237,15 +239,17 @@ test("who has some stacks changes and uses what is of these alone", async () => 
   const own = (await erin.json("/secrets/create", post(data("shop_key", "shop")))) as {
     ID: string;
   };
-  expect(await create(use(own.ID, "shop_key", "bank_data"))).toContain("it uses volume bank_data");
+  expect(await create(use(own.ID, "shop_key", "bank_data"))).toContain(
+    "bank_data is reserved for another stack",
+  );
   expect(await create(use(own.ID, "shop_key", "shop_data"))).toContain('"ID"');
   await cluster.call("POST", "/configs/create", data("bank_conf", "bank"));
   expect(await erin.json("/configs")).toEqual([]);
-  expect((await erin.call("/configs/bank_conf")).status).toBe(403);
+  expect((await erin.call("/configs/bank_conf")).status).toBe(404);
   expect((await erin.call("/shoal/v1/stacks/bank")).status).toBe(403);
   const node = cluster.ports.rows.node("node12");
   const update = await erin.call(`/nodes/node12/update?version=${node?.version}`, post(node?.spec));
-  expect(await update.text()).toContain("it belongs to no stack");
+  expect(await update.text()).toContain("unavailable to stack-scoped users");
 });
 
 test("no answer to who has some stacks has anything of another", async () => {
@@ -279,7 +283,9 @@ test("no answer to who has some stacks has anything of another", async () => {
     // Of a stack whose name begins like theirs, and of none.
     { ...entry, type: "service", id: "gone", name: "shop_eu_web", stack: "shop_eu" },
     { ...entry, type: "secret", id: "gone", name: "shop_key", stack: "" },
-    { ...entry, text: "seen", type: "task", id: "gone", name: "shop_old.1" },
+    { ...entry, text: "seen", type: "task", id: "gone", name: "shop_old.1", stack: "shop" },
+    // Written by a version that recorded no stack: the name does not prove the owner.
+    { ...entry, type: "task", id: "gone", name: "shop_eu_old.1" },
   ];
   const refs: Record<string, string[]> = {
     services: ["bank_vault"],
@@ -311,7 +317,7 @@ test("no answer to who has some stacks has anything of another", async () => {
   cluster.ports.journal = async () => [{ ...entry, atMs: 7, type: "stack", id: "b", name: "bank" }];
   expect(await (await erin.call("/shoal/v1/journal/at/1m")).json()).toMatchObject({ beginMs: 7 });
   for (const path of ["/services/bank_vault/logs?stdout=1", "/tasks/bankvault1/logs?stdout=1"]) {
-    expect((await erin.call(path)).status).toBe(403);
+    expect((await erin.call(path)).status).toBe(404);
   }
   cluster.ports.journal = journal;
 });

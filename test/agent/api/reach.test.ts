@@ -219,7 +219,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   );
   expect(await statusOf("/containers/web.3/exec", "x".repeat(100_000))).toBe(400);
   // One that is no task's.
-  expect(await statusOf("/containers/mine/exec", {})).toBe(403);
+  expect(await statusOf("/containers/mine/exec", {})).toBe(404);
   // This node has a container of that name; meant is the task.
   const made = await bob.json("/containers/web.2/exec", { method: "POST", body: { Cmd: ["sh"] } });
   expect(made).toEqual({ Id: EXEC });
@@ -230,7 +230,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   const ContainerSpec = { ...task.spec.ContainerSpec, CapabilityAdd: ["CAP_SYS_ADMIN"] };
   lab.ports.put("task", { ...task, spec: { ...task.spec, ContainerSpec } });
   const refusal = bob.json("/containers/web.3/exec", { method: "POST", body: {} });
-  expect(refusal).rejects.toThrow("a hold on its host (the field CapabilityAdd)");
+  expect(refusal).rejects.toThrow("with host access (the field CapabilityAdd)");
   await refusal.catch(() => undefined);
   const { port } = program.address() as net.AddressInfo;
   const stream = await bob.hijack(`/shoal/v1/forward/web.1/${port}`);
@@ -242,12 +242,11 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   // Who has some stacks looks into their containers alone.
   const eve = apiOf("eve");
   const look = async (path: string) => (await eve.call(path)).status;
-  expect(await look("/containers/web.3/json")).toBe(403);
-  expect(await look(`/containers/${idOf("c")}/logs`)).toBe(403);
-  expect([await look("/containers/json"), await look("/events")]).toEqual([403, 403]);
+  expect(await look("/containers/web.3/json")).toBe(404);
+  expect(await look(`/containers/${idOf("c")}/logs`)).toBe(404);
   const Labels = { "com.docker.stack.namespace": "shop" };
   lab.ports.put("task", { ...task, serviceLabels: Labels });
-  expect(await eve.json("/containers/web.3/json")).toMatchObject({ by: "there" });
+  expect(await eve.json(`/containers/${idOf("c")}/json`)).toMatchObject({ by: "there" });
   lab.ports.put("task", task);
   await tls.close();
 });

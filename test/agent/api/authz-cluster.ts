@@ -1,0 +1,347 @@
+/**
+ * A manager behind the real TLS front, for authorization tests. It has the stacks `shop`, `shop_eu` and `bank`, the
+ * service `loner_web` in no stack, and the plain container `bystander`. Proposals are validated but not applied.
+ */
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { startTlsFront } from "../../../agent/api/front-tls.ts";
+import { createReach } from "../../../agent/api/reach.ts";
+import { createVisits } from "../../../agent/api/visits.ts";
+import { serveApp } from "../../../agent/api/inner-server.ts";
+import { createApp } from "../../../agent/api/app.ts";
+import { makeApiCertificates } from "../../../agent/cli/api-certs.ts";
+import { checkPools, checkServices } from "../../../agent/doctor/check-cluster.ts";
+import { error, makeReport } from "../../../agent/doctor/report.ts";
+import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
+import { renderMetrics } from "../../../agent/node/metrics.ts";
+import type { Access } from "../../../agent/specs/access.ts";
+import { createScratch } from "../../../agent/stacks/scratch.ts";
+import { type Task, taskName } from "../../../core/objects/task.ts";
+import { type FakeCluster, startFakeCluster } from "../ui/fake-cluster.ts";
+import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
+
+export const STACK = "com.docker.stack.namespace";
+/** Prefixes of the objects' names. `loner` is no stack. */
+export const OWNERS = ["shop", "shop_eu", "bank", "loner"] as const;
+export type Owner = (typeof OWNERS)[number];
+/** Matches every name, id and value of the fixture that does not belong to `shop`. */
+export const FOREIGN = /bank|shop_eu|loner|bystander/;
+export const EXEC_ID = "e".repeat(64);
+
+export type User = { name: string; role: Access; isScoped: boolean };
+/** Scoped users are limited to `shop`. */
+export const USERS: readonly User[] = [
+  ...(["look", "run", "steer"] as const).flatMap((role) => [
+    { name: role, role, isScoped: false },
+    { name: `${role}-shop`, role, isScoped: true },
+  ]),
+  { name: "all", role: "all", isScoped: false },
+];
+
+export type Reply = { status: number; text: string };
+export type AuthzCluster = {
+  cluster: FakeCluster;
+  routes: string[];
+  /** Requests that reached the engine, and proposals that reached the store. */
+  effects: string[];
+  /** A port on which the tasks listen. */
+  taskPort: number;
+  call(user: string, method: string, path: string, body?: unknown): Promise<Reply>;
+  /** Applies the proposals that are made while `change` runs. */
+  applying<T>(change: () => Promise<T>): Promise<T>;
+  stop(): Promise<void>;
+};
+
+export const labelsOf = (owner: string): Record<string, string> =>
+  owner === "loner" ? {} : { [STACK]: owner };
+
+export function stackBody(text = "services: {app: {image: app:1}}") {
+  return { Files: [{ Name: "compose.yaml", Text: text }], ResolveImage: "never", Prune: false };
+}
+
+export async function startAuthzCluster(): Promise<AuthzCluster> {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-authz-"));
+  const cluster = startFakeCluster();
+  const { ports } = cluster;
+  const events = createClusterEvents(() => ports.nowMs());
+  ports.onChanges((changes = []) => events.take(changes));
+  ports.clusterEvents = events;
+  ports.put(
+    "node",
+    makeNode("node2", "beta", { status: { state: "down", message: "", addr: "" } }),
+  );
+  for (const owner of OWNERS) await addObjects(cluster, owner);
+  addReports(cluster);
+
+  const effects: string[] = [];
+  const { propose } = ports;
+  const validate: typeof propose = async (actions) => {
+    const scratch = createScratch(ports.rows, ports.nowMs());
+    for (const action of actions) scratch.do(action);
+    effects.push("proposal");
+    return { index: ports.rows.index };
+  };
+  ports.propose = validate;
+
+  ports.engineSocket = join(dir, "engine.sock");
+  const engine = Bun.serve({
+    unix: ports.engineSocket,
+    fetch: (request) => {
+      const path = new URL(request.url).pathname.replace(/^\/v[\d.]+/, "");
+      if (path !== "/version") effects.push(`${request.method} ${path}`);
+      return engineResponse(cluster, path);
+    },
+  });
+  const app = createApp(ports);
+  const inner = serveApp(app, join(dir, "inner.sock"));
+  const task = Bun.listen({
+    hostname: "127.0.0.1",
+    port: 0,
+    socket: { open: (socket) => void socket.end(), data: () => undefined },
+  });
+
+  await makeCertificates(dir);
+  const visits = createVisits(() => ports.nowMs());
+  const server = join(dir, "server-127.0.0.1");
+  const front = await startTlsFront({
+    host: "127.0.0.1",
+    port: 0,
+    files: {
+      tlscacert: join(server, "ca.pem"),
+      tlscert: join(server, "cert.pem"),
+      tlskey: join(server, "key.pem"),
+    },
+    upstreams: {
+      innerSocketPath: join(dir, "inner.sock"),
+      engineSocket: ports.engineSocket,
+      isManager: () => true,
+      choose: createReach(ports, visits),
+    },
+    limits: { node: ports, visits },
+  });
+  return {
+    cluster,
+    effects,
+    taskPort: task.port,
+    routes: app.routes
+      .filter(({ method }) => method !== "ALL" && method !== "OPTIONS")
+      .map(({ method, path }) => `${method} ${path}`),
+    call: (user, method, path, body) =>
+      request(join(dir, `client-${user}`), front.port, { method, path, body }),
+    applying: async (change) => {
+      ports.propose = propose;
+      try {
+        return await change();
+      } finally {
+        ports.propose = validate;
+      }
+    },
+    stop: async () => {
+      await front.close();
+      task.stop(true);
+      await Promise.all([inner.stop(true), engine.stop(true), cluster.stop()]);
+      rmSync(dir, { recursive: true, force: true });
+    },
+  };
+}
+
+async function makeCertificates(dir: string): Promise<void> {
+  const { log } = console;
+  console.log = () => undefined;
+  await makeApiCertificates(dir, { host: ["127.0.0.1"], days: "30" });
+  for (const { name, role, isScoped } of USERS) {
+    await makeApiCertificates(dir, {
+      client: name,
+      days: "30",
+      access: role,
+      ...(isScoped ? { stack: ["shop"] } : {}),
+    });
+  }
+  console.log = log;
+}
+
+async function request(
+  certs: string,
+  port: number,
+  { method, path, body }: { method: string; path: string; body: unknown },
+): Promise<Reply> {
+  const [ca, cert, key] = ["ca", "cert", "key"].map((name) =>
+    readFileSync(join(certs, `${name}.pem`), "utf8"),
+  );
+  const response = await fetch(`https://127.0.0.1:${port}${path}`, {
+    method,
+    headers: { "content-type": "application/json" },
+    ...(body === undefined ? {} : { body: JSON.stringify(body) }),
+    tls: { ca, cert, key },
+    // A forwarded port turns the connection into a raw stream, which cannot be reused.
+    keepalive: !path.includes("/forward/"),
+  });
+  return { status: response.status, text: response.status === 101 ? "" : await response.text() };
+}
+
+async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
+  const Labels = labelsOf(owner);
+  const must = async (method: string, path: string, body: unknown) => {
+    const { status, text } = await cluster.call(method, path, body);
+    if (status >= 300) throw new Error(`${method} ${path}: ${text}`);
+  };
+  await must("POST", "/networks/create", { Name: `${owner}_net`, Driver: "overlay", Labels });
+  for (const kind of ["secrets", "configs"]) {
+    await must("POST", `/${kind}/create`, { Name: `${owner}_key`, Data: "eA==", Labels });
+  }
+  const id = await cluster.createService({
+    Name: `${owner}_web`,
+    Labels: { ...Labels, "shoal.stateful": "true" },
+    container: {
+      Env: [`OWNER=${owner}`],
+      Mounts: [
+        { Type: "volume", Source: `${owner}_data`, Target: "/data", VolumeOptions: { Labels } },
+      ],
+    },
+    template: { Networks: [{ Target: NET1_ID }] },
+    EndpointSpec: { Ports: [{ TargetPort: 80, PublishedPort: 8000 + OWNERS.indexOf(owner) }] },
+  });
+  const service = cluster.service(id);
+  // Slot 3 is beyond the replica count, so it can be forgotten.
+  cluster.ports.put("service", { ...service, slots: { 3: { nodeId: NODE_ID, addresses: {} } } });
+  const container = { id: String(OWNERS.indexOf(owner) + 1).repeat(64), pid: 1, exitCode: 0 };
+  cluster.ports.put(
+    "task",
+    makeTask(service, `${owner}_task`, {
+      networks: [
+        { networkId: NET1_ID, address: `10.0.1.${10 + OWNERS.indexOf(owner)}`, aliases: [] },
+      ],
+      status: { state: "running", atMs: 1, message: "started", container },
+    }),
+  );
+  if (owner === "loner") return;
+  for (const tag of [1, 2]) {
+    await must(
+      "PUT",
+      `/shoal/v1/stacks/${owner}`,
+      stackBody(`services: {app: {image: "app:${tag}"}}`),
+    );
+  }
+}
+
+/** Makes the node's reports mention every service. */
+function addReports({ ports }: FakeCluster): void {
+  const { rows } = ports;
+  ports.journal = async () =>
+    rows
+      .services()
+      .map(({ id, spec }) => ({
+        atMs: ports.nowMs(),
+        type: "service",
+        id,
+        name: spec.Name,
+        text: "created",
+        stack: spec.Labels?.[STACK] ?? "",
+      }));
+  ports.metrics = async () =>
+    renderMetrics({
+      version: "1",
+      node: ports.local,
+      isSessionOpen: true,
+      residentBytes: 1,
+      uptimeSeconds: 1,
+      connections: rows
+        .services()
+        .map(({ spec }) => ({
+          serviceName: spec.Name,
+          family: "ipv4",
+          face: "10.0.1.2",
+          connections: 1,
+        })),
+    });
+  ports.netDoctor = async () =>
+    makeReport({
+      scope: "cluster",
+      cluster: [...checkPools(rows), ...checkServices(rows, ports.nowMs())],
+      nodes: [
+        {
+          nodeId: NODE_ID,
+          hostname: "alpha",
+          findings: [
+            ...rows
+              .networks()
+              .map(({ spec }) =>
+                error("dns", `${spec.Name} (10.0.0.1)`, "no answer", "open port 53"),
+              ),
+            ...rows
+              .tasks()
+              .map((task) => error("endpoints", "alpha", `refused: ${taskName(task)}.`, "listen")),
+          ],
+        },
+      ],
+    });
+  ports.connections = async () => [
+    {
+      nodeId: NODE_ID,
+      ports: rows.tasks().map(({ id }) => ({ port: 80, protocol: "tcp", taskId: id, count: 1 })),
+    },
+  ];
+  ports.use = async () => [
+    {
+      nodeId: NODE_ID,
+      tasks: rows.tasks().map(({ id }) => ({ taskId: id, cpus: 1, memoryBytes: 1 })),
+    },
+  ];
+}
+
+function containerOf(task: Task) {
+  const name = taskName(task);
+  // The container's own stack label is not authoritative, so all of them claim `shop`.
+  const Labels = { "shoal.task.id": task.id, "com.docker.swarm.task.name": name, [STACK]: "shop" };
+  return { Id: task.status.container?.id ?? "", name, Labels };
+}
+
+/** An engine that grants every request: any protection must come from shoal. */
+function engineResponse({ ports }: FakeCluster, path: string): Response {
+  const tasks = ports.rows.tasks().map(containerOf);
+  const own = tasks.find(({ name }) => name.startsWith("shop_web"));
+  // Started from an image that was committed from a task, so it has the task's labels.
+  const containers = [...tasks, { Id: "f".repeat(64), name: "bystander", Labels: own?.Labels }];
+  const Containers = Object.fromEntries(containers.map(({ Id, name }) => [Id, { Name: name }]));
+  const networks = [
+    { ...BRIDGE, Containers },
+    {
+      ...BRIDGE,
+      Name: "net1",
+      Id: "a".repeat(64),
+      Labels: { "shoal.network.id": NET1_ID },
+      Containers,
+    },
+  ];
+  const [, root, ref = "", rest] = path.split("/");
+  if (root === "version") return Response.json({ Version: "20.10.24", ApiVersion: "1.41" });
+  if (root === "events") {
+    const events = [
+      ...containers.map(({ Id, name, Labels }) => ({
+        Type: "container",
+        Action: "start",
+        Actor: { ID: Id, Attributes: { ...Labels, name } },
+      })),
+      { Type: "volume", Action: "create", Actor: { ID: "bystander_data", Attributes: {} } },
+    ];
+    return new Response(events.map((event) => `${JSON.stringify(event)}\n`).join(""));
+  }
+  if (path === "/networks") return Response.json(networks);
+  if (root === "networks") return Response.json(networks.find(({ Id }) => Id === ref) ?? {});
+  if (path === "/containers/json") {
+    return Response.json(
+      containers.map(({ Id, name, Labels }) => ({ Id, Names: [`/${name}`], Labels })),
+    );
+  }
+  if (root !== "containers" || rest === undefined) return Response.json({});
+  const found = containers.find(({ Id, name }) => Id === ref || name === ref);
+  if (!found) return Response.json({ message: `No such container: ${ref}` }, { status: 404 });
+  if (rest === "exec") return Response.json({ Id: EXEC_ID }, { status: 201 });
+  return Response.json({
+    Name: found.name,
+    State: { Running: true },
+    HostConfig: { NetworkMode: "host" },
+    NetworkSettings: {},
+  });
+}
