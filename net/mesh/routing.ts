@@ -37,6 +37,7 @@ import {
   parseSysctls,
   portsWithoutHairpin,
 } from "./kernel/observe.ts";
+import { editSharedChains, type SharedChainsEdit } from "./shared-chains.ts";
 import type { MeshPlan } from "./plan/plan.ts";
 
 export type Routing = {
@@ -120,24 +121,23 @@ export function kernelRouting(run: RunCommand): Routing {
   let hasFirewall6 = false;
   const mendFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
     if (!isWanted && !hasFirewall6) return 0;
-    const found = await run(["ip6tables", "-w", "-S"]);
-    // Without the tool or its kernel part nothing of that kind filters.
-    if (found.code !== 0) return 0;
-    const commands = isWanted
-      ? planFirewall6(found.stdout, backendRules)
-      : planFirewall6Removal(found.stdout);
-    for (const command of commands) await read(["ip6tables", "-w", ...command]);
+    const count = await editSharedChains(run, {
+      tool: "ip6tables",
+      table: "filter",
+      plan: (listing) =>
+        isWanted ? planFirewall6(listing, backendRules) : planFirewall6Removal(listing),
+      // Without the tool or its kernel part nothing of that kind filters.
+      isOptional: true,
+    });
     hasFirewall6 = isWanted;
-    return commands.length;
+    return count;
   };
 
+  const mendFilter = (plan: SharedChainsEdit["plan"]) =>
+    editSharedChains(run, { tool: "iptables", table: "filter", plan });
   /** A kernel without the raw table has nobody's rules in it. */
-  const mendRaw = async (tool: "iptables" | "ip6tables", plan: (output: string) => string[][]) => {
-    const found = await run([tool, "-w", "-t", "raw", "-S", "PREROUTING"]);
-    const commands = found.code === 0 ? plan(found.stdout) : [];
-    for (const command of commands) await read([tool, "-w", ...command]);
-    return commands.length;
-  };
+  const mendRaw = (tool: SharedChainsEdit["tool"], plan: SharedChainsEdit["plan"]) =>
+    editSharedChains(run, { tool, table: "raw", plan, isOptional: true });
 
   const wipe6 = async () => {
     // Empty on a kernel without IPv6.
@@ -249,10 +249,9 @@ export function kernelRouting(run: RunCommand): Routing {
       return drifted.length;
     },
     mendFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
-      const output = await read(["iptables", "-w", "-S"]);
-      const commands = planFirewall(output, dataPathPort, [...backendRules, ...rules4]);
-      for (const command of commands) await read(["iptables", "-w", ...command]);
-      const mended = commands.length + (await mendFirewall6(backendRules, hasIpv6));
+      const accepts = [...backendRules, ...rules4];
+      const mended4 = await mendFilter((listing) => planFirewall(listing, dataPathPort, accepts));
+      const mended = mended4 + (await mendFirewall6(backendRules, hasIpv6));
       const raw6 = hasIpv6 ? await mendRaw("ip6tables", planRaw) : 0;
       return mended + (await mendRaw("iptables", planRaw)) + raw6;
     },
@@ -264,10 +263,7 @@ export function kernelRouting(run: RunCommand): Routing {
       lines.push(`link del ${PASSAGE_DEVICE}`);
       await batch("ip", lines, true);
       await wipe6();
-      const output = await read(["iptables", "-w", "-S"]);
-      for (const command of planFirewallRemoval(output, dataPathPort)) {
-        await read(["iptables", "-w", ...command]);
-      }
+      await mendFilter((listing) => planFirewallRemoval(listing, dataPathPort));
       await mendRaw("iptables", planRawRemoval);
       settled.clear();
     },

@@ -682,7 +682,8 @@ export function parseLeftovers(output: string, prefix: string): IptablesLeftover
 
 /**
  * Input of `iptables-restore --noflush` that makes each hook the first rule of its chain, once; empty
- * when all are. `saved` is what iptables-save prints. A new rule comes before the old one goes.
+ * when all are. `saved` is what iptables-save prints. Others may have changed the chains since, so
+ * old hooks are deleted by content, in the transaction that inserts the new one.
  */
 export function hookChangeText(hooks: readonly IptablesHook[], saved: string): string {
   const lines: string[] = [];
@@ -696,11 +697,9 @@ export function hookChangeText(hooks: readonly IptablesHook[], saved: string): s
     lines.push(`*${table}`);
     // The engine's chain, which may not be there yet; firewall.ts makes the jump to it.
     const isMissing = !listed.some((line) => line.startsWith(`:${chain} `));
-    if (chain === USER_CHAIN && isMissing) lines.push(`:${chain} - [0:0]`);
-    lines.push(`-I ${chain} 1 ${rule}`);
-    // From the end, so that the numbers hold; the new first rule moves all by one.
-    for (const place of places.reverse()) lines.push(`-D ${chain} ${place + 2}`);
-    lines.push("COMMIT");
+    // A declaration (":chain") would flush the chain if somebody has created it since the listing.
+    if (chain === USER_CHAIN && isMissing) lines.push(`-N ${chain}`);
+    lines.push(...places.map(() => `-D ${chain} ${rule}`), `-I ${chain} 1 ${rule}`, "COMMIT");
   }
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }

@@ -12,7 +12,8 @@
  *   what nodes without managers, and those of a site, tell each other through it.
  * - The same for IPsec while the cluster has an encrypted network.
  * - One accept for what comes by the tunnels, in the raw table.
- * The same `iptables` as dockerd's is used, whichever variant that is.
+ * The same `iptables` as dockerd's is used, whichever variant that is. Others edit these chains too: the commands of a
+ * plan delete by content only and run as one transaction (`../shared-chains.ts`).
  *
  * IPv6 only where it filters: most engines leave ip6tables alone, and then there is nothing to pass.
  */
@@ -37,11 +38,15 @@ const USER_RULES = [
   `-m mark --mark ${MARK}/${MARK} -j ACCEPT`,
 ];
 
+/** Tags an accept that an administrator could have written too, so that only ours is ever deleted. */
+const TAGGED_ACCEPT = "-m comment --comment shoal -j ACCEPT";
+const acceptUdp = (port: number) => `-p udp -m udp --dport ${port} ${TAGGED_ACCEPT}`;
+
 /** Rules in `iptables -S` form, without the chain. */
 function inputRules(dataPathPort: number, backendRules: readonly string[]): string[] {
   return [
     ...backendRules,
-    `-p udp -m udp --dport ${dataPathPort} -j ACCEPT`,
+    acceptUdp(dataPathPort),
     `-i ${MESH_DEVICE} -p tcp -m tcp --dport ${NEIGHBOUR_PORT} -j ACCEPT`,
     `-i ${MESH_DEVICE} -p tcp -m tcp --dport ${LAYER_PORT} -j ACCEPT`,
     `-i ${BRIDGE_PATTERN} -p tcp -m tcp --dport 53 -j ACCEPT`,
@@ -52,15 +57,15 @@ function inputRules(dataPathPort: number, backendRules: readonly string[]): stri
 /** Rules for IPsec: ESP from the peers, and what was inside of it. IPv4 only. */
 export function encryptionInputRules(port: number | undefined): string[] {
   if (port === undefined) return [];
-  return ["-p esp -m comment --comment shoal -j ACCEPT", `-p udp -m udp --dport ${port} -j ACCEPT`];
+  return [`-p esp ${TAGGED_ACCEPT}`, acceptUdp(port)];
 }
 
 /** Nodes that have moved say where they are (agent/node/whereabouts.ts): let in while no manager is in reach. */
-export const WHEREABOUTS_RULE = `-p udp -m udp --dport ${NEIGHBOUR_PORT} -j ACCEPT`;
+export const WHEREABOUTS_RULE = acceptUdp(NEIGHBOUR_PORT);
 
 /** Nodes behind address translation are heard there (net/passage). */
 export function passageRule(dataPathPort: number): string {
-  return `-p udp -m udp --dport ${passagePort(dataPathPort)} -j ACCEPT`;
+  return acceptUdp(passagePort(dataPathPort));
 }
 
 /** What comes by the tunnels is judged by our own chains; see `planRaw`. */
@@ -79,10 +84,10 @@ export function planRaw(output: string): string[][] {
   const words = ACCEPT_TUNNELS.split(" ");
   const add =
     firstDrop === -1
-      ? ["-t", "raw", "-A", "PREROUTING", ...words]
-      : ["-t", "raw", "-I", "PREROUTING", String(firstDrop + 1), ...words];
-  // The first of two equal rules is the one that goes: the new one stands before the old one.
-  return place === -1 ? [add] : [["-t", "raw", "-D", "PREROUTING", ...words], add];
+      ? ["-A", "PREROUTING", ...words]
+      : ["-I", "PREROUTING", String(firstDrop + 1), ...words];
+  // Delete first: of two equal rules, iptables would delete the new one.
+  return place === -1 ? [add] : [["-D", "PREROUTING", ...words], add];
 }
 
 /** Takes the accept out again. */
@@ -90,7 +95,7 @@ export function planRawRemoval(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
   return rules
     .filter((rule) => rule === ACCEPT_TUNNELS)
-    .map((rule) => ["-t", "raw", "-D", "PREROUTING", ...rule.split(" ")]);
+    .map((rule) => ["-D", "PREROUTING", ...rule.split(" ")]);
 }
 
 type Chains = Map<string, string[]>;
@@ -110,7 +115,7 @@ function parseChains(text: string): { chains: Chains; policies: Map<string, stri
 }
 
 /**
- * The `iptables` commands (arguments after `iptables -w`) that mend the filter table, given the
+ * The `iptables` commands that mend the filter table, given the
  * output of `iptables -w -S`. Empty when all is as it should be.
  */
 export function planFirewall(
@@ -140,9 +145,13 @@ function userChainCommands(chains: Chains): string[][] {
   const old = rules.filter((rule) => USER_RULES.includes(rule));
   const last = rules.slice(Math.max(0, end - USER_RULES.length), end);
   if (old.length !== USER_RULES.length || !Bun.deepEquals(last, USER_RULES)) {
-    // Rule numbers count from 1. Of two equal rules the first one goes: there is no moment without.
+    // Rule numbers count from 1. Of two equal rules, iptables deletes the first: the old one.
     for (const [place, rule] of USER_RULES.entries()) {
-      run(`-I ${USER_CHAIN} ${end + place + 1} ${rule}`);
+      run(
+        end === rules.length
+          ? `-A ${USER_CHAIN} ${rule}`
+          : `-I ${USER_CHAIN} ${end + place + 1} ${rule}`,
+      );
     }
     for (const rule of old) run(`-D ${USER_CHAIN} ${rule}`);
   }
@@ -150,17 +159,14 @@ function userChainCommands(chains: Chains): string[][] {
   const jump = `-j ${USER_CHAIN}`;
   const endsEarly = rules.slice(0, end).some((rule) => /(^| )-j RETURN$/.test(rule));
   const first = endsEarly ? [jump, ...USER_RULES] : [jump];
+  // The engine moves the jump in two steps: a check between them leaves a second jump.
+  const isPlaced = (rule: string) => rule === jump || USER_RULES.includes(rule);
   const isAsWanted =
     Bun.deepEquals(forward.slice(0, first.length), first) &&
-    !forward.slice(first.length).some((rule) => USER_RULES.includes(rule));
+    !forward.slice(first.length).some(isPlaced);
   if (!isAsWanted) {
-    // First in before the others go out: there is no moment without them.
-    for (const [place, rule] of first.entries()) run(`-I FORWARD ${place + 1} ${rule}`);
-    for (const [place, rule] of [...forward.entries()].reverse()) {
-      if (rule === jump || USER_RULES.includes(rule)) {
-        run(`-D FORWARD ${place + first.length + 1}`);
-      }
-    }
+    for (const rule of forward.filter(isPlaced)) run(`-D FORWARD ${rule}`);
+    for (const rule of first.toReversed()) run(`-I FORWARD 1 ${rule}`);
   }
   return commands;
 }

@@ -6,7 +6,10 @@ import {
   ENCRYPTED_DEVICE,
   isBridgeName,
   isMeshDevice,
+  MARK_NODE_MASK,
+  MARK_RETURN,
   MESH_DEVICE,
+  RETURN_MASK,
   RULE_CLOSE_PRIORITY,
   RULE_ENCRYPTED_CLOSE_PRIORITY,
   RULE_ENCRYPTED_PRIORITY,
@@ -235,7 +238,7 @@ export function parseProxies(text: string): Map<string, string> {
   return lines;
 }
 
-/** Output of `ip -j rule`: those in our range of priorities, and the one among those of others, by their line. */
+/** Output of `ip -j rule`: our rules, by their line. */
 export function parseRules(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<RuleJson>(text)) {
@@ -244,7 +247,8 @@ export function parseRules(text: string): Map<string, string> {
     // Another's, in our range: it is left alone, and nothing to repair.
     if (priority === undefined || !isPlain || (fwmark ?? iif) === undefined) continue;
     const line = lineOfRule({ ...entry, priority });
-    if (isOurPriority(priority) || line === ruleLine(pastOthers)) lines.set(line, line);
+    const isOurs = isOurPriority(priority) && hasOurSelector(entry);
+    if (isOurs || line === ruleLine(pastOthers)) lines.set(line, line);
   }
   return lines;
 }
@@ -261,6 +265,14 @@ function lineOfRule(entry: RuleJson & { priority: number }): string {
     mask: Number(entry.fwmask ?? 0xffffffff),
   };
   return ruleLine(goto === undefined ? { ...base, table } : { ...base, goto });
+}
+
+/** Version 0.1.0 selected by the node's bits alone; its rules are replaced after an upgrade. */
+const RULE_MASKS: readonly number[] = [MARK_RETURN, RETURN_MASK, MARK_NODE_MASK];
+
+/** A priority does not prove ownership: any program may add a rule in our range. */
+function hasOurSelector({ iif, fwmask }: RuleJson): boolean {
+  return iif === undefined ? RULE_MASKS.includes(Number(fwmask)) : isBridgeName(iif);
 }
 
 function isOurPriority(priority: number): boolean {

@@ -630,7 +630,9 @@ export function describeMatrix(options: MatrixOptions): void {
       await mesh?.check();
       expect(await probe()).toBe("web3 10.101.0.12");
       const rules = await lab.inside("h2", ["iptables", "-S"]);
-      expect(rules.stdout).toContain("-A INPUT -p udp -m udp --dport 4789 -j ACCEPT");
+      expect(rules.stdout).toContain(
+        "-A INPUT -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
+      );
       expect(rules.stdout.split("\n").find((line) => line.startsWith("-A FORWARD"))).toBe(
         "-A FORWARD -j DOCKER-USER",
       );

@@ -75,8 +75,8 @@ test("ip6tables is asked only where IPv6 is, and once more at its end", async ()
   });
   const routing = kernelRouting(run);
   expect(await routing.mendFirewall(4789, [], true)).toBeGreaterThan(0);
-  expect(asked.map(({ line }) => line)).toContain(
-    "ip6tables -w -I INPUT 1 -i sh+ -p ipv6-icmp -j ACCEPT",
+  expect(asked.find(({ line }) => line.startsWith("ip6tables-restore"))?.stdin).toContain(
+    "-I INPUT 1 -i sh+ -p ipv6-icmp -j ACCEPT",
   );
   asked.length = 0;
   await routing.mendFirewall(4789, [], false);

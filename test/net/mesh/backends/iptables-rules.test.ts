@@ -331,22 +331,21 @@ describe("jumps to our chains", () => {
     expect(hookChangeText([hook], saved("nat", "PREROUTING", "-j SH-PRE", "-j DOCKER"))).toBe("");
   });
 
-  test("a missing one is made, a later or doubled one is moved, new before old", () => {
+  test("a missing one is made, a later or doubled one is moved, by content", () => {
     const change = (...rules: string[]) =>
       hookChangeText([hook], saved("nat", "PREROUTING", ...rules));
     const insert = "-I PREROUTING 1 -j SH-PRE";
+    const remove = "-D PREROUTING -j SH-PRE";
     expect(change("-j DOCKER")).toBe(text(insert));
-    expect(change("-j DOCKER", "-j SH-PRE")).toBe(text(insert, "-D PREROUTING 3"));
-    expect(change("-j SH-PRE", "-j DOCKER", "-j SH-PRE")).toBe(
-      text(insert, "-D PREROUTING 4", "-D PREROUTING 2"),
-    );
+    expect(change("-j DOCKER", "-j SH-PRE")).toBe(text(remove, insert));
+    expect(change("-j SH-PRE", "-j DOCKER", "-j SH-PRE")).toBe(text(remove, remove, insert));
     expect(countHooks(change("-j DOCKER"))).toBe(1);
   });
 
   test("the engine's chain is made where it is missing, and never emptied", () => {
-    expect(hookChangeText([user], saved("filter", "FORWARD"))).toContain(":DOCKER-USER - [0:0]");
+    expect(hookChangeText([user], saved("filter", "FORWARD"))).toContain("-N DOCKER-USER");
     const found = hookChangeText([user], saved("filter", "DOCKER-USER", "-j RETURN"));
-    expect(found).not.toContain(":DOCKER-USER");
+    expect(found).not.toMatch(/(:|-N )DOCKER-USER/);
     expect(found).toContain("-I DOCKER-USER 1 -j SH-REFUSE");
   });
 

@@ -29,22 +29,18 @@ describe("planRaw", () => {
   const commands = (...lines: string[]) => planRaw(text(...lines)).map((words) => words.join(" "));
 
   test("lets tunnels in before an engine drops for a container, and behind other rules", () => {
-    expect(commands(policy)).toEqual([`-t raw -A PREROUTING ${ours}`]);
-    expect(commands(policy, "-A PREROUTING -j SH-PRE", drop)).toEqual([
-      `-t raw -I PREROUTING 2 ${ours}`,
-    ]);
+    expect(commands(policy)).toEqual([`-A PREROUTING ${ours}`]);
+    expect(commands(policy, "-A PREROUTING -j SH-PRE", drop)).toEqual([`-I PREROUTING 2 ${ours}`]);
     expect(commands(policy, drop, `-A PREROUTING ${ours}`)).toEqual([
-      `-t raw -D PREROUTING ${ours}`,
-      `-t raw -I PREROUTING 1 ${ours}`,
+      `-D PREROUTING ${ours}`,
+      `-I PREROUTING 1 ${ours}`,
     ]);
   });
 
   test("changes nothing once it stands there, and goes whole", () => {
     const lines = [policy, `-A PREROUTING ${ours}`, drop];
     expect(commands(...lines)).toEqual([]);
-    expect(planRawRemoval(text(...lines))).toEqual([
-      ["-t", "raw", "-D", "PREROUTING", ...ours.split(" ")],
-    ]);
+    expect(planRawRemoval(text(...lines))).toEqual([["-D", "PREROUTING", ...ours.split(" ")]]);
   });
 });
 
@@ -52,7 +48,7 @@ describe("planFirewall", () => {
   test("a host without Docker gets the chain, the rules and the jump", () => {
     expect(plan(text("-P INPUT ACCEPT", "-P FORWARD ACCEPT", "-P OUTPUT ACCEPT"))).toEqual([
       "-N DOCKER-USER",
-      ...inserted(1),
+      ...THERE,
       "-I FORWARD 1 -j DOCKER-USER",
     ]);
   });
@@ -89,10 +85,9 @@ describe("planFirewall", () => {
     const drop = "-A DOCKER-USER -s 203.0.113.9/32 -j DROP";
     const planOf = (...rules: string[]) =>
       plan(text(...host, "-A FORWARD -j DOCKER-USER", ...rules));
-    // The new ones come before the old ones go: traffic is let in all the time.
-    expect(planOf(...THERE, drop)).toEqual([...inserted(4), ...removed()]);
-    expect(planOf(...THERE, ...THERE)).toEqual([...inserted(5), ...removed(), ...removed()]);
-    expect(planOf(drop, ...THERE.slice(1))).toEqual([...inserted(3), ...removed(OURS.slice(1))]);
+    expect(planOf(...THERE, drop)).toEqual([...THERE, ...removed()]);
+    expect(planOf(...THERE, ...THERE)).toEqual([...THERE, ...removed(), ...removed()]);
+    expect(planOf(drop, ...THERE.slice(1))).toEqual([...THERE, ...removed(OURS.slice(1))]);
   });
 
   test("the jump comes back to the first place after a restart of dockerd", () => {
@@ -105,7 +100,7 @@ describe("planFirewall", () => {
       ...THERE,
       "-A DOCKER-USER -j RETURN",
     );
-    expect(plan(output)).toEqual(["-I FORWARD 1 -j DOCKER-USER", "-D FORWARD 3"]);
+    expect(plan(output)).toEqual(["-D FORWARD -j DOCKER-USER", "-I FORWARD 1 -j DOCKER-USER"]);
   });
 
   test("where DOCKER-USER ends early for some, the accepts stand behind it too", () => {
@@ -115,18 +110,17 @@ describe("planFirewall", () => {
     const early = "-A DOCKER-USER -s 192.168.0.0/16 -j RETURN";
     const behind = OURS.map((rule) => `-A FORWARD ${rule}`);
     expect(plan(text(...host, jump, engines, early, ...THERE))).toEqual([
+      "-D FORWARD -j DOCKER-USER",
+      ...OURS.toReversed().map((rule) => `-I FORWARD 1 ${rule}`),
       "-I FORWARD 1 -j DOCKER-USER",
-      ...OURS.map((rule, index) => `-I FORWARD ${index + 2} ${rule}`),
-      "-D FORWARD 4",
     ]);
     const done = text(...host, jump, ...behind, engines, early, ...THERE);
     expect(plan(done)).toEqual([]);
     // The tool has gone.
     expect(plan(text(...host, jump, ...behind, engines, ...THERE))).toEqual([
+      "-D FORWARD -j DOCKER-USER",
+      ...OURS.map((rule) => `-D FORWARD ${rule}`),
       "-I FORWARD 1 -j DOCKER-USER",
-      "-D FORWARD 4",
-      "-D FORWARD 3",
-      "-D FORWARD 2",
     ]);
     expect(planFirewallRemoval(done, 4_789).map((command) => command.join(" "))).toEqual([
       ...removed(),
@@ -139,7 +133,7 @@ describe("planFirewall", () => {
     expect(plan(text("-P INPUT ACCEPT", "-P FORWARD DROP", ...forward))).toEqual([]);
     const closed = plan(text("-P INPUT DROP", "-P FORWARD DROP", ...forward));
     expect(closed).toEqual([
-      "-I INPUT 1 -p udp -m udp --dport 4789 -j ACCEPT",
+      "-I INPUT 1 -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
       "-I INPUT 1 -i shmesh -p tcp -m tcp --dport 2378 -j ACCEPT",
       "-I INPUT 1 -i shmesh -p tcp -m tcp --dport 2374 -j ACCEPT",
       "-I INPUT 1 -i sh+ -p tcp -m tcp --dport 53 -j ACCEPT",
@@ -154,7 +148,7 @@ describe("planFirewall", () => {
       "-P INPUT DROP",
       "-P FORWARD DROP",
       "-N DOCKER-USER",
-      "-A INPUT -p udp -m udp --dport 4789 -j ACCEPT",
+      "-A INPUT -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
       "-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT",
       // The engine and we have put one in at the same time.
       "-A FORWARD -j DOCKER-USER",
@@ -164,7 +158,7 @@ describe("planFirewall", () => {
     expect(planFirewallRemoval(output, 4789).map((command) => command.join(" "))).toEqual([
       ...removed(),
       "-D FORWARD -j DOCKER-USER",
-      "-D INPUT -p udp -m udp --dport 4789 -j ACCEPT",
+      "-D INPUT -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
     ]);
   });
 });
@@ -182,7 +176,7 @@ describe("ip6tables", () => {
     const closed = OPEN.replace("FORWARD ACCEPT", "FORWARD DROP");
     expect(lines(planFirewall6(closed))).toEqual([
       "-N DOCKER-USER",
-      ...inserted(1),
+      ...THERE,
       "-I FORWARD 1 -j DOCKER-USER",
     ]);
     const done = `${closed}${text("-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", ...THERE)}`;
