@@ -19,6 +19,7 @@ import {
   meshAddress6,
 } from "../../net/mesh/plan/names.ts";
 import { addIpv6, CLIENT6, labItems6, six, UNDERLAY6 } from "../net/mesh/ipv6-lab.ts";
+import { expectIsolation } from "../net/mesh/isolation.ts";
 import { eventually, type Lab, labUp, namespaceOf, NODES, pingPatience } from "../net/mesh/lab.ts";
 import { CLIENT, networkId, UNDERLAY } from "../net/mesh/lab-state.ts";
 import type { WireCounts } from "./sniff.ts";
@@ -427,6 +428,9 @@ describe("encrypted networks in the kernel", () => {
     expect(sent).toHaveLength(2);
     expect(sent.filter(({ key }) => everSent.has(key))).toEqual([]);
   });
+
+  test("each source reaches exactly the destinations of the isolation matrix", () =>
+    expectIsolation(lab));
 
   test("nodes beyond the marks reach each other, and hide the clients that come by them", async () => {
     before = 5_000;

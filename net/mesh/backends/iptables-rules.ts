@@ -253,6 +253,7 @@ function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh 
       (block) =>
         `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${own}BACK`,
     ),
+    ...internalGuard(plan, mangle, own),
     ...(features.balancer === "ipvs" ? [`${NEW} -j ${own}IPVS`] : []),
   ]);
   mangle.set(`${own}BACK`, [
@@ -261,6 +262,29 @@ function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh 
     // Rules of other software may give packets the whole mark of their connection (WireGuard's: all of UDP).
     "-j ACCEPT",
   ]);
+}
+
+/** Keeps containers of internal networks from the host and its published ports, except for DNS and ping. */
+function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: string): string[] {
+  const { bits, icmp } = wordsOf(plan.family);
+  const networks = plan.networks.filter(({ internal }) => internal);
+  if (networks.length === 0) return [];
+  const chain = `${own}INTERNAL`;
+  mangle.set(
+    chain,
+    perBridge(networks, mangle, chain, "-i", ({ bridge, subnet, internal }) => {
+      const toGateway = `-i ${bridge} -d ${internal?.gateway}/${bits}`;
+      return [
+        `${toGateway} -p udp -m udp --dport 53 -j RETURN`,
+        `${toGateway} -p tcp -m tcp --dport 53 -j RETURN`,
+        `${toGateway} -p ${icmp} -j RETURN`,
+        `${toGateway} -j DROP`,
+        // With IPVS, the network's VIPs are local addresses.
+        `-i ${bridge} ! -d ${subnet} -j DROP`,
+      ];
+    }),
+  );
+  return [`-i ${BRIDGE_PATTERN} ${NEW} -m addrtype --dst-type LOCAL -j ${chain}`];
 }
 
 /** Who reaches whom: a network's own, published ports, and what was asked for from inside. */
@@ -300,6 +324,9 @@ function addIsolation({ plan, chains: { mangle }, own, mesh }: Frame): void {
     // Who else filters here may know its own packets by their whole mark; DOCKER-USER lets in what is translated.
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -m mark ! --mark 0x0 -j ACCEPT`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -g ${permit}`,
+    // Plain containers and outside clients reach only ports that the engine publishes (host mode).
+    `! -i ${BRIDGE_PATTERN} -m conntrack --ctstate DNAT -j RETURN`,
+    `! -i ${BRIDGE_PATTERN} -j DROP`,
     // Neighbour discovery on a bridge; no router forwards these.
     ...(family === "ipv4"
       ? []
@@ -313,8 +340,7 @@ function addIsolation({ plan, chains: { mangle }, own, mesh }: Frame): void {
     // Isolation; everything else (egress, host-mode ports) is for Docker's own rules.
     `-i ${BRIDGE_PATTERN} -o ${BRIDGE_PATTERN} -j DROP`,
     `-i ${mesh} -j DROP`,
-    // In IPv6 most engines filter nothing: whoever is not on the network reaches what is translated.
-    ...(family === "ipv4" ? [] : [`-o ${BRIDGE_PATTERN} -m conntrack ! --ctstate DNAT -j DROP`]),
+    ...networks.flatMap(({ bridge, internal }) => (internal ? [`-i ${bridge} -j DROP`] : [])),
   ]);
 }
 

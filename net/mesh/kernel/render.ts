@@ -325,6 +325,9 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
   const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
   const secret = plan.networks.filter((network) => network.isEncrypted);
   const secretBridges = secret.map(({ bridge }) => quote(bridge)).join(", ");
+  const internalBridges = plan.networks
+    .flatMap(({ bridge, internal }) => (internal ? [quote(bridge)] : []))
+    .join(", ");
   const secretSubnets = plan.encryptedSubnets ?? [];
   const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
   const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
@@ -382,6 +385,14 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       // here it asked for a task's address. Whoever came in by this host did not, and other software may have marked it.
       `iifname ${mesh} ct direction original ${ip} saddr != @pools ct mark set ether saddr map @mac2node`,
       `iifname @bridges ct direction reply ct original ${ip} daddr @pools ct mark & ${node} != 0 meta mark set ct mark & ${node} | ${returning}`,
+      // Before any NAT, so that published ports count as the host's.
+      internalBridges !== "" &&
+        `iifname { ${internalBridges} } ct state new fib daddr type local goto internal`,
+    ]),
+    ...chain("internal", "", [
+      `${ip} daddr @gateways meta l4proto { tcp, udp } th dport 53 accept`,
+      `${ip} daddr @gateways meta l4proto ${words.icmp} accept`,
+      "drop",
     ]),
     // Before Docker's own translation (dstnat).
     ...chain("nat_pre", "type nat hook prerouting priority dstnat - 5;", [
@@ -430,6 +441,10 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       // Who else filters here may know its own packets by their whole mark; DOCKER-USER lets in what is translated.
       `${published} meta mark != 0 accept`,
       `${published} goto permit`,
+      // Plain containers and outside clients reach only ports that the engine publishes (host mode). The sending
+      // node must decide this: once the engine has masqueraded a packet, other nodes take it for this host's.
+      "iifname != @ifs ct status dnat accept",
+      "iifname != @ifs drop",
       // Neighbour discovery on a bridge; no router forwards these.
       !isIpv4 && `iifname @bridges ip6 daddr { ${LINK_LOCAL_TARGETS.join(", ")} } goto permit`,
       !isIpv4 && `iifname @bridges ip6 saddr ${LINK_LOCAL_SOURCES} goto permit`,
@@ -440,9 +455,8 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       // Isolation; everything else (egress, host-mode ports) is for Docker's own rules.
       "iifname @bridges oifname @ifs drop",
       `iifname ${mesh} drop`,
-      // In IPv6 most engines filter nothing: whoever is not on the network reaches what is translated.
-      !isIpv4 && "oifname @ifs ct status dnat accept",
-      !isIpv4 && "oifname @ifs drop",
+      // The engine has such a rule too, but not with `--iptables=false`, and most engines have none for IPv6.
+      internalBridges !== "" && `iifname { ${internalBridges} } drop`,
     ]),
     // Service addresses are routed to the mesh device: other packets of the host pass by one comparison.
     ...chain("refuse_out", "type filter hook output priority filter - 5;", [

@@ -17,6 +17,8 @@ export type FamilyWords = {
   loopback: string;
   /** Sources that a device has without an address of its network: none yet, and of the link only. */
   unsourced: readonly string[];
+  /** The protocol number of ICMP. */
+  icmp: 1 | 58;
   nft: {
     /** The family of our table, and the word for a field of the packet. */
     family: "ip" | "ip6";
@@ -37,6 +39,7 @@ const WORDS: Record<Family, FamilyWords> = {
     bits: 32,
     loopback: "127.0.0.0/8",
     unsourced: ["0.0.0.0/32"],
+    icmp: 1,
     nft: {
       family: "ip",
       addressType: "ipv4_addr",
@@ -51,6 +54,7 @@ const WORDS: Record<Family, FamilyWords> = {
     bits: 128,
     loopback: "::1/128",
     unsourced: ["::/128", "fe80::/10"],
+    icmp: 58,
     nft: {
       family: "ip6",
       addressType: "ipv6_addr",

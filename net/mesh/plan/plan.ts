@@ -141,6 +141,8 @@ export type FilterNetwork = {
   isOpen: boolean;
   /** Nothing of it comes or goes by the mesh device. */
   isEncrypted?: true;
+  /** Set for an `--internal` network: its containers reach the host only at this address, for DNS and ping. */
+  internal?: { gateway: string };
 };
 export type Family = "ipv4" | "ipv6";
 /**
@@ -606,6 +608,9 @@ function networkParts(
       bridge: bridgeName(network.id),
       subnet: network.subnet,
       isOpen: !network.spec.Ingress,
+      ...(network.spec.Internal && !network.spec.Ingress
+        ? { internal: { gateway: network.gateway } }
+        : {}),
       ...(isEncrypted(network) ? { isEncrypted: true as const } : {}),
     })),
     subnets: networks.map((network) => network.subnet),
