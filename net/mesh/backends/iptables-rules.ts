@@ -288,7 +288,7 @@ function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: str
 }
 
 /** Who reaches whom: a network's own, published ports, and what was asked for from inside. */
-function addIsolation({ plan, chains: { mangle }, own, mesh }: Frame): void {
+function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): void {
   const { family, networks } = plan;
   const host = `/${wordsOf(family).bits}`;
   const permit = `${own}PERMIT`;
@@ -305,6 +305,11 @@ function addIsolation({ plan, chains: { mangle }, own, mesh }: Frame): void {
   mangle.set(`${own}INBOUND`, [
     ...inbound,
     ...mergeBlocks(family, plan.meshAddresses).map((block) => `-s ${block} -g ${permit}`),
+  ]);
+  // A port that the engine publishes on this host leads to another bridge. VIPs are in the pools.
+  mangle.set(`${own}HOSTPORT`, [
+    ...pools.map((block) => `-m conntrack --ctorigdst ${block} -j RETURN`),
+    `-g ${permit}`,
   ]);
   const within =
     (flag: "-i" | "-o") =>
@@ -337,10 +342,11 @@ function addIsolation({ plan, chains: { mangle }, own, mesh }: Frame): void {
     ...perBridge(networks, mangle, `${own}SAME-I`, "-i", within("-i")),
     ...perBridge(networks, mangle, `${own}SAME-O`, "-o", within("-o")),
     `-i ${mesh} -o ${BRIDGE_PATTERN} -j ${own}INBOUND`,
-    // Isolation; everything else (egress, host-mode ports) is for Docker's own rules.
-    `-i ${BRIDGE_PATTERN} -o ${BRIDGE_PATTERN} -j DROP`,
     `-i ${mesh} -j DROP`,
     ...networks.flatMap(({ bridge, internal }) => (internal ? [`-i ${bridge} -j DROP`] : [])),
+    `! -o ${mesh} -m conntrack --ctstate DNAT -j ${own}HOSTPORT`,
+    // Isolation; egress is for Docker's own rules.
+    `-o ${BRIDGE_PATTERN} -j DROP`,
   ]);
 }
 

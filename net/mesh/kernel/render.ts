@@ -452,11 +452,13 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       `oifname @bridges oifname . ${ip} saddr . ${ip} daddr @same goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} daddr . meta l4proto . th dport @pubtasks goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} saddr @meships goto permit`,
-      // Isolation; everything else (egress, host-mode ports) is for Docker's own rules.
-      "iifname @bridges oifname @ifs drop",
-      `iifname ${mesh} drop`,
       // The engine has such a rule too, but not with `--iptables=false`, and most engines have none for IPv6.
       internalBridges !== "" && `iifname { ${internalBridges} } drop`,
+      // A port that the engine publishes on this host leads to another bridge. VIPs are in the pools.
+      `iifname @bridges oifname != ${mesh} ct status dnat ct original ${ip} daddr != @pools goto permit`,
+      // Isolation; egress is for Docker's own rules.
+      "iifname @bridges oifname @ifs drop",
+      `iifname ${mesh} drop`,
     ]),
     // Service addresses are routed to the mesh device: other packets of the host pass by one comparison.
     ...chain("refuse_out", "type filter hook output priority filter - 5;", [

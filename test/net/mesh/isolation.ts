@@ -21,6 +21,8 @@ import { CLIENT, LAB_TASKS, UNDERLAY } from "./lab-state.ts";
 const PYTHON = "/usr/bin/python3";
 /** A plain container on a user-defined bridge of node 1. */
 const USER = "user1";
+/** The engine of node 1 publishes it for the local task on network A. */
+const HOST_MODE_PORT = 8090;
 
 /** Namespace by source. Network A is the destination's "same overlay". */
 const SOURCES = {
@@ -93,6 +95,7 @@ const DESTINATIONS: Destination[] = [
   published("port published on the task's node", 3, 8081),
   published("port published on a third node", 2, 8081),
   published("published port of a task on an internal network", 1, 8085, false),
+  published("host-mode port of a local task", 1, HOST_MODE_PORT),
   { name: "host", addresses: [UNDERLAY(1), UNDERLAY6(1)], allowed: except("internal") },
   { name: "outside", addresses: [CLIENT, CLIENT6], port: 80, allowed: except("internal") },
   {
@@ -166,6 +169,11 @@ END
     iptables -w -P FORWARD ACCEPT
     iptables -w -t nat -A POSTROUTING -s 172.16.0.0/14 ! -d 172.16.0.0/14 -j MASQUERADE
     ip6tables -w -t nat -A POSTROUTING -s fd10::/12 ! -d fd10::/12 -j MASQUERADE
+    for chain in PREROUTING OUTPUT; do
+      rule="-w -t nat -A $chain -p tcp --dport ${HOST_MODE_PORT} -j DNAT --to-destination"
+      iptables $rule 10.101.0.21:80
+      ip6tables $rule "[${six("10.101.0.21")}]:80"
+    done
     sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0 net.ipv4.conf.docker0.rp_filter=0`,
   );
   await shell(
@@ -199,13 +207,20 @@ export async function expectIsolation(lab: Lab): Promise<void> {
     const listeners = [...LAB_TASKS.map(({ name }) => name), "h1", "h3", "cli"].map(namespaceOf);
     const { stdout, stderr } = await run(
       [PYTHON, join(import.meta.dir, "isolation-probe.py")],
-      JSON.stringify({ listeners, probes, quietMs: 2_000, timeoutMs: Math.min(promised(15_000), 40_000) }),
+      JSON.stringify({
+        listeners,
+        probes,
+        quietMs: 2_000,
+        timeoutMs: Math.min(promised(15_000), 40_000),
+      }),
     );
     expect(stderr).toBe("");
     // Printed by the script beside this file.
     const reached = new Set(JSON.parse(stdout) as number[]);
     const wrong = probes.flatMap(({ title, isAllowed }, index) =>
-      reached.has(index) === isAllowed ? [] : [`${title}: ${isAllowed ? "blocked" : "got through"}`],
+      reached.has(index) === isAllowed
+        ? []
+        : [`${title}: ${isAllowed ? "blocked" : "got through"}`],
     );
     expect(wrong).toEqual([]);
   } finally {
@@ -218,23 +233,26 @@ export function describeIsolation(options: LabUpOptions): void {
   const { backend, variant } = options;
   const obstacle = labObstacle(options) ?? (Bun.which(PYTHON) ? undefined : "no python3");
   const title = `isolation by ${backend}${variant ? ` (${variant})` : ""}`;
-  describe.skipIf(obstacle !== undefined)(obstacle ? `${title} (skipped: ${obstacle})` : title, () => {
-    let lab: Lab;
-    let servers: { end(): Promise<void> } | undefined;
-    beforeAll(async () => {
-      lab = await labUp(options);
-      servers = await addIpv6(lab);
-      await Promise.all(NODES.map((node) => startNode6(lab, node)));
-      for (const mesh of lab.meshes.values()) await mesh.settled();
-    });
-    afterAll(async () => {
-      await servers?.end();
-      await lab?.down();
-    });
+  describe.skipIf(obstacle !== undefined)(
+    obstacle ? `${title} (skipped: ${obstacle})` : title,
+    () => {
+      let lab: Lab;
+      let servers: { end(): Promise<void> } | undefined;
+      beforeAll(async () => {
+        lab = await labUp(options);
+        servers = await addIpv6(lab);
+        await Promise.all(NODES.map((node) => startNode6(lab, node)));
+        for (const mesh of lab.meshes.values()) await mesh.settled();
+      });
+      afterAll(async () => {
+        await servers?.end();
+        await lab?.down();
+      });
 
-    test("each source reaches exactly the destinations of the isolation matrix, in IPv4 and IPv6", async () => {
-      expect(lab.outputs).toEqual([]);
-      await expectIsolation(lab);
-    });
-  });
+      test("each source reaches exactly the destinations of the isolation matrix, in IPv4 and IPv6", async () => {
+        expect(lab.outputs).toEqual([]);
+        await expectIsolation(lab);
+      });
+    },
+  );
 }
