@@ -35,6 +35,7 @@ import {
   renderLocalNetwork,
   renderLocalNetworkHere,
 } from "../specs/local-network.ts";
+import { NETWORK_STATUS_SINCE, renderNetworkStatus } from "../specs/network-status.ts";
 import {
   checkNetworkRequest,
   isClusterNetwork,
@@ -144,9 +145,11 @@ export function networkRoutes(context: ApiContext): Hono {
         answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
       return c.json(withFamilies(c, renderAny(found.network, here)));
     }
-    if (!bridge) return c.json(withFamilies(c, renderNetwork(found.network)));
+    const status = await statusOf(context, c, found.network);
+    if (!bridge) return c.json({ ...withFamilies(c, renderNetwork(found.network)), ...status });
     const containers = await localContainers(context, bridge.Id);
-    return c.json(withFamilies(c, await renderHere(context, found.network, containers, isVerbose)));
+    const shown = await renderHere(context, found.network, containers, isVerbose);
+    return c.json({ ...withFamilies(c, shown), ...status });
   });
 
   app.delete("/:id", async (c) => {
@@ -181,6 +184,14 @@ function withFamilies(c: Context, shown: Json): Json {
   const { version } = splitVersion(c.req.url);
   const isTold = version !== undefined && !isOlder(version, IPV4_TOLD_SINCE);
   return isTold ? { EnableIPv4: true, ...shown } : shown;
+}
+
+/** Only managers know which addresses are in use. */
+async function statusOf(context: ApiContext, c: Context, network: Network): Promise<Json> {
+  // Without a version in the path the client gets the engine's newest, which the response names.
+  const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
+  if (version === null || isOlder(version, NETWORK_STATUS_SINCE)) return {};
+  return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
 }
 
 /** A node that is no manager knows an overlay network by its bridge only. */

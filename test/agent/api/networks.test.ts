@@ -106,6 +106,24 @@ describe("GET /networks", () => {
 });
 
 describe("GET /networks/{id}", () => {
+  test("counts used and available addresses from API 1.52 on", async () => {
+    lab.engine.apiVersion = "1.52";
+    const Config = [{ Subnet: "10.9.0.0/24", IPRange: "10.9.0.16/28" }, { Subnet: "fd00:9::/64" }];
+    const networkId = field((await create({ EnableIPv6: true, IPAM: { Config } })).body, "Id");
+    const service = lab.ports.rows.get("service", await lab.createService({}));
+    if (!service) throw new Error("The service was not stored");
+    const networks = [{ networkId, address: "10.9.0.17", aliases: [] }];
+    lab.ports.put("task", makeTask(service, "task1", { networks }));
+    // The gateway and the task each take one of the 16 addresses in the range.
+    for (const path of ["/v1.52/networks/new", "/networks/new"]) {
+      expect(at((await lab.call("GET", path)).body, "Status", "IPAM", "Subnets")).toEqual({
+        "10.9.0.0/24": { IPsInUse: 4, DynamicIPsAvailable: 14 },
+        "fd00:9::/64": { IPsInUse: 3, DynamicIPsAvailable: 14 },
+      });
+    }
+    expect((await lab.call("GET", "/v1.51/networks/new")).body).not.toHaveProperty("Status");
+  });
+
   test("shows a cluster network with this node's containers", async () => {
     const before = await lab.call("GET", "/networks/net1");
     expect(at(before.body, "Containers")).toBeNull();
