@@ -3,6 +3,7 @@ import { type Context, Hono } from "hono";
 import { z } from "zod";
 import { nodesInWave, WAVE_HOLD_MS } from "../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../core/errors.ts";
+import { type Cluster, defaultClusterSpec } from "../../core/objects/cluster.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../core/store/levels.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { checkShape } from "../host/shape.ts";
@@ -12,6 +13,7 @@ import { nodeName } from "../specs/lookup.ts";
 import type { LocalNode } from "../node/ports.ts";
 import type { Json } from "../specs/render.ts";
 import { clusterInfo } from "./swarm.ts";
+import { engineConfigWarnings, readEngineConfig } from "../host/engine-config.ts";
 import { firewallProblem } from "../host/engine-firewall.ts";
 import { ENGINE_API_TESTED, isOlder } from "../host/engine-api.ts";
 import { versionPrefix } from "./paths.ts";
@@ -70,12 +72,38 @@ export function infoRoutes(context: ApiContext): Hono {
     const added = [
       ...(Array.isArray(own) ? own : []),
       ...apiWarnings(context),
+      ...engineWarnings(context, info),
       ...(firewall === undefined ? [] : [`WARNING: ${firewall}`]),
     ];
     const warnings = [...(info.Warnings ?? []), ...added];
     return c.json({ ...info, ...(added.length > 0 ? { Warnings: warnings } : {}), Swarm: swarm });
   });
   return app;
+}
+
+function engineWarnings({ ports }: ApiContext, info: unknown): string[] {
+  if (ports.localNode().state === "inactive") return [];
+  const warnings = engineConfigWarnings(readEngineConfig(ports.engineSocket), info);
+  return warnings.map((warning) => `WARNING: ${warning}`);
+}
+
+/** The responses to swarm init and swarm update have no field for warnings, so docker info shows these. */
+function raftWarnings({ spec: { Raft } }: Cluster): string[] {
+  const defaults = defaultClusterSpec().Raft;
+  const reasons = [
+    [
+      "KeepOldSnapshots",
+      "use shoal backup to keep old states, and reset it with docker swarm update --max-snapshots 0",
+    ],
+    ["ElectionTick", "shoal's Raft timing is fixed"],
+    ["HeartbeatTick", "shoal's Raft timing is fixed"],
+  ] as const;
+  return reasons
+    .filter(([name]) => Raft[name] > 0 && Raft[name] !== defaults[name])
+    .map(
+      ([name, reason]) =>
+        `WARNING: The swarm setting Raft.${name}=${Raft[name]} has no effect: ${reason}.`,
+    );
 }
 
 /** Also on workers, and on nodes in no cluster. */
@@ -113,6 +141,7 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
         ...(managers === 2 ? [TWO_MANAGERS] : []),
         ...(clusterLevel(view) < OWN_LEVEL ? [levelWarning(view)] : []),
         ...silenceWarnings(view),
+        ...(cluster ? raftWarnings(cluster) : []),
       ];
       return {
         Nodes: view.nodes().length,

@@ -36,6 +36,7 @@ import {
   renderLocalNetworkHere,
 } from "../specs/local-network.ts";
 import { NETWORK_STATUS_SINCE, renderNetworkStatus } from "../specs/network-status.ts";
+import { networkRequestWarnings } from "../specs/network-warnings.ts";
 import {
   checkNetworkRequest,
   isClusterNetwork,
@@ -113,7 +114,7 @@ export function networkRoutes(context: ApiContext): Hono {
         const object = await ports.read((view) => planNetwork(view, request, id));
         try {
           await propose(context, [{ type: "create", table: "network", object }]);
-          return c.json({ Id: id, Warning: "" }, 201);
+          return c.json({ Id: id, Warning: networkRequestWarnings(request).join("\n") }, 201);
         } catch (error) {
           if (!isCollision(error) || tries >= CREATE_TRIES_MAX) throw error;
         }

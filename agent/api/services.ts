@@ -43,7 +43,7 @@ import {
   validateRollback,
   validateServiceSpec,
 } from "../specs/validate.ts";
-import { specWarnings } from "../specs/spec-warnings.ts";
+import { droppedFieldWarnings, specWarnings } from "../specs/spec-warnings.ts";
 import { isOlder } from "../host/engine-api.ts";
 import { randomName } from "./words.ts";
 
@@ -237,10 +237,13 @@ async function unknownNetworkError(context: ApiContext, ref: string): Promise<Cl
 
 /** The body of a create or update; with the digest of its image when the client leaves that to us. */
 async function readPinnedSpec(context: ApiContext, c: Context) {
-  const spec = normaliseServiceSpec(await readServiceSpec(c));
+  const parsed = await readServiceSpec(c);
+  const spec = normaliseServiceSpec(parsed);
+  const warnings = droppedFieldWarnings(parsed);
   // What a plugin is pulled from is no image.
-  if (knows(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec) return { spec, warnings: [] };
-  return pinImage(context.engine, spec, registryAuth(c));
+  if (knows(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec) return { spec, warnings };
+  const pinned = await pinImage(context.engine, spec, registryAuth(c));
+  return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
 }
 
 /**

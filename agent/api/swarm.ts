@@ -10,6 +10,7 @@ import {
 import type { NodeAvailability } from "../../core/objects/node.ts";
 import { makeJoinToken } from "../../net/pki/join-token.ts";
 import { tlsInfo } from "../../net/pki/read.ts";
+import { readEngineConfig } from "../host/engine-config.ts";
 import {
   openTokens,
   openUnlockKey,
@@ -54,6 +55,10 @@ export function swarmRoutes(context: ApiContext): Hono {
     const request: InitRequest = { ...body, ...chosen(Availability) } as InitRequest;
     if (ports.localNode().state !== "inactive" && !request.ForceNewCluster) {
       throw new ClusterError("unavailable", ALREADY_IN_SWARM);
+    }
+    if (!request.AdvertiseAddr && !request.ForceNewCluster) {
+      const { defaultAdvertiseAddr } = readEngineConfig(ports.engineSocket);
+      if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
     }
     const spec = request.Spec;
     if (spec?.Name && spec.Name !== "default") {

@@ -359,6 +359,7 @@ export const networkCreateSchema = z.object({
   Internal: z.boolean().default(false),
   Attachable: z.boolean().default(false),
   Ingress: z.boolean().default(false),
+  EnableIPv4: flag,
   EnableIPv6: z.boolean().default(false),
   ConfigOnly: z.boolean().default(false),
   ConfigFrom: z.object({ Network: z.string().default("") }).exactOptional(),

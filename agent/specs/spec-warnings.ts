@@ -3,7 +3,10 @@ import type { ServiceSpec } from "../../core/objects/service.ts";
 import { NS_PER_MS } from "../../core/objects/object-meta.ts";
 import { showDuration } from "../../core/orchestrator/progress-deadline.ts";
 import { restartDelayMs } from "../../core/placement/slot.ts";
+import type { ContainerSpec } from "../../core/objects/task.ts";
 import type { ClusterView } from "../../core/store/view.ts";
+import { attachmentWarnings } from "./network-warnings.ts";
+import type { ParsedServiceSpec } from "./spec-schema.ts";
 
 /** Sysctls that a container has of its own. Source: runc libcontainer/configs/validate. */
 const OWN_SYSCTL =
@@ -22,6 +25,10 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     container.Healthcheck?.StartInterval
       ? startIntervalWarning(view, container.Healthcheck.StartPeriod)
       : undefined,
+    ...attachmentWarnings(view, spec),
+    ...privilegeWarnings(container.Privileges),
+    ...ownerWarnings(container),
+    ...(container.Hosts ?? []).map(hostsWarning),
   ];
   for (const name of Object.keys(container.Sysctls ?? {})) {
     if (OWN_SYSCTL.test(name) || !HOST_SYSCTL.test(name)) continue;
@@ -30,6 +37,66 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     );
   }
   return warnings.filter((warning) => warning !== undefined);
+}
+
+/** Returns warnings for the fields of a request that normaliseServiceSpec() leaves out of the stored spec. */
+export function droppedFieldWarnings({ TaskTemplate, Networks }: ParsedServiceSpec): string[] {
+  const { Runtime, Resources, LogDriver, Networks: attachments = [] } = TaskTemplate;
+  if (Runtime !== "plugin") {
+    // Clients that support old engines send the same list in both places.
+    const isDropped = (Networks ?? []).some(
+      ({ Target }) => attachments.length > 0 && attachments.every((one) => one.Target !== Target),
+    );
+    return isDropped
+      ? ["Networks has no effect when TaskTemplate.Networks is set: list all networks there"]
+      : [];
+  }
+  const dropped = {
+    ContainerSpec: TaskTemplate.ContainerSpec?.Image,
+    Resources: Object.keys({ ...Resources?.Limits, ...Resources?.Reservations }).length,
+    LogDriver: LogDriver?.Name,
+    Networks: attachments.length + (Networks?.length ?? 0),
+  };
+  return Object.entries(dropped)
+    .filter(([, value]) => Boolean(value))
+    .map(([name]) => `${name} has no effect on a plugin service: remove it`);
+}
+
+function privilegeWarnings(privileges: ContainerSpec["Privileges"]): (string | undefined)[] {
+  // The schema has checked that both are objects.
+  const { Seccomp = {}, AppArmor = {} } = (privileges ?? {}) as Record<
+    string,
+    { Mode?: unknown; Profile?: unknown }
+  >;
+  const unknownMode = (name: string, mode: unknown, modes: unknown[]) =>
+    !mode || modes.includes(mode)
+      ? undefined
+      : `Privileges.${name}.Mode ${JSON.stringify(mode)} has no effect: use one of ${modes.join(", ")}`;
+  return [
+    unknownMode("Seccomp", Seccomp.Mode, ["default", "unconfined", "custom"]),
+    unknownMode("AppArmor", AppArmor.Mode, ["default", "disabled"]),
+    (Seccomp.Mode === "custom") === Boolean(Seccomp.Profile)
+      ? undefined
+      : 'Privileges.Seccomp has no effect with only one of Mode "custom" and Profile: set both',
+  ];
+}
+
+function ownerWarnings({ Secrets = [], Configs = [] }: ContainerSpec): string[] {
+  return [...Secrets, ...Configs].flatMap(({ File }) => {
+    // The schema has checked that these are strings.
+    const { Name, UID = "", GID = "" } = (File ?? {}) as Record<string, string>;
+    return Object.entries({ UID, GID })
+      .filter(([, id]) => !/^\d*$/.test(id))
+      .map(
+        ([field, id]) =>
+          `${field} "${id}" of file ${Name} has no effect, so root owns the file: use a numeric ID`,
+      );
+  });
+}
+
+function hostsWarning(line: string): string | undefined {
+  if (/\S\s+\S/.test(line)) return undefined;
+  return `Hosts entry "${line}" has no effect: write it as "<address> <name>"`;
 }
 
 /** Attempts are counted within the window; the delays between them alone may take longer. */

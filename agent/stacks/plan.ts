@@ -34,6 +34,7 @@ import { parseCidr6 } from "../../core/store/cidr6.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { alignKeys } from "../specs/align-keys.ts";
 import { checkShape } from "../host/shape.ts";
+import { networkRequestWarnings } from "../specs/network-warnings.ts";
 import { specWarnings } from "../specs/spec-warnings.ts";
 import { checkDataSpec, DATA_KINDS, type DataKind } from "../specs/data-spec.ts";
 import { withoutNulls } from "../specs/go-values.ts";
@@ -339,7 +340,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
   const change = { kind: "service", name: spec.Name } as const;
   const warn = () => {
     for (const text of specWarnings(scratch.view, spec)) {
-      draft.warnings.push(`service ${spec.Name}: ${text}`);
+      // A warning about a new network of this stack has been given once already.
+      if (!draft.warnings.includes(text)) draft.warnings.push(`service ${spec.Name}: ${text}`);
     }
   };
   if (!before || !current) {
@@ -531,6 +533,9 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
     );
   }
   checkNetworkRequest(request);
+  for (const text of networkRequestWarnings(request)) {
+    draft.warnings.push(`network ${request.Name}: ${text}`);
+  }
   const object = planNetwork(view, request, newId(draft.tools.random));
   propose(draft, { type: "create", table: "network", object });
   tell(draft, { ...change, action: "create" });

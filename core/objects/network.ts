@@ -50,7 +50,7 @@ export function isNodeLocal(network: Network): boolean {
 export const ENCRYPTED_OPTION = "encrypted";
 
 /** Traffic of this network between nodes is encrypted. Source: libnetwork's overlay driver; any value counts. */
-export function isEncrypted(network: Pick<Network, "spec">): boolean {
+export function isEncrypted(network: { spec: Pick<NetworkSpec, "Driver" | "Options"> }): boolean {
   return network.spec.Driver === "overlay" && ENCRYPTED_OPTION in network.spec.Options;
 }
 

@@ -264,6 +264,13 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       /ContainerSpec: (duplicate mount point: \S+ is the same as|invalid (host entry|stop signal|environment variable|working directory|mount target|bind source|volume name|cpu limit|memory limit) )|^400 invalid DNS server /,
   },
   {
+    reason: "A setting without effect gets a warning; stock ignores it silently",
+    where: /^stderr$|\.Warnings?$/,
+    stock: /^(\(absent\)|""|null|)$/,
+    shoal:
+      /^(\[?")?(network \S+: )?(driver-opt|driver option|aux-address|alias|Hosts entry|Networks) .*has no effect/,
+  },
+  {
     reason: "Attempts that can never be reached are told",
     name: /^service\/restart: attempts that the window never sees$/,
     where: /^body\.Warnings$/,

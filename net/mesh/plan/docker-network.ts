@@ -1,6 +1,6 @@
 /** The Docker network that carries an overlay network's containers on one node. */
 import { assert } from "../../../core/assert.ts";
-import { isEncrypted, type Network } from "../../../core/objects/network.ts";
+import { isEncrypted, type Network, type NetworkSpec } from "../../../core/objects/network.ts";
 import { encryptedMtu } from "./esp.ts";
 import { bridgeName, ENCRYPTED_DEVICE, MESH_DEVICE } from "./names.ts";
 
@@ -43,7 +43,10 @@ export function mtuOption(options: Record<string, string>): number | undefined {
  * Returns the MTU of an overlay network's containers. As in Swarm, the MTU option describes the
  * underlay, so encapsulation is subtracted from it. Source: moby libnetwork/drivers/overlay, maxMTU.
  */
-export function networkMtu(network: Pick<Network, "spec">, defaultUnderlayMtu: number): number {
+export function networkMtu(
+  network: { spec: Pick<NetworkSpec, "Driver" | "Options" | "EnableIPv6"> },
+  defaultUnderlayMtu: number,
+): number {
   const underlayMtu = mtuOption(network.spec.Options) ?? defaultUnderlayMtu;
   const mtu = isEncrypted(network) ? encryptedMtu(underlayMtu) : overlayMtu(underlayMtu);
   return network.spec.EnableIPv6 ? Math.max(mtu, IPV6_MTU_MIN) : mtu;
@@ -78,6 +81,8 @@ export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkB
       "com.docker.network.bridge.name": bridgeName(network.id),
       // Egress is masqueraded by our own rule, which knows the other nodes' containers.
       "com.docker.network.bridge.enable_ip_masquerade": "false",
+      // The engine's default-network-opts for bridges must not separate the containers of one overlay network.
+      "com.docker.network.bridge.enable_icc": "true",
       [MTU_OPTION]: String(mtu),
       // Docker 28.2 and later drop packets to container addresses that come from other devices,
       // except from those named here; earlier engines ignore the option.

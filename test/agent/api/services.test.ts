@@ -642,7 +642,7 @@ describe("what can never start, or never applies, is told at the call", () => {
       },
     });
     expect(answer.status).toBe(201);
-    expect(answer.body).not.toHaveProperty("Warnings");
+    expect(answer.body).toMatchObject({ Warnings: [expect.stringContaining('"db:10.0.0.1"')] });
   });
 
   const pointless: [Record<string, unknown>, string][] = [

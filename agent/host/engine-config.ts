@@ -1,0 +1,117 @@
+/**
+ * The settings of dockerd that Swarm reads and the Engine API does not report. Settings that the engine applies to
+ * every container, such as `default-ulimits`, need nothing from shoal.
+ *
+ * Source: moby daemon/config/config.go.
+ */
+import { readFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { z } from "zod";
+import { isSystemError } from "../../core/errors.ts";
+import { MTU_OPTION, MTU_OPTION_RANGE, mtuOption } from "../../net/mesh/plan/docker-network.ts";
+
+const DEFAULT_CONFIG_FILE = "/etc/docker/daemon.json";
+
+/** Swarm applies these numbers; shoal has no counterpart for them. */
+const UNUSED_NUMBERS = {
+  "network-control-plane-mtu": "shoal has no gossip protocol",
+  "network-diagnostic-port": "use shoal net doctor",
+};
+
+const fileSchema = z.looseObject({
+  "swarm-default-advertise-addr": z.string().catch(""),
+  "default-network-opts": z
+    .object({ overlay: z.record(z.string(), z.string()).default({}) })
+    .catch({ overlay: {} }),
+});
+
+export type EngineConfig = {
+  defaultAdvertiseAddr?: string;
+  /** The entry `overlay` of `default-network-opts`. */
+  overlayOptions: Record<string, string>;
+  /** The keys of UNUSED_NUMBERS that are set. */
+  unused: string[];
+};
+
+/** Reads the flags and the configuration file of the running dockerd. An engine that is not found has no settings. */
+export function readEngineConfig(engineSocket: string): EngineConfig {
+  // By default both the socket and the pid file are in /run.
+  const pid = readOrEmpty(join(dirname(engineSocket), "docker.pid")).trim();
+  const args = /^\d+$/.test(pid) ? readOrEmpty(`/proc/${pid}/cmdline`).split("\0") : [];
+  const path = flagValues(args, "config-file").at(-1) ?? DEFAULT_CONFIG_FILE;
+  return parseEngineConfig(args, args[0] ? readOrEmpty(path) : "");
+}
+
+/** Combines dockerd's arguments with the text of its configuration file; dockerd refuses a setting that is in both. */
+export function parseEngineConfig(args: readonly string[], fileText: string): EngineConfig {
+  const file = fileSchema.safeParse(jsonOrEmpty(fileText)).data ?? fileSchema.parse({});
+  const overlayOptions = { ...file["default-network-opts"].overlay };
+  for (const value of flagValues(args, "default-network-opt")) {
+    const [, name, setting = ""] = /^overlay=([^=]+)(?:=(.*))?$/.exec(value) ?? [];
+    if (name !== undefined) overlayOptions[name] = setting;
+  }
+  const address =
+    flagValues(args, "swarm-default-advertise-addr").at(-1) ?? file["swarm-default-advertise-addr"];
+  return {
+    ...(address === "" ? {} : { defaultAdvertiseAddr: address }),
+    overlayOptions,
+    unused: Object.keys(UNUSED_NUMBERS).filter(
+      (key) => Number(flagValues(args, key).at(-1) ?? file[key]) > 0,
+    ),
+  };
+}
+
+const infoSchema = z.looseObject({
+  Plugins: z.looseObject({ Authorization: z.array(z.string()).nullish() }).nullish(),
+});
+
+/** Returns a warning for each engine setting that Swarm would apply and shoal does not. `info` is GET /info. */
+export function engineConfigWarnings(config: EngineConfig, info: unknown): string[] {
+  const warnings = Object.entries(UNUSED_NUMBERS)
+    .filter(([key]) => config.unused.includes(key))
+    .map(([key, reason]) => `The engine setting ${key} has no effect: ${reason}.`);
+  for (const [name, value] of Object.entries(config.overlayOptions)) {
+    if (name === MTU_OPTION && (value === "0" || mtuOption(config.overlayOptions))) continue;
+    const hint =
+      name === MTU_OPTION
+        ? `use a number from ${MTU_OPTION_RANGE.min} to ${MTU_OPTION_RANGE.max}`
+        : "pass it to docker network create with --opt";
+    warnings.push(
+      `The engine setting default-network-opts has no effect for the overlay option ${name}: ${hint}.`,
+    );
+  }
+  const plugins = infoSchema.safeParse(info).data?.Plugins?.Authorization ?? [];
+  if (plugins.length > 0) {
+    warnings.push(
+      `The engine setting authorization-plugins (${plugins.join(", ")}) has no effect on cluster requests such as service create: limit clients with shoal api-certs --access.`,
+    );
+  }
+  return warnings;
+}
+
+/** Returns the values of `--name value` and `--name=value`. */
+function flagValues(args: readonly string[], name: string): string[] {
+  return args.flatMap((arg, index) => {
+    if (arg === `--${name}`) return args[index + 1] ?? [];
+    return arg.startsWith(`--${name}=`) ? arg.slice(`--${name}=`.length) : [];
+  });
+}
+
+function readOrEmpty(path: string): string {
+  try {
+    return readFileSync(path, "utf8");
+  } catch (error) {
+    if (isSystemError(error)) return "";
+    throw error;
+  }
+}
+
+/** The file may be missing, or may have been broken by an edit after the engine started. */
+function jsonOrEmpty(text: string): unknown {
+  try {
+    return JSON.parse(text.trim());
+  } catch (error) {
+    if (error instanceof SyntaxError) return {};
+    throw error;
+  }
+}
