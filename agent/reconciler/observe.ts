@@ -258,6 +258,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     id: details.Id,
     taskId,
     name: details.Name.replace(/^\//, ""),
+    ...(config.Hostname ? { hostname: config.Hostname } : {}),
     state: isRunning
       ? "running"
       : state.Status === "created" || startedAtMs === undefined

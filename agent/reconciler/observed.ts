@@ -6,6 +6,7 @@ export type ObservedContainer = {
   id: string;
   taskId: string;
   name: string;
+  hostname?: string;
   /** `created`: never started. `running` includes paused. `exited`: was started and has ended. */
   state: "created" | "running" | "exited";
   pid: number;

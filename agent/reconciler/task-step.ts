@@ -24,6 +24,7 @@ import {
   taskName,
   type TaskStatus,
 } from "../../core/objects/task.ts";
+import { reportsHostname } from "../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { isToStart, runOver, startAgain, type StartsAgain } from "./start-again.ts";
@@ -280,16 +281,14 @@ function stepListening(
   const wait = listenWait(task, container, nowMs);
   if (!wait) return report(task, record, situation, { state: "running", message: "started" });
   const { message, err, atMs } = record.status;
+  // Reported at once, because a program may look up its peers in DNS before it listens.
+  const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
+  if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
   const sayAtMs = atMs + SILENT_WAIT_MS;
   if (err !== record.warning) return { wakeAtMs: wait.untilMs };
   if (nowMs < sayAtMs) return { wakeAtMs: Math.min(sayAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
-  return report(task, record, situation, {
-    state: "starting",
-    message,
-    err: `does not listen on ${ports} yet`,
-    atMs,
-  });
+  return report(task, record, situation, { ...waiting, err: `does not listen on ${ports} yet` });
 }
 
 function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
@@ -301,10 +300,11 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   if (record.isUnhealthy) return stop(situation, container);
   if (container.health === "unhealthy") return markUnhealthy(task, record);
   const { status } = record;
-  const facts = { ...containerFacts(container), ...portFacts(task, record, situation) };
+  const facts = { ...containerFacts(task, container), ...portFacts(task, record, situation) };
   const isChanged =
     status.container?.id !== container.id ||
     status.container.pid !== container.pid ||
+    (facts.hostname !== undefined && status.hostname !== facts.hostname) ||
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
   if (!isChanged) return {};
@@ -375,10 +375,10 @@ function report(
   task: Task,
   record: TaskRecord,
   situation: TaskSituation,
-  next: Pick<TaskStatus, "state" | "message"> & { err?: string; atMs?: UnixMs },
+  next: Pick<TaskStatus, "state" | "message" | "isAwaitingPorts"> & { err?: string; atMs?: UnixMs },
 ): StepDecision {
   const facts = situation.container
-    ? containerFacts(situation.container)
+    ? containerFacts(task, situation.container)
     : record.status.container
       ? { container: record.status.container }
       : {};
@@ -408,8 +408,13 @@ function portFacts(
   return seen ? { portsSeen: seen } : {};
 }
 
-function containerFacts(container: ObservedContainer): Pick<TaskStatus, "container" | "ports"> {
+function containerFacts(
+  task: Task,
+  container: ObservedContainer,
+): Pick<TaskStatus, "container" | "ports" | "hostname"> {
+  const { hostname } = container;
   return {
+    ...(hostname !== undefined && reportsHostname(task, hostname) ? { hostname } : {}),
     container: { id: container.id, pid: container.pid, exitCode: container.exitCode },
     ...(container.hostPorts.length > 0 ? { ports: container.hostPorts } : {}),
   };

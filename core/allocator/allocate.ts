@@ -172,7 +172,11 @@ function attachmentsOf(
     const network = view.network(Target) ?? view.networkByName(Target);
     if (network === undefined) return notFound(Target);
     if (attachments.some((other) => other.network === network)) continue;
-    const own = slotName === undefined || network.predefined ? [] : [slotName];
+    // On overlay networks shoal's DNS server derives the slot aliases; on others the engine has to be given them.
+    const slotAliases = isOverlay(network)
+      ? []
+      : (Aliases ?? []).map((one) => `${one}-${task.slot}`);
+    const own = slotName === undefined || network.predefined ? [] : [slotName, ...slotAliases];
     attachments.push({ network, aliases: [...(Aliases ?? []), ...own] });
   }
   const isPublished = endpoint.ports.some((port) => port.PublishMode === "ingress");

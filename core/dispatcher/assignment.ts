@@ -50,6 +50,10 @@ export type ServiceEntry = {
   balancing?: Balancing;
   /** Network aliases of the service, by network. */
   aliases: { networkId: NetworkId; names: string[] }[];
+  /** The service's stack, whose names its tasks find first. */
+  stack?: string;
+  /** `<name>-<slot>` resolves, for the service's name and for each alias. */
+  isStateful?: true;
 };
 
 /**
@@ -72,8 +76,14 @@ export type EndpointEntry = {
    * stateful service's task (objects/stateful.ts).
    */
   aliases?: string[];
+  /** The container's short ID and hostname. They resolve while the endpoint is ready or awaits its ports. */
+  hostnames?: string[];
   /** True while RUNNING (so healthy) and wanted: it gets new connections and DNS answers. */
   isReady: boolean;
+  /** Not ready only because it does not listen yet: DNS lists it, load balancers do not. */
+  isAwaitingPorts?: true;
+  /** The task is stopping, or held back for a later start: it does not have its slot's names. */
+  isOutOfSlot?: true;
 };
 
 /** Facts about the cluster and the node itself that its agent needs. */

@@ -21,7 +21,9 @@ import {
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { heartbeatPeriodOf } from "../objects/node-absence.ts";
 import type { Service } from "../objects/service.ts";
-import { slotNameOf } from "../objects/stateful.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import { isStateful, slotNameOf } from "../objects/stateful.ts";
+import { hostnamesOf } from "../objects/task-hostnames.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { TableName } from "../store/action.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
@@ -260,6 +262,7 @@ function serviceItem(service: Service): AssignmentItem | undefined {
     if (!attachment.Aliases?.length) continue;
     aliases.push({ networkId: attachment.Target, names: attachment.Aliases });
   }
+  const stack = spec.Labels?.[STACK_LABEL];
   return {
     key: `service/${service.id}`,
     kind: "service",
@@ -270,6 +273,8 @@ function serviceItem(service: Service): AssignmentItem | undefined {
       virtualIps: endpoint.virtualIps,
       ports,
       aliases,
+      ...(stack ? { stack } : {}),
+      ...(isStateful(spec) ? { isStateful: true } : {}),
       ...balancingPart(balancingOf(spec.Labels)),
     },
   };
@@ -297,6 +302,10 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
   const node = view.node(task.nodeId);
   // The name of a task that leaves would be found beside its successor's, for as long as its node is down.
   const slotName = isWanted ? slotNameOf(task) : undefined;
+  const isAwaitingPorts = state === "starting" && task.status.isAwaitingPorts === true;
+  const mayAnswer = isWanted && mayServe(node);
+  // Not sent earlier, since every change of an endpoint is a message to every node.
+  const hostnames = isWanted && (state === "running" || isAwaitingPorts) ? hostnamesOf(task) : [];
   return {
     key: `endpoint/${task.id}`,
     kind: "endpoint",
@@ -307,7 +316,10 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
       nodeId: task.nodeId,
       addresses,
       ...(slotName === undefined ? {} : { aliases: [slotName] }),
-      isReady: state === "running" && isWanted && mayServe(node),
+      ...(hostnames.length === 0 ? {} : { hostnames }),
+      isReady: state === "running" && mayAnswer,
+      ...(isAwaitingPorts && mayAnswer ? { isAwaitingPorts } : {}),
+      ...(isWanted ? {} : { isOutOfSlot: true }),
     },
   };
 }

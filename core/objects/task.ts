@@ -143,6 +143,10 @@ export type TaskStatus = {
   container?: { id: string; pid: number; exitCode: number };
   /** Host-mode ports as the engine bound them. */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: "host" }[];
+  /** The container's hostname, when the spec has it as a template: only the node expands templates. */
+  hostname?: string;
+  /** The container runs without a health check, and the task is `starting` only because it does not listen yet. */
+  isAwaitingPorts?: true;
   /** What its node has found out so far about the ports that it should listen on. */
   portsSeen?: PortSeen[];
   /** Its node has started it again by itself, while no manager was in reach: how often, and the last time. */

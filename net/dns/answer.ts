@@ -3,10 +3,12 @@
  *
  * Who asks decides what is seen: a task finds the names of the networks it is on, and nothing of
  * others. Names:
- *   `web`            the service's address on the asker's network, or (dnsrr) its ready tasks
- *   `tasks.web`      its ready tasks
- *   `web.1.<id>`     one task, ready or not
- *   an alias         as the services that have it
+ *   `web`            the service's address on the asker's network, or (dnsrr) its listed tasks
+ *   `tasks.web`      its listed tasks: started, and healthy if they have a health check
+ *   `web.1.<id>`     one task, listed or not
+ *   `web-1`          the task in that slot of a stateful service, listed or not
+ *   an alias         as the services that have it, also after `tasks.` and before `-1`
+ *   a hostname or a short container ID: the listed containers that have it
  *   `<name>.<network>` the same, on that network only
  * A name of ours has A records, and AAAA records on networks with IPv6; every other type is answered
  * with "no such record", because "no such name" for one type would make resolvers drop the answer of
@@ -15,13 +17,13 @@
  */
 import { formatAddress6, parseAddress6, parseCidr6 } from "../../core/store/cidr6.ts";
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
+import { findNameOn, type FoundName } from "../table/name-lookup.ts";
 import {
-  findNameOn,
-  type FoundName,
   type NameTable,
   type NetworkNames,
   networksOfTask,
   ownerOn,
+  stackOfTask,
 } from "../table/name-table.ts";
 
 /** How long an answer may be kept by who asked. Lists of tasks change at any time; a service's address stays. */
@@ -52,12 +54,13 @@ export function answerQuestion(
   const name = question.name.toLowerCase().replace(/\.$/, "");
   const networks = networksOfAsker(table, asker);
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
-  const found = findName(networks, name);
+  const found = findName(networks, name, stackOfTask(table, asker));
   if (!found) {
     // The root (an empty name) belongs to others: clients ask it for name servers.
     const isBare = name !== "" && !name.includes(".");
     // On a network that the asker is not on: what is ours is not told to others.
-    const isOurs = isBare && table.ordered.some((network) => findNameOn(network, name));
+    // Hostnames do not count: `{{.Node.Hostname}}` must not hide that host of the LAN from other networks.
+    const isOurs = isBare && table.ordered.some((network) => network.sources.has(name));
     if (isOurs || /^tasks\.[^.]*$/.test(name)) {
       return { type: "reply", code: "NXDOMAIN", records: [] };
     }
@@ -116,15 +119,16 @@ function pointedAddress(name: string): string | undefined {
   return formatAddress6(BigInt(`0x${labels.join("")}`));
 }
 
-function findName(networks: NetworkNames[], name: string): FoundName | undefined {
-  for (const network of networks) {
-    const found = findNameOn(network, name);
-    if (found) return found;
-  }
-  if (!name.includes(".")) return undefined;
+function findName(
+  networks: NetworkNames[],
+  name: string,
+  stack: string | undefined,
+): FoundName | undefined {
+  const plain = findNameOn(networks, name, stack);
+  if (plain || !name.includes(".")) return plain;
   for (const network of networks) {
     if (network.name === undefined || !name.endsWith(`.${network.name}`)) continue;
-    const found = findNameOn(network, name.slice(0, -network.name.length - 1));
+    const found = findNameOn([network], name.slice(0, -network.name.length - 1), stack);
     if (found) return found;
   }
   return undefined;

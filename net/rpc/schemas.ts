@@ -206,6 +206,8 @@ const taskStatus = z.object({
     )
     .max(1_024)
     .exactOptional(),
+  hostname: shortText.exactOptional(),
+  isAwaitingPorts: z.literal(true).exactOptional(),
   portsSeen: z
     .array(z.object({ port: shortText, isOpen: z.boolean() }))
     .max(64)

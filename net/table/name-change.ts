@@ -18,18 +18,36 @@ function nameItem(item: AssignmentItem): NameItem | undefined {
         id,
         name: spec.Name,
         isInternal: spec.Internal,
+        ...(spec.Ingress ? { isIngress: true as const } : {}),
         ...(subnet === undefined ? {} : { subnet }),
         ...(subnet6 === undefined ? {} : { subnet6 }),
       };
       return { key, kind: "network", body };
     }
     case "service": {
-      const { serviceId, name, mode, virtualIps, aliases } = item.body;
-      return { key, kind: "service", body: { serviceId, name, mode, virtualIps, aliases } };
+      const { serviceId, name, mode, virtualIps, aliases, stack, isStateful } = item.body;
+      const body = {
+        serviceId,
+        name,
+        mode,
+        virtualIps,
+        aliases,
+        ...(stack === undefined ? {} : { stack }),
+        ...(isStateful ? { isStateful } : {}),
+      };
+      return { key, kind: "service", body };
     }
     case "endpoint": {
-      const { serviceId, name, addresses, aliases, isReady } = item.body;
-      const body = { serviceId, name, addresses, isReady, ...(aliases ? { aliases } : {}) };
+      const { serviceId, name, addresses, aliases, hostnames, isOutOfSlot } = item.body;
+      const body = {
+        serviceId,
+        name,
+        addresses,
+        isListed: item.body.isReady || item.body.isAwaitingPorts === true,
+        ...(aliases ? { aliases } : {}),
+        ...(hostnames ? { hostnames } : {}),
+        ...(isOutOfSlot ? { isOutOfSlot } : {}),
+      };
       return { key, kind: "endpoint", body };
     }
     case "settings":

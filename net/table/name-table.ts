@@ -6,9 +6,8 @@
  * is put again replaces what it was. Items may come in any order: a task before its service, a leg
  * before its network; what is not known yet is not answered.
  *
- * Not here: who may see what, and in which order (`answer.ts`).
+ * Lookups are in `name-lookup.ts`; `../dns/answer.ts` decides which networks a caller sees.
  */
-import { unreachable } from "../../core/assert.ts";
 import type { EndpointEntry, ServiceEntry } from "../../core/dispatcher/assignment.ts";
 import type { NetworkId, ServiceId } from "../../core/ids.ts";
 import { type Ipv4Block, parseIpv4Block } from "../../core/ipv4.ts";
@@ -30,9 +29,16 @@ export type NameBodies = {
     subnet?: string;
     subnet6?: string;
     isInternal: boolean;
+    isIngress?: true;
   };
-  service: Pick<ServiceEntry, "serviceId" | "name" | "mode" | "virtualIps" | "aliases">;
-  endpoint: Pick<EndpointEntry, "serviceId" | "name" | "addresses" | "aliases" | "isReady">;
+  service: Omit<ServiceEntry, "ports" | "balancing">;
+  endpoint: Pick<
+    EndpointEntry,
+    "serviceId" | "name" | "addresses" | "aliases" | "hostnames" | "isOutOfSlot"
+  > & {
+    /** Ready, or only waiting for its ports: peers find it in lists of tasks and by its hostnames. */
+    isListed: boolean;
+  };
   resolver: ResolverEntry;
 };
 export type NameKind = keyof NameBodies;
@@ -40,9 +46,9 @@ export type NameKind = keyof NameBodies;
 export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodies[K] } }[NameKind];
 export type NameChange = { put: NameItem[]; removed: string[] };
 
-type Leg = { networkId: NetworkId; address: string; address6?: string };
+export type Leg = { networkId: NetworkId; address: string; address6?: string };
 /** There are many of them, so few objects each: the table is what the thread's garbage collector goes through. */
-type EndpointRecord = {
+export type EndpointRecord = {
   kind: "endpoint";
   key: string;
   name: string;
@@ -50,9 +56,11 @@ type EndpointRecord = {
   /** Nearly all have one. */
   legs: Leg | Leg[];
   aliases: string[] | undefined;
-  isReady: boolean;
+  hostnames: string[] | undefined;
+  isListed: boolean;
+  isOutOfSlot: boolean;
 };
-type ServiceRecord = {
+export type ServiceRecord = {
   kind: "service";
   key: string;
   body: NameBodies["service"];
@@ -61,24 +69,20 @@ type ServiceRecord = {
   places: NetworkId[];
 };
 /** The tasks of one service: `tasks.<service>`. */
-type TaskGroup = {
+export type TaskGroup = {
   kind: "tasks";
   serviceId: ServiceId;
   tasks: Set<EndpointRecord>;
   /** How many of them are on each network. */
   legCounts: Map<NetworkId, number>;
-  /** Addresses of the ready tasks by network, once asked for; dropped at any change. */
-  ready: Map<NetworkId, Addresses> | undefined;
+  /** Addresses of the listed tasks by network, once asked for; dropped at any change. */
+  listed: Map<NetworkId, Addresses> | undefined;
   /** Services of this id: one, but for the time between two messages. */
   services: ServiceRecord[];
 };
-type Source = EndpointRecord | ServiceRecord | TaskGroup;
+export type Source = EndpointRecord | ServiceRecord | TaskGroup;
 
 export type Addresses = { v4: string[]; v6: string[] };
-export type FoundName = Addresses & {
-  /** Tasks, or several owners: in varying order, and not for long. */
-  isList: boolean;
-};
 
 export type NetworkNames = {
   id: NetworkId;
@@ -87,13 +91,16 @@ export type NetworkNames = {
   block: Ipv4Block | undefined;
   subnet6: string | undefined;
   isInternal: boolean;
+  isIngress: boolean;
   /** Sources by lower-case name. */
   sources: OwnersBy<Source>;
+  /** Listed containers by lower-case hostname and short ID. */
+  hosts: OwnersBy<EndpointRecord>;
 };
 
 export type NameTable = {
   networks: Map<NetworkId, NetworkNames>;
-  /** Networks whose names are known, by name: the order in which a name on two networks is looked for. */
+  /** Networks whose names are known, in the order in which a name on two networks is looked for. */
   ordered: NetworkNames[];
   endpoints: Map<string, EndpointRecord>;
   services: Map<string, ServiceRecord>;
@@ -118,13 +125,15 @@ function removeOwner<T>(map: OwnersBy<T>, name: string, owner: T): void {
   const known = map.get(name);
   if (known === owner) map.delete(name);
   if (!Array.isArray(known)) return;
-  const left = known.filter((other) => other !== owner);
+  // Only one entry goes: two records of one service each add their task group.
+  const place = known.indexOf(owner);
+  const left = known.filter((_, index) => index !== place);
   if (left.length > 1) map.set(name, left);
   else if (left[0] === undefined) map.delete(name);
   else map.set(name, left[0]);
 }
 
-function ownersOf<T>(map: OwnersBy<T>, name: string): readonly T[] {
+export function ownersOf<T>(map: OwnersBy<T>, name: string): readonly T[] {
   const known = map.get(name);
   if (known === undefined) return [];
   return Array.isArray(known) ? known : [known];
@@ -165,6 +174,7 @@ function putName(table: NameTable, item: NameItem): void {
       network.block = item.body.subnet === undefined ? undefined : parseIpv4Block(item.body.subnet);
       network.subnet6 = item.body.subnet6;
       network.isInternal = item.body.isInternal;
+      network.isIngress = item.body.isIngress === true;
       orderNetworks(table);
       return;
     }
@@ -202,7 +212,11 @@ function orderNetworks(table: NameTable): void {
     ({ name, block }) => name !== undefined && block !== undefined,
   );
   const nameOf = (network: NetworkNames) => network.name ?? "";
-  table.ordered.sort((a, b) => (nameOf(a) < nameOf(b) ? -1 : nameOf(a) > nameOf(b) ? 1 : 0));
+  // Source: moby libnetwork, Endpoint.Less and ByNetworkType.
+  const rankOf = ({ isIngress, isInternal }: NetworkNames) => (isIngress ? 2 : isInternal ? 1 : 0);
+  table.ordered.sort(
+    (a, b) => rankOf(a) - rankOf(b) || (nameOf(a) < nameOf(b) ? -1 : nameOf(a) > nameOf(b) ? 1 : 0),
+  );
 }
 
 function networkOf(table: NameTable, id: NetworkId): NetworkNames {
@@ -214,7 +228,9 @@ function networkOf(table: NameTable, id: NetworkId): NetworkNames {
     block: undefined,
     subnet6: undefined,
     isInternal: false,
+    isIngress: false,
     sources: new Map(),
+    hosts: new Map(),
   };
   table.networks.set(id, network);
   return network;
@@ -232,7 +248,7 @@ function groupOf(table: NameTable, serviceId: ServiceId): TaskGroup {
     serviceId,
     tasks: new Set(),
     legCounts: new Map(),
-    ready: undefined,
+    listed: undefined,
     services: [],
   };
   table.groups.set(serviceId, group);
@@ -250,7 +266,7 @@ function forAddresses(legs: readonly Leg[], visit: (address: string) => void): v
   }
 }
 
-function legsOf({ legs }: EndpointRecord): readonly Leg[] {
+export function legsOf({ legs }: EndpointRecord): readonly Leg[] {
   return Array.isArray(legs) ? legs : [legs];
 }
 
@@ -266,6 +282,18 @@ function forEndpointNames(
   for (const { networkId } of legsOf(record)) for (const name of all) visit(networkId, name);
 }
 
+function forHostnames(
+  table: NameTable,
+  record: EndpointRecord,
+  visit: typeof addOwner<EndpointRecord>,
+): void {
+  if (!record.isListed || !record.hostnames) return;
+  for (const { networkId } of legsOf(record)) {
+    const { hosts } = networkOf(table, networkId);
+    for (const name of record.hostnames) visit(hosts, name.toLowerCase(), record);
+  }
+}
+
 function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]): void {
   // The network's own copy of its id, for each message brings a new one.
   const legs = body.addresses.map((leg) => ({
@@ -274,7 +302,7 @@ function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]
   }));
   const [first] = legs;
   const group = groupOf(table, body.serviceId);
-  const { name, aliases, isReady } = body;
+  const { name, aliases, hostnames, isListed } = body;
   const record: EndpointRecord = {
     kind: "endpoint",
     key,
@@ -282,13 +310,16 @@ function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]
     group,
     legs: first && legs.length === 1 ? first : legs,
     aliases,
-    isReady,
+    hostnames,
+    isListed,
+    isOutOfSlot: body.isOutOfSlot === true,
   };
   table.endpoints.set(key, record);
+  forHostnames(table, record, addOwner);
   forEndpointNames(record, (id, one) => addOwner(networkOf(table, id).sources, one, record));
   forAddresses(legs, (address) => addOwner(table.byAddress, address, record));
   group.tasks.add(record);
-  group.ready = undefined;
+  group.listed = undefined;
   countLegs(table, group, legs, 1);
 }
 
@@ -298,10 +329,11 @@ function removeEndpoint(table: NameTable, key: string): void {
   const { group } = record;
   const legs = legsOf(record);
   table.endpoints.delete(key);
+  forHostnames(table, record, removeOwner);
   forEndpointNames(record, (id, name) => removeSource(table, id, name, record));
   forAddresses(legs, (address) => removeOwner(table.byAddress, address, record));
   group.tasks.delete(record);
-  group.ready = undefined;
+  group.listed = undefined;
   countLegs(table, group, legs, -1);
   forgetEmptyGroup(table, group);
 }
@@ -360,15 +392,19 @@ function placeService(table: NameTable, record: ServiceRecord): void {
   record.places = [...new Set([...ids, ...group.legCounts.keys()])];
   for (const id of record.places) {
     const { sources } = networkOf(table, id);
-    for (const name of ownNames(record, id)) addOwner<Source>(sources, name, record);
-    addOwner<Source>(sources, `tasks.${body.name.toLowerCase()}`, group);
+    for (const name of ownNames(record, id)) {
+      addOwner<Source>(sources, name, record);
+      addOwner<Source>(sources, `tasks.${name}`, group);
+    }
   }
 }
 
 function unplaceService(table: NameTable, record: ServiceRecord): void {
   for (const id of record.places) {
-    for (const name of ownNames(record, id)) removeSource(table, id, name, record);
-    removeSource(table, id, `tasks.${record.body.name.toLowerCase()}`, record.group);
+    for (const name of ownNames(record, id)) {
+      removeSource(table, id, name, record);
+      removeSource(table, id, `tasks.${name}`, record.group);
+    }
   }
   record.places = [];
 }
@@ -384,13 +420,23 @@ function removeResolver(table: NameTable, key: string): void {
 
 // --- reading
 
-/** Networks of the task with this address, in order; undefined when no task has it. */
-export function networksOfTask(table: NameTable, address: string): NetworkNames[] | undefined {
+function endpointAt(table: NameTable, address: string): EndpointRecord | undefined {
   let owner: EndpointRecord | undefined;
   for (const one of ownersOf(table.byAddress, address)) {
     // Two tasks cannot have one address; if they do, the order in which they came decides nothing.
     if (one.kind === "endpoint" && (!owner || one.key > owner.key)) owner = one;
   }
+  return owner;
+}
+
+/** Returns the stack of the task with this address, if it has one. */
+export function stackOfTask(table: NameTable, address: string): string | undefined {
+  return endpointAt(table, address)?.group.services[0]?.body.stack;
+}
+
+/** Networks of the task with this address, in order; undefined when no task has it. */
+export function networksOfTask(table: NameTable, address: string): NetworkNames[] | undefined {
+  const owner = endpointAt(table, address);
   if (!owner) return undefined;
   const { legs } = owner;
   if (!Array.isArray(legs)) {
@@ -399,64 +445,6 @@ export function networksOfTask(table: NameTable, address: string): NetworkNames[
   }
   const ids = new Set(legs.map((leg) => leg.networkId));
   return table.ordered.filter((network) => ids.has(network.id));
-}
-
-/** Addresses of a (lower-case) name on one network; undefined when nobody has it. */
-export function findNameOn(network: NetworkNames, name: string): FoundName | undefined {
-  const source = network.sources.get(name);
-  if (source === undefined) return undefined;
-  if (!Array.isArray(source)) return resolveSource(source, network.id);
-  // Owners of one name (a shared alias) are answered together.
-  const all = source.map((one) => resolveSource(one, network.id));
-  return {
-    v4: [...new Set(all.flatMap((found) => found.v4))],
-    v6: [...new Set(all.flatMap((found) => found.v6))],
-    isList: true,
-  };
-}
-
-function resolveSource(source: Source, id: NetworkId): FoundName {
-  switch (source.kind) {
-    case "endpoint":
-      return { ...addressesOn(legsOf(source), id), isList: false };
-    case "tasks":
-      return { ...readyTasks(source, id), isList: true };
-    case "service": {
-      const { mode, virtualIps } = source.body;
-      const virtual = mode === "vip" ? addressesOn(virtualIps, id) : undefined;
-      // A service whose tasks are all unready still exists: no address, but not "no such name".
-      return virtual && virtual.v4.length + virtual.v6.length > 0
-        ? { ...virtual, isList: false }
-        : { ...readyTasks(source.group, id), isList: true };
-    }
-    default:
-      return unreachable(source);
-  }
-}
-
-function addressesOn(legs: readonly Leg[], id: NetworkId): Addresses {
-  const found: Addresses = { v4: [], v6: [] };
-  for (const leg of legs) {
-    if (leg.networkId !== id) continue;
-    found.v4.push(leg.address);
-    if (leg.address6 !== undefined) found.v6.push(leg.address6);
-  }
-  return found;
-}
-
-function readyTasks(group: TaskGroup, id: NetworkId): Addresses {
-  const known = group.ready?.get(id);
-  if (known) return known;
-  const found: Addresses = { v4: [], v6: [] };
-  for (const task of group.tasks) {
-    if (!task.isReady) continue;
-    const { v4, v6 } = addressesOn(legsOf(task), id);
-    found.v4.push(...v4);
-    found.v6.push(...v6);
-  }
-  group.ready ??= new Map();
-  group.ready.set(id, found);
-  return found;
 }
 
 /** Name of the task or service with this address on this network. */

@@ -133,6 +133,11 @@ describe("a task that starts", () => {
     expect(errors).toEqual([]);
   });
 
+  test("reports at once that it only awaits its ports, and no longer once it runs", () => {
+    expect(follow(web(), 3_000, 1).record.status.isAwaitingPorts).toBeTrue();
+    expect(follow(web(), 3_000, 10_000).record.status.isAwaitingPorts).toBeUndefined();
+  });
+
   test("says what it waits for, and no more once it runs", () => {
     const task = web({ portsSeenBefore: [{ port: "80/tcp", isOpen: true }] });
     const { runningAtMs, record, errors } = follow(task, 30_000, 60_000);

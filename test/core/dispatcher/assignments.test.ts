@@ -194,6 +194,27 @@ describe("assignmentsFor()", () => {
     expect(body(rows, "n2", "endpoint/shutdown")).not.toHaveProperty("aliases");
   });
 
+  test.each([
+    ["running", "m-{{.Task.Slot}}", {}, { isReady: true, hostnames: ["0123456789ab", "m-1"] }],
+    ["running", "fixed", {}, { isReady: true, hostnames: ["0123456789ab", "fixed"] }],
+    ["starting", "fixed", {}, { isReady: false }],
+    [
+      "starting",
+      "fixed",
+      { isAwaitingPorts: true },
+      { isReady: false, isAwaitingPorts: true, hostnames: ["0123456789ab", "fixed"] },
+    ],
+  ] as const)("names a %s task with hostname %s and %o", (state, Hostname, more, expected) => {
+    const rows = world();
+    const container = { id: "0123456789abcdef", pid: 1, exitCode: 0 };
+    const status = { ...taskStatus(state), container, hostname: "m-1", ...more };
+    addTask(rows, "t1", { status, spec: taskSpec({ Hostname }) });
+    const item = assignmentsFor(rows, "n2").get("endpoint/t1");
+    const { isReady, isAwaitingPorts, hostnames } = item?.kind === "endpoint" ? item.body : {};
+    const found: object = { isReady, isAwaitingPorts, hostnames };
+    expect(found).toEqual(expected);
+  });
+
   const has = (rows: Rows, key: string) => assignmentsFor(rows, "n1").has(key);
 
   test.each([

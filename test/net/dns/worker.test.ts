@@ -97,7 +97,7 @@ function taskItems(count: number, from = 0): NameItem[] {
         serviceId: "service-flood",
         name: `flood.${place}`,
         addresses: [{ networkId: networkId("netA"), address }],
-        isReady: true,
+        isListed: true,
       },
     };
   });

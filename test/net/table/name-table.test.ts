@@ -53,6 +53,7 @@ function randomItem(random: Random): AssignmentItem {
           address: addressOf(pick(8)),
         })),
         isReady: random.next() < 0.7,
+        hostnames: [`host${pick(2)}`],
         ...(number === 5 ? { aliases: ["both", "task5"] } : {}),
       };
       return { key: `endpoint/t${number}`, kind: "endpoint", body };
@@ -62,7 +63,7 @@ function randomItem(random: Random): AssignmentItem {
 
 /** All that can be asked in that world. */
 function allAnswers(names: NameTable): string[] {
-  const asked = ["both", "x", "nobody", "both.netb", "service0.neta"];
+  const asked = ["both", "x", "nobody", "both.netb", "service0.neta", "tasks.x", "host0"];
   for (let number = 0; number < 6; number += 1) {
     asked.push(`task${number}`, `service${number}`, `tasks.service${number}`);
   }

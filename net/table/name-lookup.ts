@@ -1,0 +1,137 @@
+/**
+ * Resolves a lower-case name on a list of networks.
+ *
+ * On one network, the names of services and containers and their aliases come first. Slot names and hostnames count
+ * only when none of those matches, so `hostname: db` on service `db` does not bypass the load balancer.
+ */
+import { unreachable } from "../../core/assert.ts";
+import type { NetworkId } from "../../core/ids.ts";
+import {
+  type Addresses,
+  type Leg,
+  legsOf,
+  type NetworkNames,
+  ownersOf,
+  type ServiceRecord,
+  type Source,
+  type TaskGroup,
+} from "./name-table.ts";
+
+export type FoundName = Addresses & {
+  /** Tasks, or several owners: in varying order, and not for long. */
+  isList: boolean;
+};
+
+/** A slot of a stateful service. Slots are not stored, so they always follow the service's current labels. */
+type Slot = { kind: "slot"; service: ServiceRecord; group: TaskGroup; slot: string };
+type Owner = Source | Slot;
+
+/**
+ * Returns the addresses from the first network on which the caller's `stack` has the name, or else from the first
+ * network that has it at all.
+ */
+export function findNameOn(
+  networks: readonly NetworkNames[],
+  name: string,
+  stack: string | undefined,
+): FoundName | undefined {
+  let first: { network: NetworkNames; owners: readonly Owner[] } | undefined;
+  for (const network of networks) {
+    const owners = ownersOn(network, name);
+    if (owners.length === 0) continue;
+    first ??= { network, owners };
+    if (stack === undefined) break;
+    const own = owners.filter((owner) => serviceOf(owner)?.stack === stack);
+    if (own.length === 0) continue;
+    const isShared = own.every((owner) => isExplicitAlias(owner, name));
+    return resolveOwners(network, name, isShared ? owners : own);
+  }
+  return first && resolveOwners(first.network, name, first.owners);
+}
+
+function ownersOn(network: NetworkNames, name: string): readonly Owner[] {
+  const sources = ownersOf(network.sources, name);
+  if (sources.length > 0) return sources;
+  const [, base, slot] = /^(.+)-([1-9]\d*)$/.exec(name) ?? [];
+  const owners: Owner[] = [...ownersOf(network.hosts, name)];
+  if (base === undefined || slot === undefined) return owners;
+  for (const service of ownersOf(network.sources, base)) {
+    if (service.kind !== "service" || !service.body.isStateful) continue;
+    owners.push({ kind: "slot", service, group: service.group, slot });
+  }
+  return owners;
+}
+
+function serviceOf(owner: Owner): ServiceRecord["body"] | undefined {
+  return (owner.kind === "tasks" ? owner : owner.group).services[0]?.body;
+}
+
+/**
+ * Stacks that write the same alias on one network do so to form one pool, and keep seeing each other. The short name,
+ * which every service of a stack gets, collides only by accident.
+ */
+function isExplicitAlias(owner: Owner, name: string): boolean {
+  if (owner.kind !== "service" && owner.kind !== "tasks") return false;
+  const alias = owner.kind === "tasks" ? name.slice("tasks.".length) : name;
+  const service = serviceOf(owner);
+  return service?.name.toLowerCase() !== `${service?.stack?.toLowerCase()}_${alias}`;
+}
+
+function resolveOwners(network: NetworkNames, name: string, owners: readonly Owner[]): FoundName {
+  const all = owners.map((owner) => resolveOwner(owner, network.id));
+  const [only] = all;
+  if (only && all.length === 1) {
+    // A hostname moves to another address when its task is replaced.
+    return network.sources.has(name) ? only : { ...only, isList: true };
+  }
+  return {
+    v4: [...new Set(all.flatMap((found) => found.v4))],
+    v6: [...new Set(all.flatMap((found) => found.v6))],
+    isList: true,
+  };
+}
+
+function resolveOwner(owner: Owner, id: NetworkId): FoundName {
+  switch (owner.kind) {
+    case "endpoint":
+      return { ...addressesOn(legsOf(owner), id), isList: false };
+    case "tasks":
+      return { ...listedTasks(owner, id), isList: true };
+    case "slot": {
+      const prefix = `${owner.service.body.name}.${owner.slot}.`;
+      const tasks = [...owner.group.tasks].filter(
+        (task) => !task.isOutOfSlot && task.name.startsWith(prefix),
+      );
+      return { ...addressesOn(tasks.flatMap(legsOf), id), isList: true };
+    }
+    case "service": {
+      const { mode, virtualIps } = owner.body;
+      const virtual = mode === "vip" ? addressesOn(virtualIps, id) : undefined;
+      // A service whose tasks are all unready still exists: no address, but not "no such name".
+      return virtual && virtual.v4.length + virtual.v6.length > 0
+        ? { ...virtual, isList: false }
+        : { ...listedTasks(owner.group, id), isList: true };
+    }
+    default:
+      return unreachable(owner);
+  }
+}
+
+function addressesOn(legs: readonly Leg[], id: NetworkId): Addresses {
+  const found: Addresses = { v4: [], v6: [] };
+  for (const leg of legs) {
+    if (leg.networkId !== id) continue;
+    found.v4.push(leg.address);
+    if (leg.address6 !== undefined) found.v6.push(leg.address6);
+  }
+  return found;
+}
+
+function listedTasks(group: TaskGroup, id: NetworkId): Addresses {
+  const known = group.listed?.get(id);
+  if (known) return known;
+  const found = addressesOn([...group.tasks].filter((task) => task.isListed).flatMap(legsOf), id);
+  group.listed ??= new Map();
+  group.listed.set(id, found);
+  return found;
+}
