@@ -91,7 +91,10 @@ export function createReach(
     head: Uint8Array,
   ): Promise<Refusal | Route> => {
     const { ref } = call;
-    const visited = (found: FoundContainer) => {
+    const visited = (found: FoundContainer): Refusal | Route => {
+      if (call.rest === "/wait" && isRemovedElsewhere(ports, found)) {
+        return { status: 404, message: `No such container: ${ref}` };
+      }
       const entry = visits({ call, ...visit }, found);
       if (entry) ports.note(entry);
       return leadTo(found, call, target, head);
@@ -157,6 +160,15 @@ export function createReach(
     const node = nodesOfExecs.get(call.ref);
     return node && Promise.resolve(routeTo(node, head));
   };
+}
+
+/**
+ * Swarm does not know other nodes' containers. Terraform relies on that: after removing a service it waits for each
+ * container, accepts "No such container", and fails if the wait outlasts the stop grace period.
+ */
+function isRemovedElsewhere(ports: ApiPorts, { nodeId, serviceId }: FoundContainer): boolean {
+  if (nodeId === ports.localNode().nodeId) return false;
+  return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
 }
 
 /** A manager that cannot read the cluster's state still has its own containers. */

@@ -306,3 +306,20 @@ test("a node that cannot be reached is named with the reason", async () => {
     "503 Cannot reach web.4 on node gamma: it is not connected to the managers",
   );
 });
+
+test("waiting for another node's container gives 404 once its service is removed", async () => {
+  lab.ports.openLine = async () => net.connect({ path: at("line.sock"), allowHalfOpen: true });
+  const wait = async (letter: string) => {
+    const path = `/containers/${idOf(letter)}/wait?condition=removed`;
+    const answer = await api.call(path, { method: "POST" });
+    return `${answer.status} ${await answer.text()}`;
+  };
+  expect(await wait("c")).toContain('200 {"by":"there"');
+  expect((await lab.call("DELETE", "/services/web")).status).toBe(200);
+  // The first container's location is cached by now, the second one's is looked up.
+  for (const letter of ["c", "d"]) {
+    expect(await wait(letter)).toBe(`404 {"message":"No such container: ${idOf(letter)}"}\n`);
+  }
+  expect(await wait("a")).toContain('200 {"by":"here"');
+  expect(await ask(`/containers/${idOf("c")}/logs`)).toContain("there");
+});
