@@ -169,15 +169,20 @@ async function request(
   const [ca, cert, key] = ["ca", "cert", "key"].map((name) =>
     readFileSync(join(certs, `${name}.pem`), "utf8"),
   );
-  const response = await fetch(`https://127.0.0.1:${port}${path}`, {
-    method,
-    headers: { "content-type": "application/json" },
-    ...(body === undefined ? {} : { body: JSON.stringify(body) }),
-    tls: { ca, cert, key },
-    // A forwarded port turns the connection into a raw stream, which cannot be reused.
-    keepalive: !path.includes("/forward/"),
-  });
-  return { status: response.status, text: response.status === 101 ? "" : await response.text() };
+  try {
+    const response = await fetch(`https://127.0.0.1:${port}${path}`, {
+      method,
+      headers: { "content-type": "application/json" },
+      ...(body === undefined ? {} : { body: JSON.stringify(body) }),
+      tls: { ca, cert, key },
+    });
+    return { status: response.status, text: await response.text() };
+  } catch (failure) {
+    // A forwarded port responds with 101, which fetch reports as an error.
+    if ((failure as { code?: string }).code === "UnrequestedUpgrade")
+      return { status: 101, text: "" };
+    throw failure;
+  }
 }
 
 async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
@@ -229,16 +234,14 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
 function addReports({ ports }: FakeCluster): void {
   const { rows } = ports;
   ports.journal = async () =>
-    rows
-      .services()
-      .map(({ id, spec }) => ({
-        atMs: ports.nowMs(),
-        type: "service",
-        id,
-        name: spec.Name,
-        text: "created",
-        stack: spec.Labels?.[STACK] ?? "",
-      }));
+    rows.services().map(({ id, spec }) => ({
+      atMs: ports.nowMs(),
+      type: "service",
+      id,
+      name: spec.Name,
+      text: "created",
+      stack: spec.Labels?.[STACK] ?? "",
+    }));
   ports.metrics = async () =>
     renderMetrics({
       version: "1",
@@ -246,14 +249,12 @@ function addReports({ ports }: FakeCluster): void {
       isSessionOpen: true,
       residentBytes: 1,
       uptimeSeconds: 1,
-      connections: rows
-        .services()
-        .map(({ spec }) => ({
-          serviceName: spec.Name,
-          family: "ipv4",
-          face: "10.0.1.2",
-          connections: 1,
-        })),
+      connections: rows.services().map(({ spec }) => ({
+        serviceName: spec.Name,
+        family: "ipv4",
+        face: "10.0.1.2",
+        connections: 1,
+      })),
     });
   ports.netDoctor = async () =>
     makeReport({
