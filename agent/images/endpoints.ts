@@ -13,7 +13,7 @@ import { isInRange, type ProxySettings, proxyFor } from "./engine-proxy.ts";
 import { DOCKER_HUB } from "./image-name.ts";
 
 export type Endpoint = {
-  /** Without a path. */
+  /** Only a mirror may have a path. */
   url: URL;
   tls: { ca: string[]; cert?: string; key?: string; rejectUnauthorized: boolean };
   /** Mirrors are asked without anybody's credentials. */

@@ -60,7 +60,7 @@ export function createRegistry(
   let hasTls = false;
 
   const askOne = async (endpoint: Endpoint, path: string, asked: Asked): Promise<Response> => {
-    const url = new URL(`/v2/${repository}/${path}`, endpoint.url);
+    const url = apiUrl(endpoint, `${repository}/${path}`);
     const given = endpoint.isMirror ? undefined : credentials;
     const ask = () => {
       const authorization = authorizations.get(endpoint);
@@ -118,6 +118,13 @@ export function createRegistry(
       return { from, chunks: chunksOf(answer.body, silenceMsMax) };
     },
   };
+}
+
+/** Keeps a mirror's path prefix, and like the engine appends /v2 unless the prefix ends with it. */
+function apiUrl(endpoint: Endpoint, path: string): URL {
+  const url = new URL(endpoint.url);
+  url.pathname = `${url.pathname.replace(/(?:\/v2)?\/*$/, "")}/v2/${path}`;
+  return url;
 }
 
 type Asked = { accept: string; range?: string; authorization?: string; signal?: AbortSignal };

@@ -106,6 +106,20 @@ test("a mirror is asked first, without credentials, and the registry where it fa
   mirror.stop();
 });
 
+test.each(["/cache/hub", "/cache/hub/", "/cache/hub/v2/"])(
+  "a mirror keeps its path prefix %s",
+  async (prefix) => {
+    const registry = open(undefined, [endpoint(`http://${mock.host}${prefix}`, true)]);
+    const digest = mock.layers[1]?.digest ?? "";
+    await registry.manifest("1");
+    await bytesOf((await registry.layer(digest, 0)).chunks);
+    expect(mock.asked).toEqual([
+      "GET /cache/hub/v2/app/manifests/1",
+      `GET /cache/hub/v2/app/blobs/${digest}`,
+    ]);
+  },
+);
+
 test("what may pass is told from what does not", async () => {
   for (const [status, code] of [
     [503, "unavailable"],
