@@ -4,6 +4,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { LogTask } from "../../net/rpc/methods.ts";
 import { apiPrefix } from "../host/engine-api.ts";
 import { openEngineStream } from "./engine-stream.ts";
+import { CHUNK_BYTES, createLineJoiner, prefixOf } from "./long-lines.ts";
 import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record.ts";
 
 /** How long the engine may take to begin: it first looks for the place to begin at, in all of the log. */
@@ -59,11 +60,14 @@ export async function openContainerLog(
     if (stream.status === 404) return undefined;
     throw new ClusterError("docker", text, { details: { status: stream.status } });
   }
-  const split = task.isTty ? createLineSplitter(number) : createFrameSplitter(number);
+  const split = task.isTty
+    ? createLineSplitter(number, options.details)
+    : createFrameSplitter(number);
+  const join = createLineJoiner(options.details);
   const next = async (): Promise<LogRecord[] | undefined> => {
     for (;;) {
       const bytes = await stream.read(follow ? undefined : IDLE_TIMEOUT_MS);
-      const records = bytes ? split(bytes) : split(undefined);
+      const records = join(split(bytes), bytes === undefined);
       if (records.length > 0) return records;
       if (!bytes) return undefined;
     }
@@ -115,8 +119,8 @@ export function createFrameSplitter(number: number): Splitter {
   };
 }
 
-/** A terminal's log has no frames: lines, each with its time before it. */
-export function createLineSplitter(number: number): Splitter {
+/** A terminal's log has no frames: each line, and each chunk of a long line, starts with its time. */
+export function createLineSplitter(number: number, hasDetails = false): Splitter {
   let held: Buffer = Buffer.alloc(0);
   return (piece) => {
     held = piece ? Buffer.concat([held, piece]) : held;
@@ -125,12 +129,20 @@ export function createLineSplitter(number: number): Splitter {
       const found = held.indexOf(LF);
       const isWhole = found !== -1;
       if (!isWhole && (held.length === 0 || (piece && held.length < RECORD_BYTES_MAX))) break;
-      const end = isWhole ? found + 1 : held.length;
+      const end = firstChunkEnd(held.subarray(0, isWhole ? found + 1 : held.length), hasDetails);
       records.push({ stream: 1, task: number, payload: inUtc(held.subarray(0, end)) });
       held = held.subarray(end);
     }
     return records;
   };
+}
+
+/** The prefix marks the next chunk. Chunk sizes vary: the engine replaces characters that it cuts in two. */
+function firstChunkEnd(line: Buffer, hasDetails: boolean): number {
+  if (line.length <= CHUNK_BYTES) return line.length;
+  const prefix = prefixOf(line, hasDetails);
+  const next = prefix.length > TIME_LENGTH ? line.indexOf(prefix, CHUNK_BYTES) : -1;
+  return next === -1 ? line.length : next;
 }
 
 const Z = 0x5a;

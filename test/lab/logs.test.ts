@@ -97,6 +97,24 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     }
   });
 
+  test("a line of 40,000 characters has one timestamp and one task prefix", async () => {
+    const script = 'head -c 40000 /dev/zero | tr "\\0" x; echo; echo end; sleep 3600';
+    for (const [name, flags] of [
+      ["long", []],
+      ["long-tty", ["--tty"]],
+    ] as const) {
+      await create(name, [...flags, "--constraint", "node.hostname==h3"], script);
+      const text = await waitFor(`the last line of ${name}`, async () => {
+        const found = await docker("service", "logs", "--raw", "--timestamps", name);
+        return found.includes("end") && found;
+      });
+      expect(text.replace("x".repeat(40_000), "LINE")).toMatch(/^\S{30} LINE\r?\n\S{30} end/);
+    }
+    const prefixed = await docker("service", "logs", "long");
+    expect(prefixed.replace("x".repeat(40_000), "LINE")).toMatch(/^\S+ +\| LINE\n\S+ +\| end/);
+    await docker("service", "rm", "long", "long-tty");
+  });
+
   test("--tail is per task, --since cuts off what is older", async () => {
     const { stdout, stderr } = await asked().tryRun(words("docker service logs --tail 2 all"));
     // Lines of both streams count.
