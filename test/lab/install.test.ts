@@ -10,7 +10,11 @@ const SCRIPT = join(import.meta.dir, "../../scripts/install.sh");
 describeLab("install.sh on a host", { hosts: 1 }, (made) => {
   let lab: Lab;
   let clean: Record<string, string>;
-  const install = (...args: string[]) => lab.host(1).tryRun(["sh", SCRIPT, ...args]);
+  // The installer must act on this host even when another endpoint is selected.
+  const install = (...args: string[]) =>
+    lab
+      .host(1)
+      .tryRun(["env", "DOCKER_HOST=unix:///run/other-cluster.sock", "sh", SCRIPT, ...args]);
   const docker = (line: string) => lab.host(1).docker(...line.split(" "));
   const engine = (line: string) => lab.host(1).engine(...line.split(" "));
   const has = async (path: string) => (await lab.host(1).tryRun(["test", "-e", path])).code === 0;

@@ -62,7 +62,9 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     lab = made();
     registry = await startRegistry(lab);
     const { address, user, password } = registry;
-    auth = btoa(JSON.stringify({ username: user, password, serveraddress: address }));
+    // Released clients omit the base64 padding; this length needs two characters of it.
+    const json = JSON.stringify({ username: user, password, serveraddress: address });
+    auth = Buffer.from(json.padEnd(Math.ceil(json.length / 3) * 3 + 1)).toString("base64url");
     await docker(`login --username ${user} --password ${password} ${address}`);
     for (const version of ["1", "2"]) {
       const dir = join(lab.dir, `plugin-${version}`);
