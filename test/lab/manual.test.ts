@@ -24,6 +24,7 @@ const NOT_RUN = new Map([
   ["docker swarm leave                       # --force", "the end of the cluster"],
   ["shoal api-certs", "needs systemd: test/lab/api-tls.test.ts"],
   ["docker swarm init --force-new-cluster", "test/lab/cluster.test.ts"],
+  ["docker context create prod", "needs another machine: test/lab/remote-cli.test.ts"],
   ["shoal ui", "serves until it is ended: test/lab/console.test.ts"],
   ["shoal restore cluster.backup", "needs a host in no cluster: test/lab/recovery.test.ts"],
 ]);
