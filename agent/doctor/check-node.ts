@@ -4,6 +4,7 @@ import { MARK_PERMIT, MESH_DEVICE, passagePort } from "../../net/mesh/plan/names
 import { overlayMtu } from "../../net/mesh/plan/docker-network.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
 import { FIREWALL_CURE, FIREWALL_PROBLEM } from "../host/engine-firewall.ts";
+import { checkEngineRules } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, TcpOutcome } from "./facts.ts";
 import { error, ok, warning } from "./report.ts";
 
@@ -26,6 +27,7 @@ export function checkNode(facts: NodeFacts): NetFinding[] {
     ...checkConntrack(facts),
     ...checkSettings(facts),
     ...checkFirewall(facts),
+    ...checkEngineRules(facts),
     ...checkListeners(facts),
   ];
 }

@@ -55,6 +55,13 @@ export type PeerFact = PeerTarget & {
   underlayPing?: PingOutcome;
 };
 
+/** The iptables rules of Docker Engine that are missing. */
+export type EngineRulesFact = {
+  /** Chains and jumps that all networks need, in words. */
+  shared: string[];
+  networks: { network: string; rules: string[] }[];
+};
+
 export type NodeFacts = {
   nodeId: string;
   hostname: string;
@@ -98,6 +105,8 @@ export type NodeFacts = {
    * nftables, whatever these say.
    */
   firewall?: { forward: string[]; user: string[]; isEngines?: boolean };
+  /** Absent when the engine does not use iptables, or when that or its rules cannot be read. */
+  engineRules?: EngineRulesFact;
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];
 };

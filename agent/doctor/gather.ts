@@ -11,6 +11,7 @@ import { MESH_DEVICE } from "../../net/mesh/plan/names.ts";
 import { parseIpv4 } from "../../core/ipv4.ts";
 import type { Interface } from "../../net/mesh/kernel/observe.ts";
 import { parseHostPort, DEFAULT_RPC_PORT } from "../host/address.ts";
+import { missingInBoth } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, PeerTarget, TcpOutcome } from "./facts.ts";
 import type { DnsQuestion, Probes } from "./probes.ts";
 import { chooseTargets } from "./targets.ts";
@@ -129,6 +130,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     return seen.filter((fact): fact is Awaited<R> => fact !== undefined);
   };
 
+  const engineRulesSeen = inTime(confirmedEngineRules(probes));
   const unknownName = `shoal-doctor-${randomUUID().slice(0, 8)}`;
   const [mesh, peers, managers, endpoints, ports, dns, conntrack, values, firewall, listeners] =
     await Promise.all([
@@ -172,6 +174,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const stillReady = new Set(
     [...(newest?.endpoints.values() ?? [])].flatMap((one) => (one.isReady ? [one.taskId] : [])),
   );
+  const engineRules = await engineRulesSeen;
   const [count, max] = conntrack ?? [];
   return {
     nodeId: settings?.nodeId ?? "",
@@ -202,8 +205,18 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
       }),
     ),
     ...(firewall ? { firewall } : {}),
+    ...(engineRules ? { engineRules } : {}),
     listeners: listeners ?? [],
   };
+}
+
+/** Checks a second time before it reports a rule as missing, since the engine may be changing its rules. */
+async function confirmedEngineRules(probes: Probes): Promise<NodeFacts["engineRules"]> {
+  const first = await probes.engineRules();
+  if (!first || first.shared.length + first.networks.length === 0) return first;
+  await Bun.sleep(SECOND_TRY_DELAY_MS);
+  const second = await probes.engineRules();
+  return second && missingInBoth(first, second);
 }
 
 const SMALL_BYTES = 84;

@@ -2,10 +2,14 @@
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { connect } from "node:net";
 import dnsPacket from "dns-packet";
-import { commandRunner } from "../../net/mesh/backends/backend.ts";
+import { ClusterError } from "../../core/errors.ts";
+import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../net/mesh/kernel/observe.ts";
 import { apiPrefix } from "../host/engine-api.ts";
+import { engineUsesIptables } from "../host/engine-config.ts";
 import { hasEngineTable } from "../host/engine-firewall.ts";
+import { createEngine } from "../host/engine.ts";
+import { findMissingRules, parseBridges } from "./engine-rules.ts";
 import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
 import { parseAsked, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
 
@@ -27,6 +31,7 @@ export type Probes = {
   /** A kernel setting by its key; undefined where the kernel has none. */
   setting(path: string): Promise<number | undefined>;
   firewall(): Promise<NodeFacts["firewall"]>;
+  engineRules(): Promise<NodeFacts["engineRules"]>;
   /** Listening TCP ports of this host with the socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
   /** The programs that hold these sockets, by inode. */
@@ -80,6 +85,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
         user: parseRules(user?.stdout ?? "", "DOCKER-USER"),
       };
     },
+    engineRules: () => readEngineRules(options.engineSocket, run),
     listeners: async () => {
       const texts = await Promise.all(
         ["/proc/net/tcp", "/proc/net/tcp6"].map((path) => readFile(path, "utf8").catch(() => "")),
@@ -88,6 +94,28 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
     },
     processes: findProcesses,
   };
+}
+
+async function readEngineRules(
+  engineSocket: string,
+  run: RunCommand,
+): Promise<NodeFacts["engineRules"]> {
+  if (!engineUsesIptables(engineSocket)) return undefined;
+  let networks: unknown;
+  try {
+    networks = await createEngine(engineSocket, () => Date.now()).getJson("/networks");
+  } catch (error) {
+    // An engine that is stopped or still starting writes its rules when it has started.
+    if (error instanceof ClusterError) return undefined;
+    throw error;
+  }
+  const [filter, nat] = await Promise.all([
+    run(["iptables", "-w", "2", "-S"]),
+    run(["iptables", "-w", "2", "-t", "nat", "-S", "PREROUTING"]),
+  ]);
+  if (filter.code !== 0 || nat.code !== 0) return undefined;
+  const listings = { filter: filter.stdout, natPrerouting: nat.stdout };
+  return findMissingRules(parseBridges(networks), listings);
 }
 
 /** Of a running container. */

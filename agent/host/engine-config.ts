@@ -35,11 +35,26 @@ export type EngineConfig = {
 
 /** Reads the flags and the configuration file of the running dockerd. An engine that is not found has no settings. */
 export function readEngineConfig(engineSocket: string): EngineConfig {
+  const { args, fileText } = readSources(engineSocket);
+  return parseEngineConfig(args, fileText);
+}
+
+/** Returns false for an engine that runs with `--iptables=false`, and for one whose process is not found. */
+export function engineUsesIptables(engineSocket: string): boolean {
+  const { args, fileText } = readSources(engineSocket);
+  if (!args[0]) return false;
+  // A boolean flag takes its value only after "=".
+  const flag = args.findLast((arg) => /^--iptables(=|$)/.test(arg));
+  if (flag !== undefined) return !/=(false|f|0)$/i.test(flag);
+  return fileSchema.safeParse(jsonOrEmpty(fileText)).data?.["iptables"] !== false;
+}
+
+function readSources(engineSocket: string): { args: string[]; fileText: string } {
   // By default both the socket and the pid file are in /run.
   const pid = readOrEmpty(join(dirname(engineSocket), "docker.pid")).trim();
   const args = /^\d+$/.test(pid) ? readOrEmpty(`/proc/${pid}/cmdline`).split("\0") : [];
   const path = flagValues(args, "config-file").at(-1) ?? DEFAULT_CONFIG_FILE;
-  return parseEngineConfig(args, args[0] ? readOrEmpty(path) : "");
+  return { args, fileText: args[0] ? readOrEmpty(path) : "" };
 }
 
 /** Combines dockerd's arguments with the text of its configuration file; dockerd refuses a setting that is in both. */

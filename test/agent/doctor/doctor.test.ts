@@ -117,6 +117,7 @@ describe("a node", () => {
         interfaces: async () => [],
         setting: async () => undefined,
         firewall: async () => undefined,
+        engineRules: async () => undefined,
         listeners: async () => [],
         processes: async () => new Map(),
       },

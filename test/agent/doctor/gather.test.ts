@@ -27,6 +27,7 @@ function makeProbes(set: Partial<Probes> = {}): Probes {
     ],
     setting: async (path) => (path.endsWith("count") ? 5 : path.endsWith("max") ? 50 : 1),
     firewall: async () => ({ forward: [], user: [] }),
+    engineRules: async () => undefined,
     listeners: async () => [
       { port: 8_080, inode: "7" },
       { port: 22, inode: "8" },
