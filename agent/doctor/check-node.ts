@@ -137,7 +137,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
           "tunnel",
           peer.hostname,
           `${peer.meshAddress} answers ping through the tunnel, but no TCP connection`,
-          `a firewall on ${peer.hostname} drops TCP on ${MESH_DEVICE}: accept it, if nodes are to reach each other there`,
+          `a firewall on ${peer.hostname} drops TCP on ${MESH_DEVICE}: accept it, if nodes are to reach each other there. On VMware (driver vmxnet3), checksum offload corrupts tunnelled TCP: on both hosts run ethtool -K DEVICE tx-checksum-ip-generic off (here: ${facts.devices?.underlay?.name ?? "the device of the data path address"})`,
         ),
       ];
     }

@@ -224,13 +224,14 @@ describe("tunnels", () => {
     ]);
   });
 
-  test("a peer that answers ping alone has a firewall of its own: a warning", () => {
+  test("a peer that answers ping alone has a firewall of its own or broken checksum offload: a warning", () => {
     const [found] = checkTunnels(
       makeFacts({ peers: [peer(2, { tcp: SILENT, smallPing: "answered" })] }),
     );
     expect(found).toMatchObject({
       severity: "warning",
       seen: expect.stringContaining("answers ping"),
+      fix: expect.stringMatching(/vmxnet3.*ethtool -K DEVICE tx-checksum-ip-generic off.*eth0/),
     });
   });
 
