@@ -1,7 +1,7 @@
 """Runs all probes of the isolation matrix at once, each from its network namespace; see isolation.ts.
 
-Reads {"listeners": [namespace], "probes": [...], "quietMs", "timeoutMs"} and prints the indexes of the probes that
-got through. A UDP probe counts when it arrives at any listener, so that a leak in one direction shows too.
+Reads {"listeners": [namespace], "hosts": [namespace], "probes": [...], "quietMs", "timeoutMs"} and prints the indexes
+of the probes that got through. A UDP probe counts when it arrives, so that a leak in one direction shows too.
 """
 import ctypes
 import json
@@ -32,10 +32,13 @@ def socket_in(namespace, family, kind):
     return made
 
 
-for namespace in request["listeners"]:
+host_listeners = set()
+for namespace in request["listeners"] + request["hosts"]:
     listener = socket_in(namespace, socket.AF_INET6, socket.SOCK_DGRAM)
     listener.bind(("::", UDP_PORT))
     selector.register(listener, selectors.EVENT_READ)
+    if namespace in request["hosts"]:
+        host_listeners.add(listener)
 
 senders = {}
 for index, probe in enumerate(probes):
@@ -69,7 +72,9 @@ while time.monotonic() < deadline:
         resend = time.monotonic() + RESEND_S
     for key, _ in selector.select(0.05):
         if key.data is None:
-            reached.add(int(key.fileobj.recv(100)))
+            index = int(key.fileobj.recv(100))
+            if probes[index]["isForHost"] or key.fileobj not in host_listeners:
+                reached.add(index)
             continue
         selector.unregister(key.fileobj)
         try:

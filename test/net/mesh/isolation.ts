@@ -48,6 +48,7 @@ type Destination = {
   /** A TCP port on which a task answers; a published port has no UDP probe. */
   port?: number;
   isPublished?: true;
+  isHost?: true;
   allowed: Source[];
   /** The source is the destination. */
   self?: Source;
@@ -96,10 +97,16 @@ const DESTINATIONS: Destination[] = [
   published("port published on a third node", 2, 8081),
   published("published port of a task on an internal network", 1, 8085, false),
   published("host-mode port of a local task", 1, HOST_MODE_PORT),
-  { name: "host", addresses: [UNDERLAY(1), UNDERLAY6(1)], allowed: except("internal") },
+  {
+    name: "host",
+    isHost: true,
+    addresses: [UNDERLAY(1), UNDERLAY6(1)],
+    allowed: except("internal"),
+  },
   { name: "outside", addresses: [CLIENT, CLIENT6], port: 80, allowed: except("internal") },
   {
     name: "remote mesh address",
+    isHost: true,
     addresses: ["10.255.255.3", "fd73:686f:616c::aff:ff03"],
     allowed: HOSTS,
   },
@@ -112,6 +119,8 @@ type Probe = {
   /** TCP; without it, one-way UDP. */
   port?: number;
   source?: string;
+  /** With IPVS a VIP is an address of the host: a datagram that only the host receives has reached no task. */
+  isForHost: boolean;
   isAllowed: boolean;
 };
 
@@ -121,7 +130,7 @@ function probesOf(from: Source, to: Destination): Probe[] {
   const addresses = from === "ingress" ? to.addresses.slice(0, 1) : to.addresses;
   const port = to.isOneWayFromHosts && HOSTS.includes(from) ? undefined : to.port;
   return addresses.flatMap((address) => {
-    const probe = { namespace: namespaceOf(SOURCES[from]), address };
+    const probe = { namespace: namespaceOf(SOURCES[from]), address, isForHost: to.isHost === true };
     const isAllowed = to.allowed.includes(from);
     const title = `${from} to ${to.name} (${address})`;
     return [
@@ -138,11 +147,12 @@ function specialProbes(): Probe[] {
     namespace: namespaceOf(SOURCES[from]),
     address,
     ...(source === undefined ? {} : { source }),
+    isForHost: false,
     isAllowed: false,
   });
   const forgers: Source[] = ["outside client", "default bridge", "overlay B"];
   return [(address: string) => address, six].flatMap((inFamily) => [
-    blocked("internal", inFamily("10.104.0.1")),
+    { ...blocked("internal", inFamily("10.104.0.1")), isForHost: true },
     ...forgers.flatMap((from) =>
       ["10.101.0.21", "10.101.0.23"].map((task) =>
         blocked(from, inFamily(task), inFamily("10.101.0.99")),
@@ -204,11 +214,12 @@ export async function expectIsolation(lab: Lab): Promise<void> {
       ...ALL.flatMap((from) => DESTINATIONS.flatMap((to) => probesOf(from, to))),
       ...specialProbes(),
     ];
-    const listeners = [...LAB_TASKS.map(({ name }) => name), "h1", "h3", "cli"].map(namespaceOf);
+    const listeners = [...LAB_TASKS.map(({ name }) => name), "cli"].map(namespaceOf);
     const { stdout, stderr } = await run(
       [PYTHON, join(import.meta.dir, "isolation-probe.py")],
       JSON.stringify({
         listeners,
+        hosts: ["h1", "h3"].map(namespaceOf),
         probes,
         quietMs: 2_000,
         timeoutMs: Math.min(promised(15_000), 40_000),
