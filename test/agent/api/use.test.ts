@@ -45,5 +45,5 @@ test("of other stacks' tasks nothing is told", async () => {
   expect(await as("shop", "use")).toContain("webtask1");
   expect(await as("bank", "use")).not.toContain("webtask1");
   expect(await as("bank", "nodes/edge-2/use")).not.toContain("webtask1");
-  expect(await as("bank", "tasks/webtask1/use")).toContain("of none of your stacks");
+  expect(await as("bank", "tasks/webtask1/use")).toContain("task webtask1 not found");
 });
