@@ -166,6 +166,21 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(answer).toContain("client=");
   });
 
+  test("a wait for a removed service's container gives 404 while the container still stops", async () => {
+    // As PID 1, sleep ignores SIGTERM.
+    const options = "--name slow --stop-grace-period 60s --constraint node.hostname==h3";
+    await asked().docker(
+      ...words(`service create -d --no-resolve-image ${options} lab:latest sleep 1000`),
+    );
+    const id = await waitFor("the task", async () => {
+      const { code, stdout } = await remotely(words("container inspect -f {{.Id}} slow.1"));
+      return code === 0 && (await remotely(words("exec slow.1 true"))).code === 0 && stdout.trim();
+    });
+    await asked().docker("service", "rm", "slow");
+    expect((await remotely(["wait", id])).stderr).toContain(`No such container: ${id}`);
+    expect((await inPlace(["kill", id])).code).toBe(0);
+  });
+
   test("a worker reaches no other host's containers", async () => {
     await lab
       .host(1)
