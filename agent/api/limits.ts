@@ -94,7 +94,9 @@ export function createLimits(
       const needed = accessNeeded(request);
       if (!isAtLeast(caller.access, needed))
         return Promise.resolve(refuseRoute(caller, request, needed));
-      const call = containerCall(request.method, request.target);
+      // HEAD is granted with GET, and its status alone would show that a container exists.
+      const method = request.method === "HEAD" ? "GET" : request.method;
+      const call = containerCall(method, request.target);
       if (call) return work(caller, call, args, needed === "look");
       return Promise.resolve(filteringUpstream(request));
     };

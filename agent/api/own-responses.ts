@@ -38,14 +38,16 @@ export function ownResponses(context: ApiContext): Hono {
     await next();
     if (c.error && currentCaller()?.stacks) await redactError(context, c);
   });
-  app.use(
-    "/containers/json",
-    filterJson((body, caller) =>
-      checkShape(body, containersSchema).filter(({ Names, Labels }) =>
-        isVisibleContainer(context.ports, caller, Names ?? [], Labels ?? {}),
-      ),
-    ),
-  );
+  app.use("/containers/json", (c, next) => {
+    const limit = takeLimit(c);
+    return filterJson((body, caller) =>
+      checkShape(body, containersSchema)
+        .filter(({ Names, Labels }) =>
+          isVisibleContainer(context.ports, caller, Names ?? [], Labels ?? {}),
+        )
+        .slice(0, limit),
+    )(c, next);
+  });
   app.use(
     "/networks/*",
     filterJson(async (body) => {
@@ -62,6 +64,19 @@ export function ownResponses(context: ApiContext): Hono {
     }),
   );
   return app;
+}
+
+/** Removes `limit` from a limited user's request and returns it: the engine would apply it before the filter. */
+function takeLimit(c: Context): number | undefined {
+  const caller = currentCaller();
+  const url = new URL(c.req.url);
+  const limit = Number(url.searchParams.get("limit"));
+  if (!caller || !isLimited(caller) || !Number.isInteger(limit) || limit <= 0) return undefined;
+  url.searchParams.delete("limit");
+  // In the engine a limit includes stopped containers.
+  url.searchParams.set("all", "1");
+  c.req.raw = new Request(url.href, c.req.raw);
+  return limit;
 }
 
 /** Rewrites the body of a successful GET by a limited user. */

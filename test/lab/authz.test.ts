@@ -63,6 +63,8 @@ describeLab("roles and stack scope", { hosts: 1 }, (made) => {
     const containers = await as("viewer", "docker ps --format {{.Names}}");
     expect(containers).toContain("shop_eu_db.1");
     expect(containers).not.toContain("plain");
+    await lab.host(1).docker("create", "--name", "newest", "lab:latest", "true");
+    expect(await as("viewer", "docker ps --latest --format {{.Names}}")).toMatch(/^shop_\S+$/);
     expect(await as("viewer", "docker container inspect plain")).toContain("No such container");
     expect(await as("viewer", "docker logs plain")).toContain("No such container");
     expect(await as("admin", "docker network inspect bridge")).toContain("plain");

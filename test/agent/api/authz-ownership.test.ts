@@ -248,3 +248,9 @@ test.each(["/containers/json", "/events", "/networks/bridge", "/networks/net1?ve
     expect(await seenBy("look-shop")).toEqual(["shop_web"]);
   },
 );
+
+test("HEAD is checked like GET", async () => {
+  const statusOf = async (name: string) =>
+    (await authz.call("look", "HEAD", `/containers/${name}/json`)).status;
+  expect([await statusOf("shop_web.1"), await statusOf("bystander")]).toEqual([200, 404]);
+});
