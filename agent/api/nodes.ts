@@ -1,6 +1,7 @@
 /** /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
 import { Hono } from "hono";
 import { clusterLevel, nodeLevel } from "../../core/store/levels.ts";
+import { engineOutageOf } from "../../core/objects/engine-outage.ts";
 import { absenceProblem } from "../../core/objects/node-absence.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { NodeObject, NodeSpec } from "../../core/objects/node.ts";
@@ -97,7 +98,8 @@ export function nodeRoutes(context: ApiContext): Hono {
           `node ${node.id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal`,
         );
       }
-      if (!force && node.status.state === "ready") {
+      const isInOutage = node.status.state === "unknown" && engineOutageOf(node) !== undefined;
+      if (!force && (node.status.state === "ready" || isInOutage)) {
         throw controlError(
           "failed-precondition",
           `node ${node.id} is not down and can't be removed`,

@@ -1,5 +1,6 @@
 /** GET /shoal/v1/picture: the whole cluster in few words (../specs/picture.ts), and nothing while it is the same. */
 import { Hono } from "hono";
+import { engineOutageOf } from "../../core/objects/engine-outage.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
 import { isJob, modeOf, type Service } from "../../core/objects/service.ts";
 import { isStateful } from "../../core/objects/stateful.ts";
@@ -77,6 +78,7 @@ function nodeIn(node: NodeObject): PictureNode {
     availability: spec.Availability,
     addr: status.addr,
     engine: description?.Engine.EngineVersion ?? "",
+    ...(status.state === "unknown" && engineOutageOf(node) ? { isEngineDown: true } : {}),
     cpus: (description?.Resources.NanoCPUs ?? 0) / 1e9,
     memoryBytes: description?.Resources.MemoryBytes ?? 0,
     labels: spec.Labels,

@@ -4,6 +4,7 @@
  */
 import { WAVE_MESSAGE } from "../../core/dispatcher/absence.ts";
 import type { UnixMs } from "../../core/ids.ts";
+import { describeOutage, engineOutageOf, outageRemedy } from "../../core/objects/engine-outage.ts";
 import { DOWN_AFTER_LABEL } from "../../core/objects/node-absence.ts";
 import { mayServe, type NodeObject } from "../../core/objects/node.ts";
 import type { Service } from "../../core/objects/service.ts";
@@ -19,6 +20,7 @@ import {
   WHEN_SILENT_LABEL,
 } from "../../core/objects/when-silent.ts";
 import { isAway } from "../../core/placement/away.ts";
+import { isWanted } from "../../core/placement/slot.ts";
 import { homeOf } from "../../core/placement/stateful.ts";
 import { moveCommand } from "../../core/scheduler/home.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -55,6 +57,28 @@ export function silentHostNotes(
       node.status.state === "down" ? ruleOf(service, node, isHome && first) : patienceWith(node);
     const end = rule ?? `${are} in service again if it returns`;
     return [`${what} on ${nameOf(node)}, which is ${silenceOf(node)}: ${end}`];
+  });
+}
+
+/** Returns a note for each node that has one of these tasks and whose engine is down. */
+export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): string[] {
+  const byNode = Map.groupBy(tasks, ({ nodeId = "" }) => view.node(nodeId));
+  return [...byNode].flatMap(([node, here]) => {
+    const outage = engineOutageOf(node);
+    if (!node || !outage || !mayServe(node)) return [];
+    const running = here.filter(({ status }) => status.state === "running" && !status.hasExited);
+    const isHeld = (task: Task) =>
+      isWanted(task) && isTaskDead(task.status.state) && staysWhenSilent(task.serviceLabels);
+    return [
+      [
+        `On ${nameOf(node)}, the ${describeOutage(outage)}, so no task can start or stop there`,
+        ...(running.length > 0 ? [`Tasks still running there: ${running.length}`] : []),
+        ...(here.some(isHeld)
+          ? [`Its tasks are not replaced elsewhere (label ${WHEN_SILENT_LABEL}=stay)`]
+          : []),
+        `To fix this, ${outageRemedy(nameOf(node))}`,
+      ].join(". "),
+    ];
   });
 }
 

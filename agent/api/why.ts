@@ -22,7 +22,13 @@ import { nodeName } from "../specs/lookup.ts";
 import { partedNetworks } from "../specs/parted-networks.ts";
 import { findByPlace } from "./find-container.ts";
 import { findOwnService, findOwnTask, ownView } from "./own.ts";
-import { delayOf, silenceOf, silentHostNotes, silentHostOf } from "./why-host.ts";
+import {
+  delayOf,
+  engineOutageNotes,
+  silenceOf,
+  silentHostNotes,
+  silentHostOf,
+} from "./why-host.ts";
 
 export type WhyReport = {
   kind: "service" | "task";
@@ -68,6 +74,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
     notes: [
       ...notesOf(view, service, wanted, nowMs),
       ...(service ? silentHostNotes(view, service, alive, nowMs) : []),
+      ...engineOutageNotes(view, tasks),
       ...partedNotes(view, wanted),
     ],
     pending: [

@@ -5,12 +5,14 @@ import {
   openAddressPools,
   poolSize,
 } from "../../core/allocator/ipam.ts";
-import type { NodeObject } from "../../core/objects/node.ts";
+import { describeOutage, engineOutageOf, outageRemedy } from "../../core/objects/engine-outage.ts";
+import { mayServe, type NodeObject } from "../../core/objects/node.ts";
 import { isJob, replicasOf } from "../../core/objects/service.ts";
 import { isAway } from "../../core/placement/away.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 import type { NetFinding, NetNodeReport } from "../../net/rpc/methods.ts";
+import { nodeName } from "../specs/lookup.ts";
 import { partedNetworks } from "../specs/parted-networks.ts";
 import { error, ok, warning } from "./report.ts";
 
@@ -63,7 +65,7 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
     view
       .tasks()
       .filter((task) => task.status.state === "running" && task.desiredState === "running")
-      .filter((task) => !isAway(view, task))
+      .filter((task) => !task.status.hasExited && !isAway(view, task))
       .map((task) => task.serviceId),
   );
   let good = 0;
@@ -105,6 +107,17 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
   }
   if (good > 0) findings.push(ok("services", many(good, "service"), "with ready tasks", good));
   return findings;
+}
+
+/** Reports connected nodes whose Docker Engine is down. */
+export function checkEngines(view: ClusterView): NetFinding[] {
+  return view.nodes().flatMap((node) => {
+    const outage = engineOutageOf(node);
+    if (!outage || !mayServe(node)) return [];
+    const name = nodeName(node) || node.id;
+    const seen = `the ${describeOutage(outage)}: the node takes no tasks, and containers that still run there cannot resolve names`;
+    return [error("engine", name, seen, outageRemedy(name))];
+  });
 }
 
 /** Encrypted networks whose tasks do not all reach each other. */

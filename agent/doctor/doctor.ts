@@ -16,6 +16,7 @@ import { findNode } from "../specs/lookup.ts";
 import {
   checkClock,
   checkDataPath,
+  checkEngines,
   checkParted,
   checkPools,
   checkServices,
@@ -101,7 +102,12 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
     const all = ref === undefined ? [...view.nodes()] : [findNode(view, ref)];
     const findings =
       ref === undefined
-        ? [...checkPools(view), ...checkServices(view, ports.nowMs()), ...checkParted(view)]
+        ? [
+            ...checkEngines(view),
+            ...checkPools(view),
+            ...checkServices(view, ports.nowMs()),
+            ...checkParted(view),
+          ]
         : [];
     return {
       nodes: all.slice(0, NODES_MAX),

@@ -9,6 +9,7 @@
  * Source: moby daemon/events.go (logNodeEvent, logServiceEvent).
  */
 import type { UnixMs } from "../../core/ids.ts";
+import { engineOutageOf } from "../../core/objects/engine-outage.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
 import { replicasOf, type Service } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
@@ -199,9 +200,17 @@ export function describeNode(node: NodeObject): Known {
     node.managerAddr !== undefined && (state === "ready" || state === "down")
       ? { reachability: REACHABILITY[state] }
       : {};
+  const outage = engineOutageOf(node);
+  const engine = outage ? { engine: outage.reason } : {};
   return {
     name: nodeName(node),
-    told: { availability: node.spec.Availability, role: node.role, state, ...reachability },
+    told: {
+      availability: node.spec.Availability,
+      role: node.role,
+      state,
+      ...reachability,
+      ...engine,
+    },
   };
 }
 

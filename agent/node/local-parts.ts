@@ -11,6 +11,11 @@ import { MessageChannel } from "node:worker_threads";
 import { assert } from "../../core/assert.ts";
 import type { AssignmentsMessage } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
+import {
+  describeOutage,
+  type EngineOutage,
+  outageRemedy,
+} from "../../core/objects/engine-outage.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { BackendName } from "../../net/mesh/backends/backend.ts";
@@ -174,6 +179,9 @@ export async function startLocalParts(options: {
       mesh.notify({ type: "networks-present", networkIds: output.networkIds });
     } else if (output.type === "network-failed") {
       log.warn({ network: output.networkId, err: output.message }, "The engine refuses a network");
+    } else if (output.type === "engine-outage") {
+      logOutage(log, output.outage);
+      options.onDescriptionChanged();
     } else {
       log.info({ engine: output.description.Engine.EngineVersion }, "The engine changed");
       options.onDescriptionChanged();
@@ -299,6 +307,15 @@ export async function startLocalParts(options: {
       if (failures.length > 0) throw failures[0];
     },
   };
+}
+
+function logOutage(log: Logger, outage: EngineOutage | undefined): void {
+  if (!outage) {
+    log.info("Docker Engine is available again: this node takes tasks");
+    return;
+  }
+  const text = `${describeOutage(outage)}: this node takes no tasks until you ${outageRemedy("this host")}`;
+  log.warn({ reason: outage.reason }, text);
 }
 
 /** Layers of images that hosts of one site have from each other. */

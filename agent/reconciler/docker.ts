@@ -37,6 +37,8 @@ export type EngineInfo = {
   dataDir?: string;
   /** Images and containers lie with containerd, not with a storage driver of the engine's own. */
   hasContainerdStore?: boolean;
+  /** Containers keep running while the engine is down. */
+  hasLiveRestore?: boolean;
   isolation?: EngineIsolation;
   /** Why it drops what the mesh brings, and what to set (engine-firewall.ts). */
   firewall?: string;
@@ -416,6 +418,7 @@ type RawInfo = {
   NCPU?: number;
   MemTotal?: number;
   DockerRootDir?: string;
+  LiveRestoreEnabled?: boolean;
   SecurityOptions?: string[] | null;
   DriverStatus?: unknown[] | null;
   Labels?: string[] | null;
@@ -431,6 +434,7 @@ function engineInfo(info: RawInfo): EngineInfo {
     os: info.OSType ?? "",
     cpuCount: info.NCPU ?? 0,
     memoryBytes: info.MemTotal ?? 0,
+    ...(info.LiveRestoreEnabled ? { hasLiveRestore: true } : {}),
     ...(info.DockerRootDir ? { dataDir: info.DockerRootDir } : {}),
     // Source: moby, daemon/containerd/service.go.
     ...(JSON.stringify(info.DriverStatus ?? []).includes('"io.containerd.snapshotter.v1"')

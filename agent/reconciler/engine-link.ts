@@ -1,15 +1,22 @@
 /** The engine's coming and going: its events, and what it is. */
 import { backOffMs } from "../../core/back-off.ts";
+import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
+import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import { nodeDescription } from "./description.ts";
-import type { Docker } from "./docker.ts";
+import type { Docker, EngineInfo } from "./docker.ts";
+import { startEngineHealth } from "./engine-health.ts";
 import type { ExecuteInput } from "./execute.ts";
+import type { Journal } from "./journal.ts";
+import type { LivenessProbes } from "./liveness-probes.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
 /** How often the engine is described anew: no event tells that the host has another name, or more memory. */
 const DESCRIBE_PERIOD_MS = 60_000;
+/** A session must not wait for a hung engine: the leader would mark the node down and replace its running tasks. */
+const DESCRIBE_WAIT_MS = 500;
 const RETRY_MS = 200;
 const RETRY_MS_MAX = 5_000;
 
@@ -23,23 +30,39 @@ export type EngineLink = {
   platform(): ExecuteInput["platform"];
   /** Where the engine's data are; absent until it has told. */
   dataDir(): string | undefined;
-  /** What this node is now. @throws {ClusterError} as ready. */
+  /**
+   * Describes this node, from the last known values if the engine does not respond in time.
+   * @throws {ClusterError} as ready, if no values are known.
+   */
   describe(): Promise<NodeDescription>;
-  /** It is away; gives when to ask again, ever more slowly. */
-  lost(): number;
+  /** Records a failed observation, and returns the delay before the next attempt. */
+  lost(error: ClusterError): number;
+  /** Records a successful observation. */
+  observed(): void;
+  outage(): EngineOutage | undefined;
+  /** Pings the engine now. */
+  probe(): Promise<void>;
+  /** Returns true if the engine has exited or is about to, and is not back yet. A hung engine has not exited. */
+  hasStopped(): boolean;
+  /** Returns the engine's last known setting, or true if it is unknown. */
+  hasLiveRestore(): boolean;
   close(): void;
 };
 
 export function createEngineLink(options: {
   docker: Docker;
+  probes: LivenessProbes;
+  journal: Pick<Journal, "engine" | "putEngine">;
   observer: Observer;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
   /** Something has happened to a container, a network or the engine. */
   onEvent(): void;
 }): EngineLink {
-  const { docker, observer, nowMs, output, onEvent } = options;
+  const { docker, probes, journal, observer, nowMs, output, onEvent } = options;
   let events: { close(): void } | undefined;
+  let hasStreamEnded = false;
+  let isClosed = false;
   /** In a row. */
   let failures = 0;
   let platform: ExecuteInput["platform"] = { architecture: "", os: "" };
@@ -48,6 +71,15 @@ export function createEngineLink(options: {
   let describedAtMs = 0;
   let isDescriptionDue = false;
 
+  const remember = (info: EngineInfo) => {
+    const known = {
+      description: nodeDescription(info),
+      hasLiveRestore: info.hasLiveRestore === true,
+    };
+    const isChanged = JSON.stringify(known) !== JSON.stringify(journal.engine());
+    if (isChanged && !isClosed) journal.putEngine(known);
+    return known.description;
+  };
   const note = (description: NodeDescription) => {
     const text = JSON.stringify(description);
     const isChanged = text !== described;
@@ -68,7 +100,7 @@ export function createEngineLink(options: {
       isolation: info.isolation ?? {},
     };
     ({ dataDir } = info);
-    const description = nodeDescription(info);
+    const description = remember(info);
     if (note(description)) output({ type: "description-changed", description });
   };
   const open = async () => {
@@ -84,6 +116,7 @@ export function createEngineLink(options: {
       },
       onEnd: () => {
         events = undefined;
+        hasStreamEnded = true;
         onEvent();
       },
     });
@@ -94,12 +127,36 @@ export function createEngineLink(options: {
       throw error;
     }
     events = opened;
+    hasStreamEnded = false;
     failures = 0;
     observer.markAllStale();
   };
-  const close = () => {
+  const disconnect = () => {
     events?.close();
     events = undefined;
+  };
+  const health = startEngineHealth({
+    probes,
+    onChange: (outage) => {
+      // The observation that ends the outage must then ask the engine for everything.
+      if (outage) disconnect();
+      output({ type: "engine-outage", outage });
+    },
+    onReachable: onEvent,
+  });
+  /** Returns the engine's description, or `known` if the engine fails or is slow. */
+  const describeOr = async (known: NodeDescription) => {
+    const fresh = docker.info().then(remember, async (error: unknown) => {
+      if (!(error instanceof ClusterError)) throw error;
+      await health.probe();
+      return undefined;
+    });
+    const late = Promise.withResolvers<undefined>();
+    const timer = setTimeout(() => late.resolve(undefined), DESCRIBE_WAIT_MS);
+    const description = await Promise.race([fresh, late.promise]);
+    clearTimeout(timer);
+    if (!description) isDescriptionDue = true;
+    return description ?? journal.engine()?.description ?? known;
   };
 
   return {
@@ -115,14 +172,27 @@ export function createEngineLink(options: {
     platform: () => platform,
     dataDir: () => dataDir,
     describe: async () => {
-      const description = nodeDescription(await docker.info());
+      let description = journal.engine()?.description;
+      if (!description) description = remember(await docker.info());
+      else if (!health.outage()) description = await describeOr(description);
       note(description);
-      return description;
+      const engineOutage = health.outage();
+      return engineOutage ? { ...description, engineOutage } : description;
     },
-    lost: () => {
-      close();
+    lost: (error) => {
+      disconnect();
+      health.observationFailed(error.message);
       return backOffMs(failures++, RETRY_MS, RETRY_MS_MAX);
     },
-    close,
+    observed: health.observationSucceeded,
+    outage: health.outage,
+    probe: health.probe,
+    hasStopped: () => hasStreamEnded || health.outage()?.reason === "unreachable",
+    hasLiveRestore: () => journal.engine()?.hasLiveRestore ?? true,
+    close: () => {
+      isClosed = true;
+      health.stop();
+      disconnect();
+    },
   };
 }

@@ -14,10 +14,14 @@ import { chmodSync, closeSync, mkdirSync, openSync, renameSync, rmSync, statfsSy
 import { dirname, join } from "node:path";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
+import type { NodeDescription } from "../../core/objects/node.ts";
 import { migrate, type MigrationStep } from "../../core/sqlite-migrate.ts";
 import { isDiskFull, isOutOfRoom } from "../../core/sqlite-room.ts";
 import { type ItemSealer, openItemSealer } from "./sealed-items.ts";
 import type { TaskRecord } from "./task-step.ts";
+
+/** What the engine last reported about itself, for an agent that starts while the engine is down. */
+export type KnownEngine = { description: NodeDescription; hasLiveRestore: boolean };
 
 export type Journal = {
   /** True once a complete set was stored: only then is a container without a task unwanted. */
@@ -27,6 +31,8 @@ export type Journal = {
   records(): Map<string, TaskRecord>;
   putRecord(taskId: string, record: TaskRecord): void;
   deleteRecord(taskId: string): void;
+  engine(): KnownEngine | undefined;
+  putEngine(engine: KnownEngine): void;
   clear(): void;
   close(): void;
 };
@@ -122,6 +128,11 @@ export function openJournal(dir: string, keyPath = join(dir, "node.key")): Journ
       memory.records.delete(taskId);
       write((into) => into.deleteRecord(taskId));
     },
+    engine: () => memory.engine,
+    putEngine: (engine) => {
+      memory.engine = engine;
+      write((into) => into.putEngine(engine));
+    },
     clear: () => {
       Object.assign(memory, emptyContents());
       write((into) => into.replace(memory));
@@ -137,10 +148,11 @@ type Contents = {
   hasCompleteSet: boolean;
   items: Map<string, AssignmentItem>;
   records: Map<string, TaskRecord>;
+  engine: KnownEngine | undefined;
 };
 
 function emptyContents(): Contents {
-  return { hasCompleteSet: false, items: new Map(), records: new Map() };
+  return { hasCompleteSet: false, items: new Map(), records: new Map(), engine: undefined };
 }
 
 type JournalFile = {
@@ -149,6 +161,7 @@ type JournalFile = {
   putAssignments(change: AssignmentChange): void;
   putRecord(taskId: string, record: TaskRecord): void;
   deleteRecord(taskId: string): void;
+  putEngine(engine: KnownEngine): void;
   close(): void;
 };
 
@@ -236,6 +249,15 @@ function fileOf(db: Database, sealer: ItemSealer): JournalFile {
   const deleteItem = db.query("DELETE FROM assignment WHERE key = ?");
   const putRecord = db.query("INSERT OR REPLACE INTO record VALUES (?, ?)");
   const deleteRecord = db.query("DELETE FROM record WHERE task = ?");
+  const putEngine = (engine: KnownEngine) =>
+    void db.run("INSERT OR REPLACE INTO meta VALUES ('engine', ?)", [JSON.stringify(engine)]);
+  const readEngine = () => {
+    const row = db
+      .query<{ value: string }, []>("SELECT value FROM meta WHERE key = 'engine'")
+      .get();
+    // Written by putEngine.
+    return row ? (JSON.parse(row.value) as KnownEngine) : undefined;
+  };
   const store = db.transaction((change: AssignmentChange) => {
     if (change.isComplete) {
       db.run("DELETE FROM assignment");
@@ -249,6 +271,7 @@ function fileOf(db: Database, sealer: ItemSealer): JournalFile {
     const { hasCompleteSet: isComplete, items, records } = contents;
     if (isComplete || items.size > 0) store({ isComplete, put: [...items.values()], removed: [] });
     for (const [taskId, record] of records) putRecord.run(taskId, JSON.stringify(record));
+    if (contents.engine) putEngine(contents.engine);
   });
   const synced = (write: () => void) => {
     db.run("PRAGMA synchronous = FULL");
@@ -276,11 +299,13 @@ function fileOf(db: Database, sealer: ItemSealer): JournalFile {
           // Written by putRecord of this or an earlier version of ours.
           .map(({ task, record }) => [task, JSON.parse(record) as TaskRecord]),
       ),
+      engine: readEngine(),
     }),
     replace: (contents) => synced(() => replace(contents)),
     putAssignments: (change) => synced(() => store(change)),
     putRecord: (taskId, record) => void putRecord.run(taskId, JSON.stringify(record)),
     deleteRecord: (taskId) => void deleteRecord.run(taskId),
+    putEngine,
     close: () => db.close(),
   };
 }

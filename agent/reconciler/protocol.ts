@@ -1,5 +1,6 @@
 /** Messages between main and the reconciler worker: tasks → containers on this node. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
+import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
@@ -79,5 +80,7 @@ export type ReconcilerOutput =
   | { type: "image-pulled"; id: number }
   /** A container of whoever was removed, or has left a network. */
   | { type: "container-gone" }
+  /** An engine outage has begun, or has ended (`undefined`). The next description reflects it. */
+  | { type: "engine-outage"; outage: EngineOutage | undefined }
   /** The description changed (engine restarted with another version, labels). */
   | { type: "description-changed"; description: NodeDescription };

@@ -7,8 +7,8 @@
  * R1. One pass at a time; at most one engine step a task, and none is planned for it before an observation that began
  *     after that step's end.
  * R2. A status is in the journal before it is reported.
- * R3. While the engine is away nothing is planned: statuses stay as they are. So for a task whose container it does
- *     not tell of, while the others go on.
+ * R3. While the engine is away no engine step is planned, and statuses follow only the containers' processes
+ *     (process-watch.ts). The same holds for a single task whose container the engine does not report.
  * R4. Without the node's settings (cluster id) nothing is touched; without a complete set ever seen, nothing is
  *     removed.
  * R5. While no manager is in reach, tasks that end are started again here (start-again.ts): a site that has lost its
@@ -30,12 +30,14 @@ import type { Journal } from "./journal.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
 import type { Running } from "../use/sampler.ts";
 import { createFetchNotice } from "./fetch-notice.ts";
+import type { LivenessProbes } from "./liveness-probes.ts";
 import { createLook, RESYNC_PERIOD_MS } from "./look.ts";
 import { createNetworkChanges } from "./network-changes.ts";
 import { dockerNetworkName } from "./networks.ts";
 import { createObserver } from "./observe.ts";
 import type { Observed } from "./observed.ts";
 import { type PlanInput, planNetworks, planTasks } from "./plan.ts";
+import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import { awaitedServices, type TaskElsewhere } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
@@ -46,6 +48,7 @@ import { createWantedSet } from "./wanted-set.ts";
 export type ReconcilerPorts = ExecutePorts & {
   /** Where the programs beside this process listen; `undefined` when it cannot be known. */
   readOpenPorts(pid: number): string[] | undefined;
+  probes: LivenessProbes;
   journal: Journal;
   /** The host has been down since a reconciler ran here. */
   isFirstSinceBoot?: boolean;
@@ -55,7 +58,7 @@ export type ReconcilerPorts = ExecutePorts & {
 
 export type Reconciler = {
   assignments(change: { isComplete: boolean; put: AssignmentItem[]; removed: string[] }): void;
-  /** @throws {ClusterError} unavailable when the engine cannot be asked. */
+  /** @throws {ClusterError} unavailable when the engine cannot be asked and has never described itself. */
   describe(): Promise<NodeDescription>;
   /** The tasks' containers that run, as they were seen last. */
   running(): Running[];
@@ -84,11 +87,11 @@ const REPORT_ROUNDS_MAX = 10;
 
 /** Starts from the journal at once, before any manager or even the engine is reached. */
 export function startReconciler(ports: ReconcilerPorts): Reconciler {
-  const { docker, journal, nowMs, output } = ports;
+  const { docker, probes, journal, nowMs, output } = ports;
   const loop = startLoop(() => pass(), {
     nowMs,
     // R3: the engine is away, or answers what makes no sense.
-    onFailure: () => engine.lost(),
+    onFailure: (error) => engine.lost(error),
   });
   const { wake } = loop;
   const set = createWantedSet(journal);
@@ -98,7 +101,15 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
   });
-  const engine = createEngineLink({ docker, observer, nowMs, output, onEvent: wake });
+  const engine = createEngineLink({
+    docker,
+    probes,
+    journal,
+    observer,
+    nowMs,
+    output,
+    onEvent: wake,
+  });
   const steps = createStepRunner({ nowMs, onEnd: wake });
   const networks = createNetworkChanges({
     nowMs,
@@ -110,6 +121,14 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
   });
   const look = createLook({ ports, set, engine, observer, steps, records, networks });
   const alone = createAlone(nowMs);
+  const processes = startProcessWatch({
+    probes,
+    set,
+    records,
+    engine,
+    nowMs,
+    onChecked: () => void tellServing(set.now().tasks),
+  });
   const noteHostEnds = ports.isFirstSinceBoot ? createHostEnds(records) : undefined;
   let aheadMs = 0;
   let elsewhere: readonly TaskElsewhere[] | undefined;
@@ -122,6 +141,9 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     if (clusterId === undefined) return undefined; // R4
     steps.abortUnwanted(set.now());
     const { unansweredTaskIds, wakeAtMs = Infinity } = await look.anew(clusterId);
+    if (loop.isStopped()) return undefined;
+    engine.observed();
+    await processes.confirmExits(look.seen().containers);
     if (loop.isStopped()) return undefined;
     return Math.min(wakeAtMs, act(look.seen(), clusterId, unansweredTaskIds) ?? Infinity);
   };
@@ -153,6 +175,7 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       lostAtMs: alone.lostAtMs(),
     };
     const plan = reportAll(input);
+    processes.track(containers);
     records.looked();
     for (const step of plan.steps) if (!isRecordStep(step)) begin(step);
     const aloneAtMs = tellServing(wanted.tasks);
@@ -175,7 +198,8 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     }
     const taskIds = [...tasks.values()]
       .filter(({ id, desiredState }) => {
-        return desiredState === "running" && records.all.get(id)?.status.state === "running";
+        const status = records.all.get(id)?.status;
+        return desiredState === "running" && status?.state === "running" && !status.hasExited;
       })
       .map(({ id }) => id)
       .sort();
@@ -322,6 +346,7 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     },
     stop: async () => {
       const ended = loop.stop();
+      processes.stop();
       records.stop();
       engine.close();
       await ended;
@@ -353,7 +378,10 @@ function notWiped({ containers, networks }: Observed): ClusterError {
  */
 function startLoop(
   pass: () => Promise<UnixMs | undefined>,
-  { nowMs, onFailure }: { nowMs(): UnixMs /** Gives how long to wait. */; onFailure(): number },
+  {
+    nowMs,
+    onFailure,
+  }: { nowMs(): UnixMs /** Gives how long to wait. */; onFailure(error: ClusterError): number },
 ) {
   let isStopped = false;
   let isPassing = false;
@@ -376,7 +404,7 @@ function startLoop(
       if (wakeAtMs !== undefined) delayMs = Math.min(delayMs, wakeAtMs - nowMs());
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      delayMs = onFailure();
+      delayMs = onFailure(error);
       isDue = false;
     } finally {
       isPassing = false;

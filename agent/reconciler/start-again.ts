@@ -78,7 +78,8 @@ export function startAgain(
   if (nowMs < atMs) return { atMs };
   const startsMs = isRun ? [] : (record.again?.startsMs ?? []);
   const begunAtMs = isRun ? clusterMs : record.again?.runAtMs;
-  const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = record;
+  const { process: _process, engineStoppedAtMs: _stoppedAtMs, ...kept } = record;
+  const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;
   const { err, message: ___, ...facts } = status;
   const hasRun = container?.state === "exited";
   return {

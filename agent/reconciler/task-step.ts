@@ -26,6 +26,7 @@ import {
 } from "../../core/objects/task.ts";
 import { reportsHostname } from "../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
+import type { ContainerProcess } from "./liveness-probes.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { isToStart, runOver, startAgain, type StartsAgain } from "./start-again.ts";
 
@@ -61,6 +62,10 @@ export type TaskRecord = {
   again?: StartsAgain;
   /** Its container has ended because the host went down. */
   hasEndedWithHost?: true;
+  /** The container's first process, once it was seen running (process-watch.ts). */
+  process?: ContainerProcess;
+  /** When an engine without live-restore stopped. Exit code 0 of a container started before that is no completion. */
+  engineStoppedAtMs?: UnixMs;
   /** Of a job: when its run was over, by the cluster's time. */
   overAtMs?: UnixMs;
   /** Since when no manager is in reach; of tasks that stop some time after it. */
@@ -82,6 +87,8 @@ export type Attempt = {
   firstAtMs: UnixMs;
   atMs: UnixMs;
 };
+
+export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
 
 const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;
@@ -309,7 +316,9 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
   if (!isChanged) return {};
   // Restarted by hand, the managers' status knows no container, or it listens by now: same state, new facts.
-  return reportStep(task, { ...record, status: { ...status, ...facts } });
+  const { hasExited: _, ...running } = status;
+  const kept = status.container?.pid === container.pid ? status : running;
+  return reportStep(task, { ...record, status: { ...kept, ...facts } });
 }
 
 function finish(
@@ -320,6 +329,9 @@ function finish(
 ): StepDecision {
   const atMs = container.finishedAtMs ?? situation.nowMs;
   const { exitCode } = container;
+  if ((container.startedAtMs ?? Infinity) <= (record.engineStoppedAtMs ?? -Infinity)) {
+    return fail(task, record, situation, ENDED_WITH_ENGINE, atMs);
+  }
   if (exitCode === 0 && !record.isUnhealthy) {
     return report(task, record, situation, { state: "complete", message: "finished", atMs });
   }

@@ -9,6 +9,7 @@ import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./host-end.ts";
 import { createImages } from "./image.ts";
 import { openJournal } from "./journal.ts";
+import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
 import { readOpenPorts } from "./open-ports.ts";
 import type { ReconcilerAnswer, ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
@@ -54,6 +55,7 @@ export function startReconcilerWorker(): void {
           files: createTaskFiles(TASK_FILES_DIR),
           journal: openJournal(input.dir, join(dirname(input.dir), "pki", "journal.key")),
           isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
+          probes: createLivenessProbes(engineSocket),
           readOpenPorts,
           drainConnections,
           nowMs: () => Date.now(),

@@ -20,6 +20,8 @@ export type PictureNode = {
   availability: "active" | "pause" | "drain";
   addr: string;
   engine: string;
+  /** Present while the node is connected and its Docker Engine is down. */
+  isEngineDown?: true;
   cpus: number;
   memoryBytes: number;
   labels: Record<string, string>;

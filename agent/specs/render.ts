@@ -71,6 +71,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     behind,
     isLetThrough: _isLetThrough,
     firewall: _firewall,
+    engineOutage: _engineOutage,
     cut,
     ...description
   } = node.description ?? {

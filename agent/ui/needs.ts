@@ -1,4 +1,5 @@
 /** What in the cluster needs a look, worst first, each with a sentence that says why. Pure; pages use it. */
+import { outageRemedy } from "../../core/objects/engine-outage.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { PictureNode, PictureService, PictureTask } from "../specs/picture.ts";
 import type { ClusterState } from "./messages.ts";
@@ -105,6 +106,18 @@ function silenceOf({ state }: PictureNode): string {
 }
 
 function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
+  if (node.isEngineDown) {
+    return [
+      {
+        id: `node ${node.id}`,
+        severity: "bad",
+        title: `The Docker Engine of ${node.name} is down`,
+        why: node.message,
+        node: node.id,
+        help: `The node takes no new tasks until you ${outageRemedy(node.name)}.`,
+      },
+    ];
+  }
   // All that there is to say of one that is heard (core/dispatcher/sessions.ts).
   if (node.state === "ready" && node.message !== "") {
     const isClock = node.message.startsWith("its clock");

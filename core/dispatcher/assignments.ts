@@ -317,7 +317,7 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
       addresses,
       ...(slotName === undefined ? {} : { aliases: [slotName] }),
       ...(hostnames.length === 0 ? {} : { hostnames }),
-      isReady: state === "running" && mayAnswer,
+      isReady: state === "running" && !task.status.hasExited && mayAnswer,
       ...(isAwaitingPorts && mayAnswer ? { isAwaitingPorts } : {}),
       ...(isWanted ? {} : { isOutOfSlot: true }),
     },

@@ -17,6 +17,7 @@
  *
  * Source of the texts: SwarmKit manager/dispatcher. Stock: 3 × 5 s, and 6 × after a change of leader.
  */
+import { describeOutage, engineOutageOf } from "../objects/engine-outage.ts";
 import { describeAhead } from "../objects/node-clock.ts";
 import { isSuccessor } from "../ca/last-certificate.ts";
 import type { NodeId } from "../ids.ts";
@@ -247,7 +248,8 @@ export function expireSessions(
       if (ownMs !== (presence.periodMs ?? ownMs)) presence.sinceMs = nowMs;
       presence.periodMs = ownMs;
       const expiryMs = expiryMsOf(view, node);
-      if (node?.status.state === "ready") presence.wasReady = true;
+      const isInOutage = node?.status.state === "unknown" && engineOutageOf(node) !== undefined;
+      if (node?.status.state === "ready" || isInOutage) presence.wasReady = true;
       const reason = endReason(node, presence, nowMs - presence.sinceMs >= expiryMs);
       if (reason !== undefined) {
         closeSession(sessions, session.sessionId);
@@ -374,11 +376,17 @@ function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFie
   const set: Partial<SessionFields> = {};
   const { status } = node;
   const clock = describeAhead(session.clockAheadMs ?? 0);
-  const message = [session.description.firewall, clock && `its clock is ${clock}: set it`]
+  const { firewall, engineOutage } = session.description;
+  const state = engineOutage ? "unknown" : "ready";
+  const message = [
+    engineOutage && describeOutage(engineOutage),
+    firewall,
+    clock && `its clock is ${clock}: set it`,
+  ]
     .filter(Boolean)
     .join("; ");
-  if (status.state !== "ready" || status.message !== message || status.addr !== session.addr) {
-    set.status = { state: "ready", message, addr: session.addr };
+  if (status.state !== state || status.message !== message || status.addr !== session.addr) {
+    set.status = { state, message, addr: session.addr };
   }
   if (JSON.stringify(node.description) !== JSON.stringify(session.description)) {
     set.description = session.description;

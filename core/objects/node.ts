@@ -1,4 +1,5 @@
 import type { UnixMs } from "../ids.ts";
+import type { EngineOutage } from "./engine-outage.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 
 export type NodeRole = "worker" | "manager";
@@ -7,7 +8,7 @@ export type NodeAvailability = "active" | "pause" | "drain";
  * | state | the node | its tasks |
  * |---|---|---|
  * | `ready` | has a session, or has been silent for a moment only | serve |
- * | `unknown` | has just joined, or has said that its agent restarts | serve, and wait |
+ * | `unknown` | has just joined, has said that its agent restarts, or its engine is down | serve, and wait |
  * | `disconnected` | is silent, and not given up yet (core/dispatcher/absence.ts) | get no requests, and wait |
  * | `down` | is given up until it returns | are made elsewhere; those that it still has are not stopped for that |
  */
@@ -52,6 +53,8 @@ export type NodeDescription = {
   knows?: string[];
   /** Why its containers are not reached from other nodes, and what to set; in the Docker API it is the node's message. */
   firewall?: string;
+  /** Present while its engine is down; the other fields are then the last known values. Not in the Docker API. */
+  engineOutage?: EngineOutage;
   /** What of the lists above was left out for its size (node-description.ts); not in the Docker API. */
   cut?: string;
 };

@@ -2,6 +2,7 @@
  * Stops tasks whose node no longer satisfies what they were placed by: a constraint (a label was
  * removed, a role changed), a reservation (the node came back with less memory, without a device), or an
  * encrypted network (it came back with a kernel that cannot).
+ * It also stops unstarted tasks whose node's engine is down (engine-outage.ts).
  * The orchestrators then see a slot without a wanted task and replace it. Of tasks that do not all
  * fit any more the older ones stay.
  *
@@ -18,6 +19,7 @@ import { matchesConstraints } from "../placement/constraint.ts";
 import { capacityOf, namesOf, reservationsOf } from "../placement/node-info.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
 import { compareTasks, isWanted } from "../placement/slot.ts";
+import { strandedTasks } from "./engine-outage.ts";
 
 /** How each reason begins, which stays with the task when it has stopped. */
 const UNFIT = "assigned node";
@@ -30,8 +32,15 @@ export function isPutOut(task: Task): boolean {
 export const planConstraintEnforcement: Planner = (input) => {
   const draft = openDraft(input);
   for (const node of input.view.nodes()) {
+    const stop = (task: Task, err: string) =>
+      updateTask(draft, task, {
+        desiredState: "shutdown",
+        status: { ...task.status, message: "task rejected by constraint enforcer", err },
+      });
+    const stranded = strandedTasks(draft, node);
+    for (const task of stranded) stop(task, `${UNFIT} cannot start it: the Docker Engine is down`);
     if (node.spec.Availability !== "active") continue;
-    const tasks = input.view.tasksByNode(node.id);
+    const tasks = input.view.tasksByNode(node.id).filter((task) => !stranded.includes(task));
     if (tasks.length === 0) continue;
     const verdicts = new Map<string, boolean>();
     const ended: Task[] = [];
@@ -53,11 +62,6 @@ export const planConstraintEnforcement: Planner = (input) => {
       else if (isReserving) reserving.push(task);
     }
     ended.push(...withoutRoom(node, reserving));
-    const stop = (task: Task, err: string) =>
-      updateTask(draft, task, {
-        desiredState: "shutdown",
-        status: { ...task.status, message: "task rejected by constraint enforcer", err },
-      });
     for (const task of ended) stop(task, `${UNFIT} no longer meets constraints`);
     for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
   }

@@ -10,6 +10,7 @@
  * node.
  */
 import type { UnixMs } from "../ids.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
@@ -53,6 +54,9 @@ export function lossOf(
       const isWaitedFor = homeId === node.id || mayStay;
       if (!isWaitedFor) return "node-lost";
     } else if (node.spec.Availability === "drain") return "node-drained";
+    // A replacement could only be placed on another node, which the label forbids.
+    const isHeld = engineOutageOf(node) && node.spec.Availability !== "drain";
+    if (isHeld && staysWhenSilent(view.service(task.serviceId)?.spec.Labels)) return undefined;
   }
   return isTaskDead(task.status.state) ? "dead" : undefined;
 }

@@ -18,7 +18,8 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
   // Unlike stock, a task that is being replaced is not counted: its status can stay "running" for
   // as long as its node is silent.
   const running = wanted.filter(
-    ({ status, nodeId = "" }) => status.state === "running" && mayServe(view.node(nodeId)),
+    ({ status, nodeId = "" }) =>
+      status.state === "running" && !status.hasExited && mayServe(view.node(nodeId)),
   );
   const replicated = service.spec.Mode.Replicated;
   return {

@@ -10,7 +10,8 @@
  * still run, so that two tasks of a slot run at once only in a start-first update.
  */
 import { type NodeId, newId, type UnixMs } from "../ids.ts";
-import { replacedAfterMs } from "../objects/when-silent.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
+import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { Service } from "../objects/service.ts";
 import {
@@ -231,6 +232,10 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const isBlocked = leaving.length > 0;
     // Two of them would write to one volume, however long it takes.
     if (isBlocked && slot.stateful) continue;
+    // A node cannot stop a container without its engine, and this service must never run twice.
+    const isUnstoppable = ({ nodeId = "" }: Task) =>
+      engineOutageOf(view.node(nodeId)) !== undefined;
+    if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
     // One that was prepared first may have been made long before the other was told.
     const before = leaving.find(({ id }) => id === task.replaces);
     const toldAtMs = before && draft.endedIds.has(before.id) ? nowMs : before?.updatedAtMs;

@@ -15,10 +15,11 @@
  * which slots are made, updated and removed (replicated.ts, update.ts).
  */
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
 import { isStateful, replaceAfterMs, type SlotMemory } from "../objects/stateful.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
@@ -70,7 +71,15 @@ function leaveAtMs(service: Service, node: NodeObject): UnixMs {
 function isGivenUp(view: ClusterView, service: Service, nodeId: NodeId, nowMs: UnixMs): boolean {
   const node = view.node(nodeId);
   if (node === undefined) return true;
-  return node.status.state === "down" && nowMs >= leaveAtMs(service, node);
+  return isOutOfService(view, service, node) && nowMs >= leaveAtMs(service, node);
+}
+
+/** Returns true if the node is down, or if its engine is down and no container of the service can be running there. */
+function isOutOfService(view: ClusterView, service: Service, node: NodeObject): boolean {
+  if (node.status.state === "down") return true;
+  const mayRun = ({ serviceId, status: { state } }: Task) =>
+    serviceId === service.id && taskStateAtLeast(state, "starting") && !isTaskDead(state);
+  return engineOutageOf(node) !== undefined && !view.tasksByNode(node.id).some(mayRun);
 }
 
 /**
@@ -90,7 +99,7 @@ export function planHomes(draft: PlanDraft, service: Service, slots: readonly Sl
     const isHome = homeId !== undefined && !isGivenUp(view, service, homeId, nowMs);
     slot.stateful = isHome ? { homeId } : {};
     const home = isHome ? view.node(homeId) : undefined;
-    if (home?.status.state !== "down") continue;
+    if (!home || !isOutOfService(view, service, home)) continue;
     const untilMs = leaveAtMs(service, home);
     if (Number.isFinite(untilMs)) wakeAt(draft, untilMs);
   }

@@ -1,5 +1,6 @@
 /** Words for a slot of a stateful service that cannot be placed on its home. */
-import type { NodeObject } from "../objects/node.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
+import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 
@@ -16,7 +17,10 @@ export function moveCommand(serviceName: string, slot: number): string {
   return `shoal slots move ${serviceName} ${slot} --node NODE`;
 }
 
-function condition(task: Task, { status, spec }: NodeObject, failed: Filter): string {
+function condition(task: Task, home: NodeObject, failed: Filter): string {
+  const { status, spec } = home;
+  if (mayServe(home) && engineOutageOf(home))
+    return "has no working Docker Engine: start Docker there";
   if (status.state !== "ready") return `is ${status.state}: bring it back`;
   if (spec.Availability === "drain") return "is drained: activate it";
   if (spec.Availability === "pause") return "is paused: activate it";

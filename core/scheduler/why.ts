@@ -8,7 +8,8 @@
 import { unreachable } from "../assert.ts";
 import { encryptionLack } from "../encryption/mesh-keys.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { describeOutage, engineOutageOf, outageRemedy } from "../objects/engine-outage.ts";
+import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskName } from "../objects/task.ts";
 import { homeOf } from "../placement/stateful.ts";
@@ -220,6 +221,9 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
   const host = nameOf(node);
   const { state, message } = node.status;
   const { Availability } = node.spec;
+  const outage = engineOutageOf(node);
+  if (outage && mayServe(node))
+    return { text: `its ${describeOutage(outage)}`, fix: outageRemedy(host) };
   if (state !== "ready") {
     return {
       text: `it is ${state}${message ? ` (${message})` : ""}`,

@@ -173,6 +173,7 @@ const description = z
     addresses6: z.array(shortText).max(ADDRESSES_MAX).exactOptional(),
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
+    engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
     cut: shortText.exactOptional(),
     behind: shortText.exactOptional(),
     isLetThrough: z.boolean().exactOptional(),
@@ -195,6 +196,7 @@ const taskStatus = z.object({
   container: z
     .object({ id: shortText, pid: z.number().int(), exitCode: z.number().int() })
     .exactOptional(),
+  hasExited: z.boolean().exactOptional(),
   ports: z
     .array(
       z.object({

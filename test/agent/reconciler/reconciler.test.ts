@@ -10,6 +10,7 @@ import { taskName } from "../../../core/objects/task.ts";
 import { createDocker } from "../../../agent/reconciler/docker.ts";
 import { createImages } from "../../../agent/reconciler/image.ts";
 import { openJournal } from "../../../agent/reconciler/journal.ts";
+import { createLivenessProbes } from "../../../agent/reconciler/liveness-probes.ts";
 import { createDockerNetworks } from "../../../agent/reconciler/networks.ts";
 import { readOpenPorts } from "../../../agent/reconciler/open-ports.ts";
 import type {
@@ -666,12 +667,13 @@ function startNode(
       ...journal,
       putRecord: (taskId, record) => {
         journal.putRecord(taskId, record);
-        reported.push({ taskId, status: record.status });
+        if (record.status !== last.get(taskId)) reported.push({ taskId, status: record.status });
         last.set(taskId, record.status);
       },
     },
     isFirstSinceBoot: host.isFirstSinceBoot === true,
     nowMs: () => Date.now() + clock.aheadMs,
+    probes: createLivenessProbes(engine.socket),
     readOpenPorts,
     output,
   });

@@ -337,10 +337,12 @@ function startLocal({ host, process, context, crashes }: Agent): LocalParts {
     networks: createDockerNetworks(docker, 1_500),
     files: { dirOf: (taskId) => `/run/${taskId}`, write: () => {}, remove: () => {} },
     journal: openSimJournal(host.journal, crashes.pass),
+    probes: host.engine.probes,
     // No programs run here.
     readOpenPorts: () => undefined,
     nowMs: () => Date.now(),
     output: (output) => {
+      if (output.type === "engine-outage") toMain(() => host.life?.session()?.descriptionChanged());
       if (output.type !== "statuses") return;
       toMain(() => host.life?.session()?.reportStatuses(output.statuses, output.areAll));
     },

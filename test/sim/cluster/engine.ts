@@ -13,6 +13,7 @@ import type {
   EngineEvent,
   NetworkSummary,
 } from "../../../agent/reconciler/docker.ts";
+import type { LivenessProbes } from "../../../agent/reconciler/liveness-probes.ts";
 import type { ClusterFaults } from "./faults.ts";
 import { EPOCH_MS, type Process, type VirtualTime } from "./virtual-time.ts";
 
@@ -39,6 +40,7 @@ export type EngineObserver = {
 export type SimEngine = {
   /** The port for one life of the agent. */
   portFor(process: Process): Docker;
+  probes: LivenessProbes;
   containers: Map<string, SimContainer>;
   networks: Map<string, NetworkSummary>;
   /** Nobody can ask it for a while. */
@@ -308,8 +310,18 @@ export function createSimEngine(options: {
     container.legs.set(network, endpoint.IPAMConfig?.IPv4Address ?? "");
   };
 
+  // PIDs are never reused here.
+  const hasPid = (pid: number) => [...containers.values()].some((one) => one.pid === pid);
+  const outage = { reason: "unreachable", detail: "connection refused" };
+
   return {
     portFor,
+    probes: {
+      pingEngine: async () => (isAway() ? outage : undefined),
+      findProcess: ({ pid }) => (hasPid(pid) ? { pid, startedAt: "" } : undefined),
+      hasPid,
+      hasExited: ({ pid }) => !hasPid(pid),
+    },
     containers,
     networks,
     goAway: (durationMs, isContainersEnd) => {

@@ -1,5 +1,5 @@
 /** node.db in memory: what is written outlives the agent, but for what a power cut takes. */
-import type { Journal } from "../../../agent/reconciler/journal.ts";
+import type { Journal, KnownEngine } from "../../../agent/reconciler/journal.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 
@@ -7,6 +7,7 @@ export type JournalFile = {
   isComplete: boolean;
   items: Map<string, AssignmentItem>;
   records: Map<string, TaskRecord>;
+  engine?: KnownEngine | undefined;
   /** What takes back the newest changes, oldest first: a power cut may lose them. */
   undo: (() => void)[];
 };
@@ -58,7 +59,12 @@ export function openSimJournal(
       rememberRecord(taskId);
       file.records.delete(taskId);
     },
+    engine: () => file.engine,
+    putEngine: (engine) => {
+      file.engine = engine;
+    },
     clear: () => {
+      file.engine = undefined;
       file.isComplete = false;
       file.items.clear();
       file.records.clear();

@@ -1,0 +1,87 @@
+/** Probes that work without the engine's help: a ping of its socket, and the state of container processes in /proc. */
+import { readFileSync } from "node:fs";
+import { reasonOf } from "../../core/errors.ts";
+import type { EngineOutage } from "../../core/objects/engine-outage.ts";
+
+/** A container's first process. `startedAt` distinguishes it from a later process with the same PID. */
+export type ContainerProcess = { pid: number; startedAt: string };
+
+export type LivenessProbes = {
+  /** Resolves with the failure, or `undefined` if the engine responds. Never rejects. */
+  pingEngine(): Promise<EngineOutage | undefined>;
+  /** Returns `undefined` if the PID is not visibly a process of this container. */
+  findProcess(container: { id: string; pid: number }): ContainerProcess | undefined;
+  /** A single system call that misses zombies and reused PIDs. */
+  hasPid(pid: number): boolean;
+  /** Returns true only if the process has certainly exited. */
+  hasExited(process: ContainerProcess): boolean;
+};
+
+const PING_TIMEOUT_MS = 5_000;
+/** Field numbers in /proc/PID/stat, counted from the field after the command name. Source: proc(5). */
+const STAT = { state: 0, threads: 17, startTime: 19 };
+
+export function createLivenessProbes(engineSocket: string): LivenessProbes {
+  const bootId = readOrUndefined("/proc/sys/kernel/random/boot_id")?.trim() ?? "";
+  const startOf = (fields: string[]) => `${bootId}/${fields[STAT.startTime]}`;
+  return {
+    pingEngine: () => ping(engineSocket),
+    findProcess: ({ id, pid }) => {
+      const stat = readOrUndefined(`/proc/${pid}/stat`);
+      // Read second, so that it also proves whose start time was read.
+      const isOwn = readOrUndefined(`/proc/${pid}/cgroup`)?.includes(id);
+      return stat && isOwn ? { pid, startedAt: startOf(statFields(stat)) } : undefined;
+    },
+    hasPid: (pid) => {
+      try {
+        return process.kill(pid, 0);
+      } catch (error) {
+        return !isNoSuchProcess(error);
+      }
+    },
+    hasExited: ({ pid, startedAt }) => {
+      try {
+        const fields = statFields(readFileSync(`/proc/${pid}/stat`, "utf8"));
+        // A process whose main thread has exited is a zombie too, while its other threads still run.
+        const isZombie = fields[STAT.state] === "Z" && fields[STAT.threads] === "1";
+        return isZombie || startOf(fields) !== startedAt;
+      } catch (error) {
+        return isNoSuchProcess(error);
+      }
+    },
+  };
+}
+
+async function ping(socket: string): Promise<EngineOutage | undefined> {
+  const signal = AbortSignal.timeout(PING_TIMEOUT_MS);
+  try {
+    // An engine that is shutting down still serves its open connections, so each ping needs a new one.
+    const response = await fetch("http://engine/_ping", { unix: socket, signal, keepalive: false });
+    await response.arrayBuffer();
+    return undefined;
+  } catch (error) {
+    // The message of a failed fetch is about URLs, and would mislead.
+    const cause = (error as NodeJS.ErrnoException).code ?? reasonOf(error);
+    return signal.aborted
+      ? { reason: "unresponsive", detail: `no response on unix://${socket}` }
+      : { reason: "unreachable", detail: `cannot connect to unix://${socket}: ${cause}` };
+  }
+}
+
+function statFields(stat: string): string[] {
+  return stat.slice(stat.lastIndexOf(")") + 2).split(" ");
+}
+
+/** Other errors, such as EMFILE, say nothing about the process. */
+function isNoSuchProcess(error: unknown): boolean {
+  const { code } = error as NodeJS.ErrnoException;
+  return code === "ENOENT" || code === "ESRCH";
+}
+
+function readOrUndefined(path: string): string | undefined {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return undefined;
+  }
+}
