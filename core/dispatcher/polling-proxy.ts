@@ -6,8 +6,11 @@
  */
 import type { Labels } from "../objects/object-meta.ts";
 
-/** Traefik polls every 15 s and throttles reloads by 2 s; the remainder covers the poll itself. */
-export const PROXY_DRAIN_MS = 20_000;
+/**
+ * Traefik polls every 15 s. The remainder covers its reload, which it throttles by 2 s and which generates an RSA key
+ * for the default certificate: that takes several seconds on a busy host.
+ */
+export const PROXY_DRAIN_MS = 25_000;
 
 /** Labels that make Traefik 3, 2 and 1 send requests to the VIP. */
 const VIP_LABELS = [
