@@ -16,7 +16,10 @@ export function networkHandlers(options: {
   /** This leader has all nodes look at their network; absent in the simulator. */
   netDoctor: ((ref?: string) => Promise<NetReport>) | undefined;
   random: Random;
-}): Pick<RpcHandlers, "attach" | "detach" | "find-network" | "mesh-state" | "net-doctor"> {
+}): Pick<
+  RpcHandlers,
+  "attach" | "attachment-names" | "detach" | "find-network" | "mesh-state" | "net-doctor"
+> {
   const { manager, callers, random } = options;
   const inTurn = createTurns();
   return {
@@ -35,6 +38,18 @@ export function networkHandlers(options: {
         return { id, ...named, address, ...six, gateway, ...config };
       };
       return inTurn(() => chooseFree(choose, take));
+    },
+    "attachment-names": async ({ attachments }, connection) => {
+      callers.mustLead();
+      const { id: nodeId } = await callers.node(connection);
+      const own = await manager.read((view) =>
+        attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId),
+      );
+      const actions = own.map(
+        ({ id, ...set }) => ({ type: "update", table: "attachment", id, set }) as const,
+      );
+      if (actions.length > 0) await manager.propose(actions, "each");
+      return {};
     },
     detach: async ({ ids }, connection) => {
       callers.mustLead();

@@ -75,6 +75,7 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
     describe: (member) => describe(host, member),
     onAssignments: (message) => {
       host.attachments.take(message);
+      host.attachmentNames.take(message);
       host.encryption.take(message);
     },
     startThreads: async (member, ports) => {

@@ -16,6 +16,7 @@ import type { PortConnections } from "../../net/rpc/methods.ts";
 import { createConnectionCount } from "../doctor/connections.ts";
 import type { NodeDoctor } from "../doctor/doctor.ts";
 import type { Formation } from "../formation/formation.ts";
+import { createEngine } from "../host/engine.ts";
 import type { Logger } from "../host/logger.ts";
 import { ownCommand } from "../host/own-command.ts";
 import type { SpawnWorker } from "../host/worker-client.ts";
@@ -25,6 +26,7 @@ import { createSpecVersions, type SpecVersionsSink } from "../manager/spec-versi
 import { type NodeLock, openLock } from "../sealing/lock.ts";
 import { resealStorageKey } from "../sealing/storage-key.ts";
 import { openVault, removeDataKeys, type Vault } from "../sealing/vault.ts";
+import { type AttachmentNamesReport, startAttachmentNames } from "./attachment-names.ts";
 import { type Attachments, startAttachments } from "./attachments.ts";
 import { createResolvConfs, type ResolvConfs } from "./resolv-confs.ts";
 import { createNodeClock, type NodeClock } from "./clock.ts";
@@ -69,6 +71,7 @@ export type NodeHost = {
   /** Writes the private files as the lock is now. */
   reseal(tls: TlsIdentity): void;
   readonly attachments: Attachments;
+  readonly attachmentNames: AttachmentNamesReport;
   readonly resolvConfs: ResolvConfs;
   readonly encryption: EncryptionReport;
   readonly logSource: LogSource;
@@ -102,6 +105,13 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): No
     ask: (method, params, timeoutMs) => ask(method, params, timeoutMs, managers()),
     log,
   });
+  const attachmentNames = startAttachmentNames({
+    nodeId,
+    engine: createEngine(engineSocket, () => Date.now()),
+    report: (names) =>
+      ask("attachment-names", { attachments: names }, REPORT_TIMEOUT_MS, managers()),
+    log,
+  });
   const encryption = startEncryptionReport({
     nodeId,
     ask: (state) => ask("mesh-state", { encryption: state }, REPORT_TIMEOUT_MS, managers()),
@@ -129,6 +139,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): No
       resealStorageKey(dataDir, lock.files);
     },
     attachments,
+    attachmentNames,
     resolvConfs,
     encryption,
     logSource: createLogSource({ nodeId, socketPath: engineSocket }),

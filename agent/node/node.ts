@@ -104,6 +104,7 @@ export function createNode(options: NodeOptions): Node {
     stop: async (farewell) => {
       addressWatch.stop();
       addressFollower?.stop();
+      host.attachmentNames.stop();
       host.encryption.stop();
       host.clock.stop();
       await stopLife(life, farewell ? Promise.resolve(farewell) : reasonToStop());

@@ -343,10 +343,12 @@ function attachmentItem(attachment: Attachment): AssignmentItem {
     };
   }
   const addresses = [{ networkId, address, ...(address6 ? { address6 } : {}) }];
+  const { hostnames, isStopped = false } = attachment;
+  const names = { name, aliases, ...(hostnames ? { hostnames } : {}) };
   return {
     key: `endpoint/${id}`,
     kind: "endpoint",
-    body: { taskId: id, serviceId: "", name, aliases, nodeId, addresses, isReady: true },
+    body: { taskId: id, serviceId: "", ...names, nodeId, addresses, isReady: !isStopped },
   };
 }
 

@@ -16,4 +16,11 @@ export type Attachment = ObjectMeta & {
   /** The container's; other containers on the network find it by this name and by its aliases. */
   name: string;
   aliases: string[];
+  /** The container's short ID and hostname; absent until its node has reported them. */
+  hostnames?: string[];
+  /** A stopped container keeps its address, but its names do not resolve. */
+  isStopped?: boolean;
 };
+
+/** A node's report about the container of one attachment. */
+export type AttachmentNames = Required<Pick<Attachment, "id" | "name" | "hostnames" | "isStopped">>;

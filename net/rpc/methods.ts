@@ -6,6 +6,7 @@
 import type { Farewell } from "../../core/dispatcher/absence.ts";
 import type { AssignmentsMessage, Held } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex, TaskId, UnixMs } from "../../core/ids.ts";
+import type { AttachmentNames } from "../../core/objects/attachment.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type {
   NodeAvailability,
@@ -301,6 +302,12 @@ export type RpcMethods = {
    * older version does not know the word.
    */
   "find-network": { role: "worker"; params: { ref: string }; result: { network?: Network } };
+  /** Updates the names of the caller's attachments; other IDs are ignored. Managers up to 0.2.0 lack the method. */
+  "attachment-names": {
+    role: "worker";
+    params: { attachments: AttachmentNames[] };
+    result: Record<string, never>;
+  };
   /** No container of the caller has these addresses any more; ids that are not its own are ignored. */
   detach: { role: "worker"; params: { ids: string[] }; result: Record<string, never> };
   /** What the caller says of encrypted networks: whether it can, and what the others send to it by. */

@@ -37,6 +37,7 @@ export const METHOD_ROLES: { [M in RpcMethod]: RpcMethods[M]["role"] } = {
   farewell: "worker",
   attach: "worker",
   "find-network": "worker",
+  "attachment-names": "worker",
   detach: "worker",
   "mesh-state": "worker",
   "node-leave": "worker",
@@ -110,6 +111,8 @@ export const FORM_BYTES_MAX = 4_096;
 /** Names of one container on a network, and addresses given back at once. */
 const ALIASES_MAX = 100;
 export const DETACH_MAX = 1_000;
+/** Attachments in one report of their names; the rest follow in the next. */
+export const ATTACHMENT_NAMES_MAX = 50;
 
 /** How many generations, or ids of keys, a node may name; there are two of each at most. */
 const ENCRYPTION_LIST_MAX = 4;
@@ -277,6 +280,18 @@ export const PARAMS_SCHEMAS: { [M in RpcMethod]: z.ZodType<RpcMethods[M]["params
     address: shortText.exactOptional(),
   }),
   "find-network": z.object({ ref: shortText }),
+  "attachment-names": z.object({
+    attachments: z
+      .array(
+        z.object({
+          id: shortText,
+          name: shortText,
+          hostnames: z.array(shortText).max(2),
+          isStopped: z.boolean(),
+        }),
+      )
+      .max(ATTACHMENT_NAMES_MAX),
+  }),
   detach: z.object({ ids: z.array(shortText).max(DETACH_MAX) }),
   "mesh-state": z.object({ encryption }),
   "node-leave": z.object({ force: z.boolean() }),

@@ -50,7 +50,7 @@ export function findNameOn(
 }
 
 function ownersOn(network: NetworkNames, name: string): readonly Owner[] {
-  const sources = ownersOf(network.sources, name);
+  const sources = ownersOf(network.sources, name).filter((source) => !isStoppedContainer(source));
   if (sources.length > 0) return sources;
   const [, base, slot] = /^(.+)-([1-9]\d*)$/.exec(name) ?? [];
   const owners: Owner[] = [...ownersOf(network.hosts, name)];
@@ -60,6 +60,10 @@ function ownersOn(network: NetworkNames, name: string): readonly Owner[] {
     owners.push({ kind: "slot", service, group: service.group, slot });
   }
   return owners;
+}
+
+function isStoppedContainer(source: Source): boolean {
+  return source.kind === "endpoint" && source.group.serviceId === "" && !source.isListed;
 }
 
 function serviceOf(owner: Owner): ServiceRecord["body"] | undefined {

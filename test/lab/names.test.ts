@@ -86,6 +86,19 @@ describeLab("names across hosts", { hosts: 2, agents: true }, (made) => {
     await expectAddresses("peer-1", [first]);
   });
 
+  test("a plain container resolves by its generated name and after a rename or a connect", async () => {
+    const worker = (line: string) => lab.host(2).docker(...line.split(" "));
+    const id = await worker("run -d --network proxy lab:latest");
+    const generated = (await worker(`inspect -f {{.Name}} ${id}`)).slice(1);
+    const address = await addressOf(2, generated, "proxy");
+    await expectAddresses(generated, [address]);
+    await worker(`rename ${id} renamed`);
+    await expectAddresses("renamed", [address]);
+    await worker("run -d --name late --hostname late-host lab:latest");
+    await worker("network connect proxy late");
+    await expectAddresses("late-host", [await addressOf(2, "late", "proxy")]);
+  });
+
   test("tasks find each other before they listen, and get no traffic until then", async () => {
     // Portainer's agent looks up its peers and only then listens; the label keeps the wait from timing out.
     await docker(

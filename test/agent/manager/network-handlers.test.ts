@@ -36,6 +36,13 @@ test("a container is told which network it joins: the node may have one of that 
   const { id } = rows.networkByName("net") ?? { id: "none" };
   const given = await handlers.attach?.({ network: "net", name: "c1", aliases: [] }, connection);
   expect(given).toMatchObject({ networkName: "net", networkId: id, gateway: "10.9.0.1" });
+  const names = { id: given?.id ?? "", name: "c2", hostnames: ["h"], isStopped: true };
+  await handlers["attachment-names"]?.({ attachments: [names] }, connection);
+  expect(rows.attachment(names.id)).toMatchObject(names);
+  const stranger = { ...callers, node: async () => ({ id: "n2" }) } as unknown as Callers;
+  const other = networkHandlers({ manager, callers: stranger, netDoctor: undefined, random });
+  await other["attachment-names"]?.({ attachments: [{ ...names, name: "c3" }] }, connection);
+  expect(rows.attachment(names.id)?.name).toBe("c2");
   const found = await handlers["find-network"]?.({ ref: "net" }, connection);
   expect(found?.network?.id).toBe(id);
   expect(await handlers["find-network"]?.({ ref: "none" }, connection)).toEqual({});

@@ -76,6 +76,14 @@ describe("hostnames", () => {
   });
 });
 
+test("a stopped plain container leaves the alias that it shared", () => {
+  const { task, ask } = world();
+  task("one", ["netB"], 11, { serviceId: "", name: "one", aliases: ["pool"] });
+  task("two", ["netB"], 12, { serviceId: "", name: "two", aliases: ["pool"], isReady: false });
+  expect(ask("pool")).toBe("10.102.0.11");
+  expect(ask("two")).toBe("NXDOMAIN");
+});
+
 describe("slot names", () => {
   test("exist for each alias of a stateful service, before the task is ready", () => {
     const { service, task, ask } = world();
