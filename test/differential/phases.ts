@@ -2,6 +2,7 @@
 import { HANG_MS, waitFor } from "../../scripts/lab/command.ts";
 import { startRegistry } from "../../scripts/lab/registry.ts";
 import type { Case } from "./case.ts";
+import { ACROSS_CASES } from "./cases/across.ts";
 import { API_CASES } from "./cases/api.ts";
 import { API_RARE_CASES } from "./cases/api-rare.ts";
 import { API_SERVICE_CASES } from "./cases/api-service.ts";
@@ -109,7 +110,7 @@ export const PHASES: readonly Phase[] = [
   },
   {
     name: "a manager and a worker",
-    cases: PAIR_CASES,
+    cases: [...PAIR_CASES, ...ACROSS_CASES],
     before: addWorker,
     sweeps: true,
   },
