@@ -34,8 +34,15 @@ export function dockerNetworkName(network: Network): string {
   return network.spec.Name;
 }
 
-/** `underlayMtu`: of the device that carries the data path. */
-export function createDockerNetworks(docker: Docker, underlayMtu: number): DockerNetworks {
+/**
+ * Networks without the MTU option are sized for `engineMtu()`, the default in the engine's configuration, or else for
+ * `underlayMtu`.
+ */
+export function createDockerNetworks(
+  docker: Docker,
+  underlayMtu: number,
+  engineMtu: () => number | undefined = () => undefined,
+): DockerNetworks {
   const creations = new Map<string, Promise<void>>();
   const create = async (network: Network, clusterId: string) => {
     if (isNodeLocal(network)) {
@@ -49,7 +56,7 @@ export function createDockerNetworks(docker: Docker, underlayMtu: number): Docke
       );
     }
     if (await isPresent(docker, network, clusterId)) return;
-    const body = dockerNetworkBody(network, networkMtu(network, underlayMtu));
+    const body = dockerNetworkBody(network, networkMtu(network, engineMtu() ?? underlayMtu));
     try {
       await docker.createNetwork({
         ...body,

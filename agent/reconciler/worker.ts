@@ -3,6 +3,8 @@ import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
+import { mtuOption } from "../../net/mesh/plan/docker-network.ts";
+import { readEngineConfig } from "../host/engine-config.ts";
 import { apiSocketsOf } from "./api-socket.ts";
 import { createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
@@ -51,7 +53,9 @@ export function startReconcilerWorker(): void {
           images: createImages(docker, { seed: seeds.seed }),
           plugins: createPlugins(engineSocket),
           ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
-          networks: createDockerNetworks(docker, UNDERLAY_MTU),
+          networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
+            mtuOption(readEngineConfig(engineSocket).overlayOptions),
+          ),
           files: createTaskFiles(TASK_FILES_DIR),
           journal: openJournal(input.dir, join(dirname(input.dir), "pki", "journal.key")),
           isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),

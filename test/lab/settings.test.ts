@@ -2,7 +2,8 @@
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { loadImage } from "../../scripts/lab/image.ts";
-import { describeLab, formSwarm, waitFor } from "./lab.ts";
+import { describeLab, waitFor } from "./lab.ts";
+import { heartbeatFlags } from "./swarm.ts";
 
 describeLab("settings", { hosts: 1, agents: true }, (lab) => {
   const host = () => lab().host(1);
@@ -21,15 +22,67 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
   const inside = async (service: string, script: string) =>
     host().engine("exec", await containerOf(service), "sh", "-ec", script);
 
+  let hasNetworkDefaults = false;
+
   beforeAll(async () => {
+    const version = await host().engine("version", "-f", "{{.Server.Version}}");
+    hasNetworkDefaults = Number.parseInt(version, 10) >= 24;
     await host().stopDockerd();
     // The lab can fail to give a host its own /etc, and the machine's must not be changed.
     expect(await sh("findmnt -n -o SOURCE /etc")).toEndWith("shoal-lab");
     await sh("echo daemon:200000:65536 > /etc/subuid; echo daemon:300000:65536 > /etc/subgid");
-    await host().startDockerd({ "userns-remap": "daemon" });
+    await sh(
+      "ip link add extra0 type veth peer name extra1; ip addr add 192.0.2.1/24 dev extra0; ip link set extra0 up; ip link set extra1 up",
+    );
+    await host().startDockerd({
+      "userns-remap": "daemon",
+      "swarm-default-advertise-addr": "extra0",
+      "network-control-plane-mtu": 1_400,
+      "default-ulimits": { nofile: { Name: "nofile", Soft: 777, Hard: 888 } },
+      "no-new-privileges": true,
+      "host-gateway-ip": "192.0.2.9",
+      "log-driver": "local",
+      labels: ["rack=7"],
+      "node-generic-resources": ["gpu=a"],
+      icc: false,
+      mtu: 1_300,
+      ...(hasNetworkDefaults
+        ? {
+            "default-network-opts": {
+              overlay: { "com.docker.network.driver.mtu": "1400" },
+              bridge: { "com.docker.network.bridge.enable_icc": "false" },
+            },
+          }
+        : {}),
+    });
     // A remapped engine has its own data directory, without the lab's images.
     await loadImage(host().engineSocket(), join(lab().dir, "image.tar"));
-    await formSwarm(lab());
+    await host().docker("swarm", "init", ...heartbeatFlags());
+  });
+
+  test("the engine's Swarm settings are applied, or named in docker info", async () => {
+    expect(await host().docker("info", "-f", "{{.Swarm.NodeAddr}}")).toBe("192.0.2.1");
+    expect(await host().docker("info", "-f", "{{.Warnings}}")).toContain(
+      "network-control-plane-mtu has no effect",
+    );
+  });
+
+  test("the engine's defaults reach tasks, and those of its bridges do not separate them", async () => {
+    await sh("docker network create -d overlay plain");
+    const placed = "--constraint engine.labels.rack==7 --generic-resource gpu=1";
+    await create("first", `--network plain --host gw:host-gateway ${placed}`);
+    await create("second", "--network plain");
+    const script =
+      "ulimit -n; grep NoNewPrivs /proc/1/status; grep -o '192.*gw' /etc/hosts; echo $DOCKER_RESOURCE_GPU; cat /sys/class/net/eth0/mtu";
+    expect((await inside("first", script)).split(/\s+/).join(" ")).toBe(
+      `777 NoNewPrivs: 1 192.0.2.9 gw a ${hasNetworkDefaults ? 1_350 : 1_450}`,
+    );
+    const format = "{{.HostConfig.LogConfig.Type}}";
+    expect(await host().engine("inspect", "-f", format, await containerOf("first"))).toBe("local");
+    const address = await inside("second", "httpd -h /www; hostname -i");
+    expect(await inside("first", `timeout 30 wget -q -O - http://${address}/`)).toContain(
+      "client=",
+    );
   });
 
   test("the MTU option reaches containers, less the encapsulation", async () => {
