@@ -254,8 +254,9 @@ function deniedProblems(
   expected: number,
 ): string[] {
   const problems = status === expected ? [] : [`should be ${expected}`];
-  // Looking up a network reads the engine's list.
-  const effects = authz.effects.filter((effect) => effect !== "GET /networks");
+  // Looking up a network reads the engine's list, and its API version when the cached one has expired.
+  const reads = new Set(["GET /networks", "GET /_ping"]);
+  const effects = authz.effects.filter((effect) => !reads.has(effect));
   if (effects.length > 0) problems.push(`had effects (${effects.join(", ")})`);
   const isBelow = ROLES.indexOf(user.role) < ROLES.indexOf(rule.role) && expected === 403;
   const advice = /--access (\w+)/.exec(text)?.[1];
