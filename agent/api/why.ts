@@ -75,6 +75,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...notesOf(view, service, wanted, nowMs),
       ...(service ? silentHostNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
+      ...(service ? oomNotes(service, tasks) : []),
       ...partedNotes(view, wanted),
     ],
     pending: [
@@ -224,6 +225,18 @@ function notesOf(
     notes.push(`${taskName(task)} starts in ${seconds} s: ${delayOf(view, task)}`);
   }
   return notes;
+}
+
+/** Suggests a remedy if tasks were OOM killed under the service's current memory limit. */
+function oomNotes({ spec }: Service, tasks: readonly Task[]): string[] {
+  const limit = spec.TaskTemplate.Resources?.Limits?.MemoryBytes ?? 0;
+  const isCurrent = (task: Task) => (task.spec.Resources?.Limits?.MemoryBytes ?? 0) === limit;
+  if (!tasks.some((task) => task.status.isOomKilled && isCurrent(task))) return [];
+  return [
+    limit > 0
+      ? `A task ran out of memory: reduce its usage, or raise the limit (docker service update --limit-memory SIZE ${spec.Name})`
+      : `A task was killed because its host ran out of memory: reserve what it needs (docker service update --reserve-memory SIZE ${spec.Name})`,
+  ];
 }
 
 /** Published ports on which some tasks run without listening, with the names of these. */

@@ -97,12 +97,14 @@ export function createTeller(
     if ((status.state !== "failed" && status.state !== "rejected") || told.get(id))
       return undefined;
     told.set(id, true);
-    const before = failures.get(serviceId);
+    // OOM kills are counted separately, so that other failures of the service do not hide them.
+    const key = status.isOomKilled ? `${serviceId}/oom` : serviceId;
+    const before = failures.get(key);
     if (before && status.atMs - before.atMs < FAILURES_PERIOD_MS) {
-      failures.set(serviceId, { ...before, count: before.count + 1 });
+      failures.set(key, { ...before, count: before.count + 1 });
       return undefined;
     }
-    failures.set(serviceId, { atMs: status.atMs, count: 0 });
+    failures.set(key, { atMs: status.atMs, count: 0 });
     const others = before && before.count > 0 ? ` (and ${before.count} others since the last)` : "";
     const host = shownSlot(task) === undefined ? undefined : hostOf(task);
     const where = host === undefined ? "" : ` on ${host}`;

@@ -266,6 +266,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
         : "exited",
     pid: state.Pid,
     exitCode: state.ExitCode,
+    ...(state.OOMKilled ? { oomKill: { limitBytes: details.HostConfig.Memory ?? 0 } } : {}),
     stopGraceSeconds: config.StopTimeout ?? STOP_GRACE_SECONDS_DEFAULT,
     ...(startedAtMs === undefined ? {} : { startedAtMs }),
     ...(finishedAtMs === undefined || isRunning ? {} : { finishedAtMs }),

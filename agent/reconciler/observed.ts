@@ -11,6 +11,8 @@ export type ObservedContainer = {
   state: "created" | "running" | "exited";
   pid: number;
   exitCode: number;
+  /** Present if the kernel killed one of its processes for lack of memory. `limitBytes` is 0 without a limit. */
+  oomKill?: { limitBytes: number };
   /** Absent when it was never started. */
   startedAtMs?: UnixMs;
   finishedAtMs?: UnixMs;

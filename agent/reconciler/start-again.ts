@@ -80,7 +80,7 @@ export function startAgain(
   const begunAtMs = isRun ? clusterMs : record.again?.runAtMs;
   const { process: _process, engineStoppedAtMs: _stoppedAtMs, ...kept } = record;
   const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;
-  const { err, message: ___, ...facts } = status;
+  const { err, message: ___, isOomKilled: _isOomKilled, ...facts } = status;
   const hasRun = container?.state === "exited";
   return {
     record: {

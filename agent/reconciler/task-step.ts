@@ -338,7 +338,21 @@ function finish(
   const unhealthy = "dockerexec: unhealthy container";
   const exit = `task: non-zero exit (${exitCode})`;
   const err = !record.isUnhealthy ? exit : exitCode === 0 ? unhealthy : `${exit}: ${unhealthy}`;
-  return fail(task, record, situation, err, atMs);
+  if (!container.oomKill) return fail(task, record, situation, err, atMs);
+  return report(task, record, situation, {
+    state: "failed",
+    message: record.status.message,
+    // The cause comes first, because `docker service ps` shows only 30 characters of an error.
+    err: `OOM killed (${limitText(container.oomKill.limitBytes)}): ${err}`,
+    isOomKilled: true,
+    atMs,
+  });
+}
+
+function limitText(bytes: number): string {
+  if (bytes <= 0) return "no memory limit";
+  const [size, unit] = bytes >= 2 ** 30 ? [bytes / 2 ** 30, "GiB"] : [bytes / 2 ** 20, "MiB"];
+  return `limit ${Number(size.toFixed(2))} ${unit}`;
 }
 
 function fail(
@@ -387,7 +401,10 @@ function report(
   task: Task,
   record: TaskRecord,
   situation: TaskSituation,
-  next: Pick<TaskStatus, "state" | "message" | "isAwaitingPorts"> & { err?: string; atMs?: UnixMs },
+  next: Pick<TaskStatus, "state" | "message" | "isAwaitingPorts" | "isOomKilled"> & {
+    err?: string;
+    atMs?: UnixMs;
+  },
 ): StepDecision {
   const facts = situation.container
     ? containerFacts(task, situation.container)

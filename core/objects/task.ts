@@ -143,6 +143,8 @@ export type TaskStatus = {
   container?: { id: string; pid: number; exitCode: number };
   /** In state `running`: the process has exited and the engine has not reported how. The task gets no traffic. */
   hasExited?: boolean;
+  /** In state `failed`: the kernel killed a process of the container for lack of memory. */
+  isOomKilled?: boolean;
   /** Host-mode ports as the engine bound them. */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: "host" }[];
   /** The container's hostname, when the spec has it as a template: only the node expands templates. */

@@ -1,5 +1,5 @@
 /**
- * Forgets tasks: those to be removed once they have stopped, history beyond the limit, and what is
+ * Forgets tasks: those to be removed once they have stopped, history beyond the limit (by end time), and what is
  * left of services and nodes that are gone.
  *
  * The history is also the memory of restart.ts and update.ts, so more than the limit is kept where
@@ -125,7 +125,7 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
   const service = draft.view.service(first.serviceId);
   const startToKeep = startOf(service, tasks);
   const attemptToKeep = attemptOf(service, tasks);
-  for (const task of tasks) {
+  for (const task of inPruningOrder(service, tasks)) {
     if (excess === 0) return;
     const isReapable = isOver(task) || orphans.has(task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
@@ -135,6 +135,20 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
     remove(draft, task);
     excess -= 1;
   }
+}
+
+/**
+ * Orders a slot's tasks, given in creation order, by end time: a task may outlive its failed start-first successors.
+ * The failures that count towards MaxAttempts come last, since pruning one would allow another attempt.
+ */
+function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): Task[] {
+  const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
+  const specVersion = tasks.at(-1)?.specVersion;
+  const failures = tasks.filter((task) => task.specVersion === specVersion && diedByItself(task));
+  const counted = new Set(attemptsMax > 0 ? failures.slice(-attemptsMax) : []);
+  return tasks.toSorted(
+    (a, b) => Number(counted.has(a)) - Number(counted.has(b)) || a.status.atMs - b.status.atMs,
+  );
 }
 
 /** That a service which waits for others has started is told by a task that had a node: one is kept of each slot. */

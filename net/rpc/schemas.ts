@@ -200,6 +200,7 @@ const taskStatus = z.object({
     .object({ id: shortText, pid: z.number().int(), exitCode: z.number().int() })
     .exactOptional(),
   hasExited: z.boolean().exactOptional(),
+  isOomKilled: z.boolean().exactOptional(),
   ports: z
     .array(
       z.object({

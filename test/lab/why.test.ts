@@ -47,6 +47,21 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     expect(await untilSaid("huge", "memory:")).toMatch(/free of \d+ MiB +reserve \d+ MiB or less/);
   });
 
+  test("an OOM kill names the limit in service ps, shoal why and the event log", async () => {
+    // The pause lets the engine subscribe to the container's OOM events first.
+    const grow = ["sh", "-c", "sleep 1; exec dd if=/dev/zero of=/dev/null bs=200M count=1"];
+    const flags = ["--limit-memory", "16m", "--restart-delay", "1s"];
+    await create("hungry", ...flags, "lab:latest", ...grow);
+    const text = "OOM killed (limit 16 MiB)";
+    const said = await untilSaid("hungry", `${text}: task: non-zero exit (137)`);
+    expect(said).toContain("docker service update --limit-memory SIZE hungry");
+    expect(await lab.host(1).docker("service", "ps", "hungry")).toContain(text);
+    await waitFor("the event", async () =>
+      (await lab.host(1).run(["shoal", "events"])).includes(text),
+    );
+    await lab.host(1).docker("service", "rm", "hungry");
+  });
+
   test("failures: the last errors, of the service and of one task", async () => {
     const said = await untilSaid("broken", /broken\.1\.\w+ +h1 +failed .*non-zero exit \(3\)/);
     const task = /FAILED[^\n]*\n(broken\.1\.\w+)/.exec(said)?.[1] ?? "";

@@ -106,6 +106,18 @@ test("a service's entry says what of its spec has changed, and no secrets", () =
   expect(teller(update({}, forced))?.text).toBe("restarted");
 });
 
+test("an OOM kill has its own entry, even just after another failure of the service", () => {
+  const teller = createTeller();
+  const failed = (id: string, err: string, isOomKilled: boolean) => {
+    const task = aTask(aService("web"), { id, state: "failed", err });
+    const object = { ...task, status: { ...task.status, isOomKilled } };
+    return teller({ index: 1, kind: "update", table: "task", id, object })?.text;
+  };
+  expect(failed("a", "exit 1", false)).toBe("failed: exit 1");
+  expect(failed("b", "OOM killed", true)).toBe("failed: OOM killed");
+  expect(failed("c", "OOM killed", true)).toBeUndefined();
+});
+
 test("options of drivers are named without their values, and each entry has its stack", () => {
   const spec = aService("web").spec;
   const { TaskTemplate } = spec;

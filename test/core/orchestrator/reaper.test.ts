@@ -44,6 +44,19 @@ describe("planReaping()", () => {
     expect(removedIds([...history, live], -1)).toEqual([]);
   });
 
+  test("prunes the tasks that ended first, but not the failures that count as attempts", () => {
+    const ended = (id: string, age: number, endedAge: number, specVersion: number) => {
+      const task = dead(id, age, { specVersion });
+      return { ...task, status: { ...task.status, atMs: START_MS - endedAge } };
+    };
+    // The oldest task outlived two failed start-first successors.
+    const tasks = [ended("old", 40, 1, 1), ended("a", 30, 25, 2), ended("b", 20, 15, 2)];
+    const next = { ...live, specVersion: 2 };
+    expect(removedIds([...tasks, next], 3)).toEqual(["a"]);
+    const limited = aService("web", { replicas: 1, restart: { MaxAttempts: 2 } });
+    expect(removedIds([...tasks, next], 3, START_MS, limited)).toEqual(["old"]);
+  });
+
   test("keeps the newest task of a slot in which nothing is wanted", () => {
     expect(removedIds(history, 0)).toEqual(["a", "b", "c"]);
   });
