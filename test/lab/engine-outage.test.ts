@@ -89,6 +89,15 @@ function startTraffic() {
   };
   const sending = send();
   return {
+    /** Resolves after 20 successful requests in a row, counted from now. */
+    untilSteady: () => {
+      let [failedCount, okCount] = [failedAtMs.length, bodies.length];
+      return waitFor("20 successful requests in a row", () => {
+        if (failedAtMs.length > failedCount)
+          [failedCount, okCount] = [failedAtMs.length, bodies.length];
+        return bodies.length - okCount >= 20;
+      });
+    },
     /** Sends 20 more requests, which reach every task that is in the load balancer. */
     stop: async () => {
       countMax = sentCount() + 20;
@@ -99,7 +108,7 @@ function startTraffic() {
 }
 
 async function expectWithdrawn(traffic: ReturnType<typeof startTraffic>, exitedAtMs: number) {
-  await Bun.sleep(Math.max(0, exitedAtMs + promised(WITHDRAWN_MS) - performance.now()));
+  await traffic.untilSteady();
   const { failedAtMs } = await traffic.stop();
   const lastMs = Math.round(Math.max(exitedAtMs, ...failedAtMs) - exitedAtMs);
   console.log(`${failedAtMs.length} requests failed, the last ${lastMs} ms after the exit`);
