@@ -11,7 +11,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | everything of the first release, whose managers know nothing of levels |
  * | 2 | 0.2.0 | levels themselves: managers below the cluster's level take no part; more than 4,095 nodes |
- * | 3 | unreleased | nodes whose engine is down are unschedulable |
+ * | 3 | unreleased | no new kind of state; every manager that can lead honours engine outages and `hasExited` |
  *
  * What two programs say to each other is by the peer's own level, which its hello tells, not by the cluster's.
  */
