@@ -35,7 +35,7 @@ export type EngineStep =
   /** Networks, image, volumes, files, container, further legs: whatever of it is missing. */
   | { type: "prepare"; taskId: string }
   | { type: "start"; taskId: string; containerId: string }
-  /** With the container's own signal and grace time. A drain before it belongs here (not yet done). */
+  /** With the container's own signal and grace time. execute.ts drains its connections first. */
   | { type: "stop"; taskId: string; containerId: string }
   /** The container with its anonymous volumes, and the task's files. */
   | { type: "remove"; taskId: string; containerId: string };
