@@ -11,8 +11,11 @@ import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../net/mesh/plan/docker-network.ts";
+import { readEngineDns } from "../host/engine-dns.ts";
+import { DNS_GATEWAY_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import { parseBody } from "../specs/body.ts";
+import { isNdotsOption } from "../specs/resolv-conf.ts";
 import { resolverFields, withResolvConf } from "./closed-resolver.ts";
 import type { ApiContext } from "./context.ts";
 import { engineNetworkNames } from "./engine-networks.ts";
@@ -35,6 +38,7 @@ const endpointSchema = z.looseObject({
 type Endpoint = z.infer<typeof endpointSchema>;
 const endpoints = z.record(z.string(), endpointSchema.nullable());
 const createSchema = z.looseObject({
+  Labels: z.record(z.string(), z.string()).nullish(),
   HostConfig: z.looseObject({ NetworkMode: z.string().nullish(), ...resolverFields }).nullish(),
   NetworkingConfig: z.looseObject({ EndpointsConfig: endpoints.nullish() }).nullish(),
 });
@@ -58,6 +62,9 @@ export function attachRoutes(context: ApiContext): Hono {
     const container = c.req.query("name") ?? "";
     let host = { ...body.HostConfig };
     const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
+    let { Labels } = body;
+    // Tools that recreate a container copy its settings, and the new one may be on other networks.
+    if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
     const ids: string[] = [];
     let answering: { id: string; gateway: string } | undefined;
     try {
@@ -73,8 +80,15 @@ export function attachRoutes(context: ApiContext): Hono {
         if (given.gateway !== "") answering ??= given;
       }
       if (answering) {
-        // Names of services are answered by the mesh of this node, at the network's gateway.
-        if (!host.Dns?.length) host.Dns = [answering.gateway];
+        // The engine's resolver forwards names that it does not know to this node's DNS server, at the gateway. It
+        // cannot do so with other servers or with an ndots option: such containers are redirected (container-dns.ts).
+        const options = host.DnsOptions?.length
+          ? host.DnsOptions
+          : readEngineDns(context.ports.engineSocket).options;
+        if (!host.Dns?.length && !options.some(isNdotsOption)) {
+          host.Dns = [answering.gateway];
+          Labels = { ...Labels, [DNS_GATEWAY_LABEL]: answering.gateway };
+        }
         const mode = [host.NetworkMode ?? ""].filter((name) => name !== "" && name !== "default");
         const all = new Set([...Object.keys(config), ...mode]);
         host = await withResolvConf(context, host, answering, [...all]);
@@ -86,9 +100,12 @@ export function attachRoutes(context: ApiContext): Hono {
       // To the CLI a 404 is an image that is missing: it would pull it, and ask again.
       throw new ClusterError("invalid-argument", error.message);
     }
-    if (ids.length === 0) return forward(context, c, text);
+    if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
+      return settled(context, ids, forward(context, c, text));
+    }
     const next = {
       ...body,
+      Labels,
       HostConfig: host,
       NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
     };
@@ -100,7 +117,7 @@ export function attachRoutes(context: ApiContext): Hono {
     const body = readOrUndefined(text, connectSchema);
     const ref = c.req.param("id");
     const network = body && !BUILT_IN.has(ref) ? await clusterRef(context, ref) : undefined;
-    if (!body || network === undefined) return forward(context, c, text);
+    if (!body || network === undefined) return settled(context, [], forward(context, c, text));
     const name = await containerName(context, body.Container);
     const given =
       name === undefined
@@ -118,7 +135,7 @@ export function attachRoutes(context: ApiContext): Hono {
       ? [ref]
       : await engineNetworkNames(context.engine, [ref]);
     const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(name)}/disconnect`;
-    return forward(context, c, await c.req.text(), path);
+    return settled(context, [], forward(context, c, await c.req.text(), path));
   });
   return app;
 }
@@ -197,13 +214,15 @@ async function attach(
     context.ports.attached(given.id, false);
     throw error;
   }
-  if (given.address === "") return { ...given, endpoint };
+  // Tools that recreate a container copy the cluster's network ID, which the engine does not know.
+  const { NetworkID: _, ...settings } = endpoint;
+  if (given.address === "") return { ...given, endpoint: settings };
   const IPAMConfig = {
     ...endpoint.IPAMConfig,
     IPv4Address: given.address,
     ...(given.address6 === undefined ? {} : { IPv6Address: given.address6 }),
   };
-  return { ...given, endpoint: { ...endpoint, IPAMConfig } };
+  return { ...given, endpoint: { ...settings, IPAMConfig } };
 }
 
 async function refuseMissingConfig(context: ApiContext, name: string | undefined): Promise<void> {
@@ -252,7 +271,9 @@ async function containerName(context: ApiContext, ref: string): Promise<string |
   return Name.replace(/^\//, "");
 }
 
-/** Tells what the engine made of the addresses; nothing, where it does not answer. */
+/**
+ * Reports whether the engine used the addresses, and updates the DNS thread before the client can start the container.
+ */
 async function settled(
   context: ApiContext,
   ids: readonly string[],
@@ -261,10 +282,11 @@ async function settled(
   let isMade = false;
   try {
     isMade = (await answer).ok;
-    return await answer;
   } finally {
     for (const id of ids) context.ports.attached(id, isMade);
   }
+  if (isMade) await context.ports.refreshContainerDns(ids.length > 0);
+  return answer;
 }
 
 /** The engine's answer as ours. */

@@ -3,6 +3,7 @@
  * there: no name of the cluster would be found.
  */
 import { z } from "zod";
+import { ENGINE_RESOLVER } from "../../net/dns/resolv-conf-redirect.ts";
 import { isOlder } from "../host/engine-api.ts";
 import { checkShape } from "../host/shape.ts";
 import { RESOLV_CONF, resolvConf } from "../specs/resolv-conf.ts";
@@ -13,8 +14,6 @@ const SILENT_ENGINES = [
   ["23.0.11", "24"],
   ["25.0.5", "26.1.3"],
 ] as const;
-/** It knows the names of whatever else the container is on, or joins later; where it fails the next server is asked. */
-const ENGINE_RESOLVER = "127.0.0.11";
 
 export const resolverFields = {
   Dns: z.array(z.string()).nullish(),
@@ -43,7 +42,8 @@ export async function withResolvConf<T extends HostConfig>(
   // Tools that make a container anew copy the mounts of the one before, whose file goes with it.
   const mounts = (Mounts ?? []).filter(({ Source }) => !ports.resolvConfs.isOwn(Source ?? ""));
   const isChosen =
-    (Dns ?? []).some((server) => server !== given.gateway) ||
+    Dns?.length !== 1 ||
+    Dns[0] !== given.gateway ||
     mounts.some(({ Target }) => Target === RESOLV_CONF) ||
     (Binds ?? []).some((bind) => bind.split(":")[1] === RESOLV_CONF);
   const isInternal = async (name: string) => {
@@ -55,6 +55,7 @@ export async function withResolvConf<T extends HostConfig>(
     isSilent((await engine.version()).Version) &&
     (await Promise.all(networks.map(isInternal))).every(Boolean);
   if (!isNeeded) return Mounts ? { ...host, Mounts: mounts } : host;
+  // The engine's resolver knows the names of networks that the container joins later; if it fails, the gateway is asked.
   const text = resolvConf([ENGINE_RESOLVER, given.gateway], {
     search: DnsSearch ?? [],
     options: DnsOptions ?? [],

@@ -1,6 +1,11 @@
 /** Facts of one node → findings. Pure: what is good, bad and to be done is decided here and in check-cluster.ts. */
 import { unreachable } from "../../core/assert.ts";
-import { MARK_PERMIT, MESH_DEVICE, passagePort } from "../../net/mesh/plan/names.ts";
+import {
+  DNS_SERVER_PORT,
+  MARK_PERMIT,
+  MESH_DEVICE,
+  passagePort,
+} from "../../net/mesh/plan/names.ts";
 import { overlayMtu } from "../../net/mesh/plan/docker-network.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
 import { FIREWALL_CURE, FIREWALL_PROBLEM } from "../host/engine-firewall.ts";
@@ -377,7 +382,7 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
           "dns",
           about,
           `the DNS server of network ${network} at ${gateway}:53 does not answer: containers on it find no names`,
-          `let UDP and TCP 53 in to ${gateway} on this host, and see that no other DNS server holds 0.0.0.0:53 here (ss -ulnp)`,
+          `allow UDP and TCP ${DNS_SERVER_PORT} to ${gateway} on this host (port 53 is redirected there), and check that no other program holds that port (ss -ulnp)`,
         ),
       );
     } else if (unknown.code !== "NXDOMAIN" || !unknown.isAuthority) {
@@ -386,7 +391,7 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
           "dns",
           about,
           `another DNS server answers at ${gateway}:53: a name that does not exist got ${unknown.code}${unknown.isAuthority ? "" : " without authority"}`,
-          "stop what listens on 0.0.0.0:53 of this host or bind it to its own address (ss -ulnp), then restart the agent",
+          `remove any NAT rule that takes port 53 of ${gateway} ahead of shoal's (nft list ruleset), or stop the program that holds port ${DNS_SERVER_PORT} (ss -ulnp)`,
         ),
       );
     } else if (!own.isAuthority) {
@@ -404,7 +409,7 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
           "dns",
           about,
           `containers on network ${network} get no answer from their DNS server ${gateway}:53, this host does (asked in ${task.container})`,
-          "a firewall of this host drops UDP 53 from the network's bridge: accept it on input for the devices sh* (nft list ruleset, ufw, firewalld)",
+          `a firewall of this host drops DNS from the network's bridge: accept UDP and TCP ${DNS_SERVER_PORT} on input for the devices sh*, since port 53 is redirected there (nft list ruleset, ufw, firewalld)`,
         ),
       );
     } else if (task && inside?.type === "answered" && inside.code !== "NOERROR") {

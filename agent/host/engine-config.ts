@@ -18,7 +18,11 @@ const UNUSED_NUMBERS = {
   "network-diagnostic-port": "use shoal net doctor",
 };
 
+const stringList = z.array(z.string()).catch([]);
 const fileSchema = z.looseObject({
+  dns: stringList,
+  "dns-search": stringList,
+  "dns-opts": stringList,
   "swarm-default-advertise-addr": z.string().catch(""),
   "default-network-opts": z
     .object({ overlay: z.record(z.string(), z.string()).default({}) })
@@ -29,6 +33,7 @@ export type EngineConfig = {
   defaultAdvertiseAddr?: string;
   /** The entry `overlay` of `default-network-opts`. */
   overlayOptions: Record<string, string>;
+  dns: { servers: string[]; search: string[]; options: string[] };
   /** The keys of UNUSED_NUMBERS that are set. */
   unused: string[];
 };
@@ -70,6 +75,11 @@ export function parseEngineConfig(args: readonly string[], fileText: string): En
   return {
     ...(address === "" ? {} : { defaultAdvertiseAddr: address }),
     overlayOptions,
+    dns: {
+      servers: [...flagValues(args, "dns").flatMap((value) => value.split(",")), ...file.dns],
+      search: [...flagValues(args, "dns-search"), ...file["dns-search"]],
+      options: [...flagValues(args, "dns-opt"), ...file["dns-opts"]],
+    },
     unused: Object.keys(UNUSED_NUMBERS).filter(
       (key) => Number(flagValues(args, key).at(-1) ?? file[key]) > 0,
     ),
@@ -112,7 +122,7 @@ function flagValues(args: readonly string[], name: string): string[] {
   });
 }
 
-function readOrEmpty(path: string): string {
+export function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, "utf8");
   } catch (error) {

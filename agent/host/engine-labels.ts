@@ -11,3 +11,5 @@ export const CLUSTER_ID_LABEL = "shoal.cluster.id";
 export const LOCAL_CONFIG_LABEL = "shoal.network.config-from";
 /** Stock Swarm's label with the task's name; a container is ours only when it still has this name. */
 export const TASK_NAME_LABEL = "com.docker.swarm.task.name";
+/** On a plain container: the gateway that shoal, not the user, gave it as its DNS server. */
+export const DNS_GATEWAY_LABEL = "shoal.dns.gateway";

@@ -61,6 +61,8 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
     attach: attachments.attach,
     keepsNetworkOf: async (id) => (await localPartsOf(life.now)?.keepsNetworkOf(id)) ?? false,
     attached: attachments.settle,
+    refreshContainerDns: async (isAttached) =>
+      localPartsOf(life.now)?.refreshContainerDns(isAttached),
     resolvConfs: host.resolvConfs,
     findNetwork: async (ref) => {
       const managers = identityOf(life.now.state)?.managers ?? [];

@@ -23,8 +23,10 @@ import type { MeshAnswer, MeshInput, MeshOutput } from "../../net/mesh/protocol.
 import type { ClockError } from "../../net/pki/identity.ts";
 import type { UseHere } from "../../net/rpc/methods.ts";
 import type { Move } from "../../net/table/moves.ts";
+import type { PlainContainer } from "../../net/dns/plain-containers.ts";
 import { loadTable } from "../../net/table/table.ts";
 import { pkiPaths } from "../../net/pki/store.ts";
+import { type ContainerDns, startContainerDns } from "./container-dns.ts";
 import { meshDir, takeDnsThread } from "./dns-thread.ts";
 import { createLastHeard } from "./last-heard.ts";
 import { createElsewhere } from "./elsewhere.ts";
@@ -32,6 +34,8 @@ import { createNeighbours, type NeighbourPorts } from "./neighbours.ts";
 import { meshShare, reconcilerShare } from "./shares.ts";
 import { createPassageThread } from "./passage-thread.ts";
 import { createSite } from "./site.ts";
+import { readEngineDns } from "../host/engine-dns.ts";
+import { createEngine } from "../host/engine.ts";
 import type { Logger } from "../host/logger.ts";
 import type {
   ReconcilerAnswer,
@@ -57,6 +61,8 @@ export type LocalParts = {
   describe(): Promise<Extract<ReconcilerAnswer, { type: "description" }>["description"]>;
   /** As `is-kept` of the reconciler's protocol. */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
+  /** Call after a plain container was created, connected or disconnected. */
+  refreshContainerDns: ContainerDns["refresh"];
   /** What this host and its tasks use. `past`: also their last hours, of `host` or a task's id. */
   use(past?: string): Promise<UseHere>;
   /** The statuses of all tasks are to be told again: a session has begun. */
@@ -163,6 +169,14 @@ export async function startLocalParts(options: {
     log,
     fatal: options.fatal,
   });
+  let containerDns: ContainerDns | undefined;
+  const publishContainers = async (containers: PlainContainer[]) => {
+    const { engineSocket } = options;
+    const config = { engineSocket, engineServers: readEngineDns(engineSocket).servers, containers };
+    const answer = await dns.client.request({ type: "containers", config });
+    assert(answer.type === "containers-set", "containers is answered by containers-set");
+    return answer.problems;
+  };
   let areManagersThere = false;
   let managersBackTimer: Timer | undefined;
   reconciler.onOutput((output) => {
@@ -174,8 +188,10 @@ export async function startLocalParts(options: {
       neighbours?.tell(output.taskIds);
     } else if (output.type === "awaited") elsewhere.ask(output.serviceNames).catch(crash);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
-    else if (output.type === "container-gone") options.onContainerGone();
-    else if (output.type === "networks-present") {
+    else if (output.type === "container-gone") {
+      options.onContainerGone();
+      void containerDns?.refresh(false);
+    } else if (output.type === "networks-present") {
       mesh.notify({ type: "networks-present", networkIds: output.networkIds });
     } else if (output.type === "network-failed") {
       log.warn({ network: output.networkId, err: output.message }, "The engine refuses a network");
@@ -197,6 +213,7 @@ export async function startLocalParts(options: {
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), passage.stop()]);
   const stopAll = async () => {
+    containerDns?.stop();
     await stopBoth();
     await dns.client.stop({ type: "stop" });
   };
@@ -210,6 +227,8 @@ export async function startLocalParts(options: {
     );
     await dns.ready;
     assert(ready.type === "ready", "init is answered by ready");
+    const engine = createEngine(engineSocket, () => Date.now());
+    containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
     const own = apiSocket === undefined ? {} : { apiSocket };
     await reconciler.request({ type: "init", engineSocket, dir, ...own });
@@ -251,6 +270,7 @@ export async function startLocalParts(options: {
       assert(answer.type === "kept", "is-kept is answered by kept");
       return answer.isKept;
     },
+    refreshContainerDns: async (isAttached) => containerDns?.refresh(isAttached),
     use: async (past) => {
       const wish = past === undefined ? {} : { past };
       const answer = await reconciler.request(
@@ -297,7 +317,10 @@ export async function startLocalParts(options: {
       }
       await rm(layersDir(dataDir), { recursive: true, force: true });
       // A network that a user's container holds on to must not keep the kernel's part here, nor the threads.
+      containerDns?.stop();
       const wipes = [
+        // Redirected containers go back to the engine's resolver.
+        () => publishContainers([]),
         () => reconciler.request({ type: "wipe" }, { timeoutMs: WIPE_CONTAINERS_TIMEOUT_MS }),
         () => mesh.request({ type: "wipe" }, { timeoutMs: WIPE_MESH_TIMEOUT_MS }),
       ];

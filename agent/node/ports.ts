@@ -129,6 +129,8 @@ export type ApiPorts = {
   keepsNetworkOf(id: string): Promise<boolean>;
   /** Whether a container was made with the address of that id. */
   attached(id: string, isMade: boolean): void;
+  /** Updates the DNS thread after a plain container was created, connected or disconnected. Never rejects. */
+  refreshContainerDns(isAttached: boolean): Promise<void>;
   /** Of users' containers; a file goes when no container has it mounted. */
   resolvConfs: Pick<ResolvConfs, "write" | "isOwn">;
   /**

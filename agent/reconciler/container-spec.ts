@@ -33,7 +33,9 @@ import { CLUSTER_ID_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine
 import { type ApiSockets, shareApiSocket } from "./api-socket.ts";
 import { type EngineIsolation, fileMounts, withHostOwner } from "./file-mounts.ts";
 import { applyContainerOptions, requireEngine } from "../specs/container-options.ts";
-import { RESOLV_CONF, resolvConf } from "../specs/resolv-conf.ts";
+import type { EngineDns } from "../host/engine-dns.ts";
+import { RESOLV_CONF } from "../specs/resolv-conf.ts";
+import { taskDns } from "./task-dns.ts";
 import {
   expandTemplate,
   expandVariable,
@@ -145,6 +147,8 @@ export type ContainerInput = {
   filesDir: string;
   /** Absent: binds of Docker's socket are as any others. */
   sockets?: ApiSockets;
+  /** Absent: the container inherits no search domains or options. */
+  engineDns?: EngineDns;
 };
 
 /**
@@ -371,30 +375,18 @@ function predefinedMode(input: ContainerInput): string | undefined {
 }
 
 function dnsSettings(input: ContainerInput, legs: Leg[]) {
-  const config = input.task.spec.ContainerSpec.DNSConfig;
-  const gateway = legs.find(({ network }) => network.gateway !== undefined)?.network.gateway;
-  const options = config?.Options ?? [];
+  const { servers, options, resolvConf } = taskDns({
+    config: input.task.spec.ContainerSpec.DNSConfig,
+    inherited: input.engineDns ?? { search: [], options: [] },
+    gateway: legs.find(({ network }) => network.gateway !== undefined)?.network.gateway,
+    isInternalOnly: legs.every(({ network }) => network.spec.Internal && !isNodeLocal(network)),
+  });
   const files: (TaskFile & { target: string })[] = [];
-  // Without an overlay leg nobody of ours answers: the user's own servers are given to the engine. With
-  // one they are upstreams of the mesh's DNS.
-  if (!gateway) return { servers: config?.Nameservers ?? [], options, files };
-  // Two kinds of containers ask the gateway directly, for the engine's stub would not:
-  // - With ndots above 0 it answers single labels itself, with nothing, and discovery is dead.
-  // - With internal networks only it passes nothing on, in engines 23.0.11, 25.0.5, 26.0 and some after them.
-  const hasNdots = options.some((option) => /^ndots:[1-9]/.test(option));
-  const isClosed = legs.every(({ network }) => network.spec.Internal && !isNodeLocal(network));
-  if (hasNdots || isClosed) {
-    const text = resolvConf([gateway], { search: config?.Search ?? [], options });
-    files.push({
-      name: "resolv.conf",
-      target: RESOLV_CONF,
-      content: new TextEncoder().encode(text),
-      mode: 0o644,
-      uid: 0,
-      gid: 0,
-    });
+  if (resolvConf !== undefined) {
+    const content = new TextEncoder().encode(resolvConf);
+    files.push({ name: "resolv.conf", target: RESOLV_CONF, content, mode: 0o644, uid: 0, gid: 0 });
   }
-  return { servers: [gateway], options, files };
+  return { servers: [...servers], options: [...options], files };
 }
 
 function systemLabels(task: Task, settings: ContainerInput["settings"]): Record<string, string> {

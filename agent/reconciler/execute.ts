@@ -4,6 +4,7 @@
  */
 import { unreachable } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
+import { readEngineDns } from "../host/engine-dns.ts";
 import type { AssignedTask, NodeSettings } from "../../core/dispatcher/assignment.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { Config, Secret } from "../../core/objects/secret.ts";
@@ -256,7 +257,9 @@ function planOf(ports: ExecutePorts, input: ExecuteInput) {
     configs: wanted.configs,
     dockerNetworkName,
     filesDir: ports.files.dirOf(task.id),
-    ...(ports.sockets ? { sockets: ports.sockets } : {}),
+    ...(ports.sockets
+      ? { sockets: ports.sockets, engineDns: readEngineDns(ports.sockets.engine) }
+      : {}),
   });
   return { plan, task, clusterId: settings.clusterId };
 }

@@ -2,14 +2,16 @@
 
 export const RESOLV_CONF = "/etc/resolv.conf";
 
+export function isNdotsOption(option: string): boolean {
+  return option.startsWith("ndots:");
+}
+
 /** With `ndots:0`, as the engine has it, unless the options say otherwise. */
 export function resolvConf(
   servers: readonly string[],
   { search = [], options = [] }: { search?: readonly string[]; options?: readonly string[] },
 ): string {
-  const words = options.some((option) => option.startsWith("ndots:"))
-    ? options
-    : ["ndots:0", ...options];
+  const words = options.some(isNdotsOption) ? options : ["ndots:0", ...options];
   const lines = [
     ...servers.map((server) => `nameserver ${server}`),
     ...(search.length > 0 ? [`search ${search.join(" ")}`] : []),

@@ -50,9 +50,9 @@ export function answerQuestion(
   table: NameTable,
   asker: string,
   random: () => number,
+  networks = networksOfAsker(table, asker),
 ): DnsAnswer {
   const name = question.name.toLowerCase().replace(/\.$/, "");
-  const networks = networksOfAsker(table, asker);
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
   const found = findName(networks, name, stackOfTask(table, asker));
   if (!found) {

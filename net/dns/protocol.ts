@@ -1,4 +1,5 @@
 /** Messages to the DNS thread: of main, and of the mesh over a port of their own. */
+import type { PlainContainersConfig } from "./plain-containers.ts";
 import type { DnsCounts, DnsServer } from "./server.ts";
 
 /** Messages from main. `link` may come before init is done: what it brings waits for that. */
@@ -8,11 +9,13 @@ export type DnsInput =
       type: "init";
       /** The directory of the mesh's table. */
       dir: string;
-      /** 0 lets the kernel choose, in tests. @default 53 */
+      /** 0 lets the kernel choose, in tests. @default DNS_SERVER_PORT */
       port?: number;
     }
   /** Brings the mesh's port, on which DnsLinkInput comes. Answer done. */
   | { type: "link" }
+  /** Replaces the list of plain containers. Answer containers-set, once their resolv.conf files are patched. */
+  | { type: "containers"; config: PlainContainersConfig }
   /** Answer status. */
   | { type: "status" }
   /** Answer done; no question is answered after it. */
@@ -21,6 +24,7 @@ export type DnsInput =
 export type DnsAnswer =
   | { type: "ready"; nameCount: number }
   | { type: "status"; counts: DnsCounts; bound: ReturnType<DnsServer["bound"]> }
+  | { type: "containers-set"; problems: string[] }
   | { type: "done" };
 
 /** Messages from the mesh. They take effect in the order in which they come. */

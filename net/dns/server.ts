@@ -8,10 +8,12 @@
  * messages are dropped and counted.
  */
 import { createServer, type Server, type Socket } from "node:net";
-import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
-import { answerQuestion, networksOfAsker } from "./answer.ts";
+import type { NameTable } from "../table/name-table.ts";
+import { answerQuestion } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
-import { type NameTable, nameserversOf, type NetworkNames } from "../table/name-table.ts";
+import { createContainerResolver } from "./container-resolver.ts";
+import { allowedResolvers, askerAt, engineResolver, isForEngine } from "./forwarding.ts";
+import type { PlainContainers } from "./plain-containers.ts";
 import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
 
 const BIND_RETRY_MS = 1_000;
@@ -41,6 +43,7 @@ export type DnsServerOptions = {
   port: number;
   /** May change at any time. */
   names: NameTable;
+  containers?: Pick<PlainContainers, "at" | "engineSocket" | "engineServers">;
   resolvers?: () => Promise<Resolver[]>;
 };
 
@@ -53,16 +56,26 @@ type Listener = {
 /** Serves nothing until it is given addresses. */
 export function startDnsServer(options: DnsServerOptions): DnsServer {
   const listeners = new Map<string, Listener>();
-  const upstream = startUpstream(options.resolvers ?? hostResolvers());
+  const { names, containers } = options;
+  const ofHost = options.resolvers ?? hostResolvers();
+  const upstream = startUpstream(
+    async () => {
+      const configured = containers?.engineServers() ?? [];
+      return configured.length > 0
+        ? configured.map((address) => ({ address, port: 53 }))
+        : ofHost();
+    },
+    createContainerResolver(() => containers?.engineSocket()),
+  );
   const counts: DnsCounts = { asked: 0, forwarded: 0, malformed: 0, failed: 0 };
-  const { names } = options;
   let retryTimer: Timer | undefined;
   let isStopped = false;
 
   /** Answers at once for the cluster's names; a promise for what others are asked. */
   const respond = (
     bytes: Uint8Array,
-    asker: string,
+    source: string,
+    gateway: string,
     transport: "udp" | "tcp",
   ): Uint8Array | undefined | Promise<Uint8Array> => {
     const query = decodeQuery(bytes);
@@ -71,32 +84,37 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
       return undefined;
     }
     counts.asked += 1;
-    const answer = answerQuestion(query.question, names, asker, Math.random);
+    const asker = askerAt(names, source, gateway, containers?.at(source));
+    const answer = answerQuestion(query.question, names, source, Math.random, asker.networks);
+    const ask = (chosen: Resolver[] | "none" | undefined) =>
+      chosen === "none"
+        ? Promise.resolve(undefined)
+        : upstream.ask({ query: bytes, transport, asker: source, chosen });
+    if (isForEngine(asker, query.question.name, answer)) {
+      counts.forwarded += 1;
+      return orFailure(query, transport, ask(engineResolver(asker)));
+    }
     if (answer.type === "reply") {
       return encodeAnswer(query, { ...answer, isAuthority: true }, transport);
     }
     counts.forwarded += 1;
-    if (!answer.isBare) return forward(query, bytes, asker, transport);
+    const asked = ask(allowedResolvers(names, asker));
+    if (!answer.isBare) return orFailure(query, transport, asked);
     // Mostly a service that is not there yet: its clients are not kept for all servers that are silent.
     const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
-    return Promise.race([askOthers(bytes, asker, transport), late]).then((found) =>
+    return Promise.race([asked, late]).then((found) =>
       found && ((found[3] ?? 0) & 0xf) === 0
         ? found
         : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),
     );
   };
-  const askOthers = async (bytes: Uint8Array, asker: string, transport: "udp" | "tcp") => {
-    const chosen = allowedResolvers(names, asker);
-    return chosen === "none" ? undefined : upstream.ask({ query: bytes, transport, asker, chosen });
-  };
-  const forward = async (
+  const orFailure = async (
     query: DecodedQuery,
-    bytes: Uint8Array,
-    asker: string,
     transport: "udp" | "tcp",
+    asked: Promise<Uint8Array | undefined>,
   ): Promise<Uint8Array> => {
-    const forwarded = await askOthers(bytes, asker, transport);
+    const forwarded = await asked;
     if (forwarded) return forwarded;
     counts.failed += 1;
     return encodeAnswer(query, { code: "SERVFAIL", isAuthority: false, records: [] }, transport);
@@ -108,7 +126,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
       port: options.port,
       socket: {
         data: (socket, bytes, port, asker) => {
-          const answer = respond(bytes, asker, "udp");
+          const answer = respond(bytes, asker, address, "udp");
           if (!(answer instanceof Promise)) {
             if (answer) reply(socket, answer, port, asker);
             return;
@@ -141,7 +159,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
           if (left > 0) countOf.set(asker, left);
           else countOf.delete(asker);
         });
-        serveConnection(socket, respond);
+        serveConnection(socket, (bytes) => respond(bytes, asker, address, "tcp"));
       });
       server.maxConnections = TCP_CONNECTIONS_MAX;
       server.once("error", reject);
@@ -232,53 +250,22 @@ function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: numbe
 }
 const SEND_TRIES_MAX = 3;
 
-/**
- * Whom a question of this asker may be sent on to: the servers that its user chose; `none` on internal
- * networks, whose containers would else reach the world through our questions; undefined: the host's.
- * The chosen ones are asked from the host: on the container's own loopback nobody is reached.
- */
-function allowedResolvers(names: NameTable, asker: string): Resolver[] | "none" | undefined {
-  const networks = networksOfAsker(names, asker);
-  const isInternal = networks.length > 0 && networks.every((network) => network.isInternal);
-  const chosen = nameserversOf(names, asker);
-  if (!chosen) return isInternal ? "none" : undefined;
-  const allowed = chosen.filter(
-    (address) =>
-      !isLoopback(address) && (!isInternal || networks.some((network) => isOn(network, address))),
-  );
-  return allowed.length === 0 ? "none" : allowed.map((address) => ({ address, port: 53 }));
-}
-
-function isLoopback(address: string): boolean {
-  return address.startsWith("127.") || address === "::1";
-}
-
-function isOn({ block }: NetworkNames, address: string): boolean {
-  const value = parseIpv4(address);
-  return block !== undefined && value !== undefined && isInBlock(block, value);
-}
-
-/** Length-prefixed questions, answered in any order. Source: RFC 7766 §6. */
 function askerOf({ remoteAddress = "" }: Socket): string {
   return remoteAddress.replace(/^::ffff:/, "");
 }
 
+/** Length-prefixed questions, answered in any order. Source: RFC 7766 §6. */
 function serveConnection(
   socket: Socket,
-  respond: (
-    bytes: Uint8Array,
-    asker: string,
-    transport: "tcp",
-  ) => Uint8Array | undefined | Promise<Uint8Array>,
+  respond: (bytes: Uint8Array) => Uint8Array | undefined | Promise<Uint8Array>,
 ): void {
-  const asker = askerOf(socket);
   let received = Buffer.alloc(0);
   let pending = 0;
   socket.setTimeout(TCP_IDLE_MS, () => socket.destroy());
   socket.on("error", () => socket.destroy());
   const answer = async (question: Uint8Array) => {
     pending += 1;
-    const bytes = await respond(question, asker, "tcp");
+    const bytes = await respond(question);
     pending -= 1;
     if (!bytes || socket.destroyed) return;
     const length = Buffer.alloc(2);

@@ -9,6 +9,7 @@
 import { randomInt } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { connect } from "node:net";
+import { type AskInContainer, createContainerResolver } from "./container-resolver.ts";
 
 const IN_FLIGHT_MAX = 4_096;
 /** Open questions of one asker: a container that asks for names whose servers are dead has each of them for seconds. */
@@ -37,7 +38,12 @@ export type Upstream = {
   stop(): void;
 };
 
-export type Resolver = { address: string; port: number };
+export type Resolver = {
+  address: string;
+  port: number;
+  /** The name or ID of the container on whose loopback it listens. */
+  container?: string;
+};
 type Socket = Bun.udp.ConnectedSocket<"buffer">;
 type Waiter = { query: Uint8Array; resolve(answer: Uint8Array | undefined): void };
 
@@ -92,7 +98,10 @@ export function hostResolvers(
  * Sends questions on as they are (over UDP under a random id), to one resolver after the other until
  * one answers. `resolvers` is asked for each question; a socket is opened at the first one to it.
  */
-export function startUpstream(resolvers: () => Promise<Resolver[]>): Upstream {
+export function startUpstream(
+  resolvers: () => Promise<Resolver[]>,
+  askInContainer: AskInContainer = createContainerResolver(() => undefined),
+): Upstream {
   const sockets = new Map<string, { socket: Promise<Socket>; waiting: Map<number, Waiter> }>();
   let inFlight = 0;
   const inFlightOf = new Map<string, number>();
@@ -179,8 +188,10 @@ export function startUpstream(resolvers: () => Promise<Resolver[]>): Upstream {
       let refusal: Uint8Array | undefined;
       try {
         for (const resolver of chosen?.slice(0, RESOLVERS_MAX) ?? (await resolvers())) {
-          const answer =
-            transport === "udp" ? await askUdp(resolver, query) : await askTcp(resolver, query);
+          const { address: server, port, container } = resolver;
+          const answer = await (container === undefined
+            ? (transport === "udp" ? askUdp : askTcp)(resolver, query)
+            : askInContainer({ container, server, port, query, transport }));
           if (!answer) continue;
           const returned = Buffer.from(answer);
           Buffer.from(query).copy(returned, 0, 0, 2);

@@ -6,16 +6,17 @@
  */
 import { networkInterfaces } from "node:os";
 import type { MessagePort } from "node:worker_threads";
-import { unreachable } from "../../core/assert.ts";
+import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
+import { DNS_SERVER_PORT } from "../mesh/plan/names.ts";
 import { loadTable, type MeshTable } from "../table/table.ts";
 import { changeNames, createNameTable, type NameChange } from "../table/name-table.ts";
 import { nameItems } from "../table/name-change.ts";
+import { openPlainContainers, type PlainContainers } from "./plain-containers.ts";
 import { preferThisThread } from "./priority.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 import { startDnsServer } from "./server.ts";
 
-const DNS_PORT = 53;
 /** How long changes are taken in before questions are looked for again. */
 const TURN_MS = 1;
 /** This thread goes first: an answer takes microseconds, and a busy machine's turn comes after tens of milliseconds. */
@@ -26,6 +27,7 @@ export function startDnsWorker(): void {
   preferThisThread(NICE);
   const names = createNameTable();
   let server: ReturnType<typeof startDnsServer> | undefined;
+  let containers: PlainContainers | undefined;
   let link: MessagePort | undefined;
 
   // --- changes, in order, a little at a time
@@ -70,7 +72,8 @@ export function startDnsWorker(): void {
   const init = async (dir: string, port: number): Promise<DnsAnswer> => {
     const table = await loadTable(dir);
     changeNames(names, { put: nameItems(table), removed: [] });
-    server = startDnsServer({ port, names });
+    containers = openPlainContainers(dir);
+    server = startDnsServer({ port, names, containers });
     server.setAddresses(gatewaysHere(table));
     if (waiting.length > 0) soon();
     return { type: "ready", nameCount: names.services.size + names.endpoints.size };
@@ -79,7 +82,7 @@ export function startDnsWorker(): void {
   const worker = serveWorker<DnsInput, DnsAnswer, never>((input, port) => {
     switch (input.type) {
       case "init":
-        return init(input.dir, input.port ?? DNS_PORT);
+        return init(input.dir, input.port ?? DNS_SERVER_PORT);
       case "link":
         link = port;
         port?.on("message", (message: DnsLinkInput) => {
@@ -87,6 +90,10 @@ export function startDnsWorker(): void {
           soon();
         });
         return { type: "done" };
+      case "containers": {
+        assert(containers !== undefined, "containers are sent after init is answered");
+        return { type: "containers-set", problems: containers.set(input.config) };
+      }
       case "status":
         return {
           type: "status",
@@ -95,6 +102,7 @@ export function startDnsWorker(): void {
         };
       case "stop":
         server?.stop();
+        containers?.stop();
         link?.close();
         // After this answer has been written.
         setImmediate(() => worker.exit());

@@ -114,11 +114,11 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     );
     expect(wrong.get("h2 dns shop (10.0.1.1)")).toMatchObject({
       seen: expect.stringContaining("containers on network shop get no answer"),
-      fix: expect.stringContaining("a firewall of this host drops UDP 53"),
+      fix: expect.stringContaining("a firewall of this host drops DNS"),
     });
     expect(wrong.get("h3 dns shop (10.0.1.1)")).toMatchObject({
       seen: expect.stringContaining("does not answer: containers on it find no names"),
-      fix: expect.stringContaining("let UDP and TCP 53 in to 10.0.1.1"),
+      fix: expect.stringContaining("allow UDP and TCP 61053 to 10.0.1.1"),
     });
     await lab.host(1).run(["iptables", "-t", "raw", "-D", ...tunnel]);
     await lab.host(2).run(["iptables", "-t", "raw", "-D", ...inside]);

@@ -25,6 +25,7 @@ import {
   wordsOf,
 } from "../plan/family.ts";
 import {
+  DNS_SERVER_PORT,
   ENCRYPTED_DEVICE,
   ENCRYPTED_VNI,
   IPVS_MARK,
@@ -138,6 +139,7 @@ export function renderIptables(
   addPublishedPorts(frame);
   if (features.balancer === "ipvs") addIpvsMarks(frame, markOf);
   else addServiceAddresses(frame);
+  if (family === "ipv4") addDnsRedirect(frame);
   addMasquerading(frame);
   addRefusals(frame);
   return { chains, hooks: iptablesHooks(features.balancer, family) };
@@ -500,6 +502,24 @@ function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | u
   nat.set(`${own}OUT`, isIpv4 ? [`-d ${words.loopback} -j ${own}PORTS`] : []);
 }
 
+/** Redirects port 53 of the gateways to the node's DNS server, ahead of any published port 53. */
+function addDnsRedirect({ plan, chains: { nat }, own, mesh }: Frame): void {
+  const protocols = ["udp", "tcp"];
+  nat.set(
+    `${own}DNS-TO`,
+    protocols.map((protocol) => `-p ${protocol} -j DNAT --to-destination :${DNS_SERVER_PORT}`),
+  );
+  const gateways = plan.gateways.map((address) => ({
+    address,
+    rules: [`-d ${address}/32 -g ${own}DNS-TO`],
+  }));
+  nat.set(`${own}DNS`, growAddressTree(nat, `${own}GW`, plan.family, gateways));
+  const queries = (match: string) =>
+    protocols.map((protocol) => `${match}-p ${protocol} -m ${protocol} --dport 53 -j ${own}DNS`);
+  nat.set(`${own}PRE`, [...queries(`! -i ${mesh} `), ...(nat.get(`${own}PRE`) ?? [])]);
+  nat.set(`${own}OUT`, [...queries(""), ...(nat.get(`${own}OUT`) ?? [])]);
+}
+
 /** Whose source is not kept, since the answer would not come back this way. */
 function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: Frame): void {
   const { family } = plan;
@@ -588,7 +608,7 @@ export function iptablesHooks(
     hook("mangle", "FORWARD", `-j ${own}FORWARD`),
     hook("mangle", "POSTROUTING", `-j ${own}POST`),
     ...(isIpvs ? [hook("mangle", "OUTPUT", `-j ${own}OUT`)] : []),
-    ...(isIpvs ? [] : [hook("nat", "PREROUTING", `-j ${own}PRE`)]),
+    ...(isIpvs && family !== "ipv4" ? [] : [hook("nat", "PREROUTING", `-j ${own}PRE`)]),
     hook("nat", "OUTPUT", `-j ${own}OUT`),
     hook("nat", "POSTROUTING", `-j ${own}POST`),
     hook("filter", USER_CHAIN, refuse),

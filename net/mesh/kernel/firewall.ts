@@ -18,6 +18,7 @@
  * IPv6 only where it filters: most engines leave ip6tables alone, and then there is nothing to pass.
  */
 import {
+  DNS_SERVER_PORT,
   encryptedPort,
   IPVS_MARK,
   LAYER_PORT,
@@ -49,10 +50,15 @@ function inputRules(dataPathPort: number, backendRules: readonly string[]): stri
     acceptUdp(dataPathPort),
     `-i ${MESH_DEVICE} -p tcp -m tcp --dport ${NEIGHBOUR_PORT} -j ACCEPT`,
     `-i ${MESH_DEVICE} -p tcp -m tcp --dport ${LAYER_PORT} -j ACCEPT`,
-    `-i ${BRIDGE_PATTERN} -p tcp -m tcp --dport 53 -j ACCEPT`,
-    `-i ${BRIDGE_PATTERN} -p udp -m udp --dport 53 -j ACCEPT`,
+    `-i ${BRIDGE_PATTERN} -p tcp -m tcp --dport ${DNS_SERVER_PORT} -j ACCEPT`,
+    `-i ${BRIDGE_PATTERN} -p udp -m udp --dport ${DNS_SERVER_PORT} -j ACCEPT`,
   ];
 }
+
+/** Versions up to 0.2.0 served DNS on port 53. Left in place, these would open a user's DNS server to every task. */
+const OLD_DNS_RULES = ["tcp", "udp"].map(
+  (protocol) => `-i ${BRIDGE_PATTERN} -p ${protocol} -m ${protocol} --dport 53 -j ACCEPT`,
+);
 
 /** Rules for IPsec: ESP from the peers, and what was inside of it. IPv4 only. */
 export function encryptionInputRules(port: number | undefined): string[] {
@@ -127,6 +133,7 @@ export function planFirewall(
   return [
     ...userChainCommands(chains),
     ...inputCommands(chains, policies, inputRules(dataPathPort, backendRules), [
+      ...OLD_DNS_RULES,
       WHEREABOUTS_RULE,
       passageRule(dataPathPort),
     ]),
@@ -213,6 +220,7 @@ export function planFirewallRemoval(output: string, dataPathPort: number): strin
   return removalCommands(output, [
     ...inputRules(dataPathPort, [IPVS_INPUT_RULE]),
     ...encryptionInputRules(encryptedPort(dataPathPort)),
+    ...OLD_DNS_RULES,
     WHEREABOUTS_RULE,
     passageRule(dataPathPort),
   ]);

@@ -22,6 +22,7 @@ import {
   MARK_PUBLISHED,
   MARK_SNAT,
   MESH_VNI,
+  DNS_SERVER_PORT,
   ENCRYPTED_VNI,
   MESH_DEVICE,
   MESH_DEVICE_PREFIX,
@@ -340,6 +341,10 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
     `${ip} daddr @dead meta l4proto tcp reject with tcp reset`,
     `${ip} daddr @dead reject with ${words.nft.reject}`,
   ];
+  // DNS is served over IPv4 only.
+  const redirectDns = (isIpv4 ? ["udp", "tcp"] : []).map(
+    (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
+  );
   const chain = (name: string, hook: string, rules: (string | false)[]) => [
     `  chain ${name} {`,
     ...(hook === "" ? [] : [`    ${hook}`]),
@@ -400,7 +405,8 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       // Who asks for an address of another network is translated, and dropped by the forward chain.
       `iifname @bridges ${ip} daddr vmap @vips`,
       `iifname ${mesh} return`,
-      // A service that publishes port 53 must not catch the questions to our DNS.
+      // Before published ports: a service that publishes port 53 must not catch queries to the cluster's DNS.
+      ...redirectDns,
       `${ip} daddr @gateways return`,
       count(`fib daddr type local meta l4proto . th dport @${PORT_COUNTERS}`),
       "fib daddr type local meta l4proto . th dport vmap @ports",
@@ -410,6 +416,7 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       !isIpv4 && `${ip} daddr ${words.loopback} return`,
       count(`${ip} daddr @${ADDRESS_COUNTERS}`),
       `${ip} daddr vmap @vips`,
+      ...redirectDns,
       `${ip} daddr @gateways return`,
       count(`fib daddr type local meta l4proto . th dport @${PORT_COUNTERS}`),
       "fib daddr type local meta l4proto . th dport vmap @ports",

@@ -240,3 +240,8 @@ export function ipvsPortMark(port: {
 export const NEIGHBOUR_PORT = 2_378;
 /** Where hosts of a site ask each other for layers of images (agent/images/DESIGN.md), likewise. */
 export const LAYER_PORT = 2_374;
+/**
+ * The port of the node's DNS server. Queries to port 53 of a gateway are redirected here, which leaves port 53 of the
+ * host to users' DNS servers. It lies above the ephemeral range, so no client socket takes it.
+ */
+export const DNS_SERVER_PORT = 61_053;

@@ -51,6 +51,7 @@ describe("POST /containers/create", () => {
       const gateway = lab.ports.rows.network(NET1_ID)?.gateway;
       expect(at(body, "got")).toEqual({
         Image: "a",
+        Labels: { "shoal.dns.gateway": gateway },
         HostConfig: { NetworkMode: "net1", Memory: 5, Dns: [gateway] },
         NetworkingConfig: {
           EndpointsConfig: {

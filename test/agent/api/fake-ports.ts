@@ -142,6 +142,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     findNetwork: async (ref) => findForWorker(rows, ref),
     keepsNetworkOf: async () => true,
     attached: (id, isMade) => void ports.settled.push([id, isMade]),
+    refreshContainerDns: async () => undefined,
     resolvConfs: createResolvConfs(join(dirname(engineSocket), "resolv-conf")),
     propose: async (actions, by) => {
       if (ports.failure) throw ports.failure;

@@ -6,10 +6,11 @@ import {
 } from "../../../agent/host/engine-config.ts";
 
 const MTU = "com.docker.network.driver.mtu";
-const NONE = { overlayOptions: {}, unused: [] };
+const NONE = { overlayOptions: {}, unused: [], dns: { servers: [], search: [], options: [] } };
 
 test("settings are read from the file and from flags", () => {
   const expected = {
+    ...NONE,
     defaultAdvertiseAddr: "eth1",
     overlayOptions: { [MTU]: "1400" },
     unused: ["network-control-plane-mtu"],

@@ -331,7 +331,7 @@ describe("containerPlan()", () => {
     const dns = { Options: ["ndots:2"], Search: ["lan"] };
     const plan = containerPlan(input(aTask("t1", { networks, container: { DNSConfig: dns } })));
     expect(new TextDecoder().decode(plan.files[0]?.content)).toBe(
-      "nameserver 10.77.1.1\nsearch lan\noptions ndots:2\n",
+      "nameserver 127.0.0.11\nsearch lan\noptions ndots:2\n",
     );
     expect(plan.body.HostConfig.Mounts).toEqual([
       {

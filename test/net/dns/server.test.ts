@@ -298,7 +298,7 @@ describe("DNS server", () => {
     const { udp } = await serve([], (table) => {
       table.resolvers.set("task/self", {
         addresses: [HOME],
-        // Nobody is on the container's own loopback, and the host's is not meant.
+        // The container's loopback is meant, not the host's; and there is no container here.
         nameservers: ["127.0.0.53", "::1"],
       });
     });

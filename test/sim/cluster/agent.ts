@@ -361,6 +361,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalParts {
       );
     },
     describe: () => reconciler.describe(),
+    refreshContainerDns: async () => undefined,
     keepsNetworkOf: async (attachmentId) => reconciler.keepsNetworkOf(attachmentId),
     use: async () => ({ tasks: [] }),
     reportAll: () => toReconciler(() => reconciler.reportAll()),

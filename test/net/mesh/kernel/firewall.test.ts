@@ -136,11 +136,16 @@ describe("planFirewall", () => {
       "-I INPUT 1 -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
       "-I INPUT 1 -i shmesh -p tcp -m tcp --dport 2378 -j ACCEPT",
       "-I INPUT 1 -i shmesh -p tcp -m tcp --dport 2374 -j ACCEPT",
-      "-I INPUT 1 -i sh+ -p tcp -m tcp --dport 53 -j ACCEPT",
-      "-I INPUT 1 -i sh+ -p udp -m udp --dport 53 -j ACCEPT",
+      "-I INPUT 1 -i sh+ -p tcp -m tcp --dport 61053 -j ACCEPT",
+      "-I INPUT 1 -i sh+ -p udp -m udp --dport 61053 -j ACCEPT",
     ]);
     const accepts = closed.map((command) => command.replace("-I INPUT 1", "-A INPUT"));
     expect(plan(text("-P INPUT DROP", "-P FORWARD DROP", ...forward, ...accepts))).toEqual([]);
+  });
+
+  test("the accepts of port 53 that 0.2.0 added are removed", () => {
+    const old = "INPUT -i sh+ -p udp -m udp --dport 53 -j ACCEPT";
+    expect(plan(text("-P INPUT DROP", "-P FORWARD DROP", `-A ${old}`))).toContain(`-D ${old}`);
   });
 
   test("removal takes our rules and nothing else", () => {

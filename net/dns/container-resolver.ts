@@ -1,0 +1,133 @@
+/**
+ * Sends a query from inside a container's network namespace, to a server on the container's loopback: the engine's
+ * resolver, or a server of the user's. Each query has its own socket, since an open socket keeps a namespace alive.
+ */
+import { dlopen, FFIType } from "bun:ffi";
+import { existsSync } from "node:fs";
+import { inNamespace } from "../mesh/kernel/netlink.ts";
+
+const NAMESPACES_MAX = 4_096;
+/** The engine does not answer an inspection until the container's start has finished. */
+const INSPECT_TIMEOUT_MS = 3_000;
+/** The engine's resolver waits 4 s for an upstream server before it tries the next. */
+const QUERY_TIMEOUT_MS = 10_000;
+const HEADER_BYTES = 12;
+
+export type ContainerQuery = {
+  /** The container's name or ID. */
+  container: string;
+  server: string;
+  port: number;
+  query: Uint8Array;
+  transport: "udp" | "tcp";
+};
+/** Resolves to undefined if the container is not running or its server does not answer. */
+export type AskInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
+
+function loadLibc() {
+  const { i32 } = FFIType;
+  return dlopen("libc.so.6", { setns: { args: [i32, i32], returns: i32 } }).symbols;
+}
+let libc: ReturnType<typeof loadLibc> | undefined;
+
+/** Finds namespaces by asking the engine at `engineSocket`. */
+export function createContainerResolver(engineSocket: () => string | undefined): AskInContainer {
+  const namespaces = new Map<string, Promise<string | undefined>>();
+  const lookUp = (container: string) => {
+    if (namespaces.size >= NAMESPACES_MAX) namespaces.clear();
+    const found = inspectNamespace(engineSocket(), container);
+    namespaces.set(container, found);
+    return found;
+  };
+  const namespaceOf = async (container: string) => {
+    const known = await namespaces.get(container);
+    // A restarted container has a new namespace, and the engine removes the old file.
+    return known !== undefined && existsSync(known) ? known : lookUp(container);
+  };
+  return async (question) => {
+    const namespace = await namespaceOf(question.container);
+    return namespace === undefined ? undefined : exchange(namespace, question);
+  };
+}
+
+async function inspectNamespace(
+  unix: string | undefined,
+  container: string,
+): Promise<string | undefined> {
+  if (unix === undefined) return undefined;
+  try {
+    const response = await fetch(`http://engine/containers/${encodeURIComponent(container)}/json`, {
+      unix,
+      signal: AbortSignal.timeout(INSPECT_TIMEOUT_MS),
+    });
+    // The engine's own response.
+    const found = (await response.json()) as { NetworkSettings?: { SandboxKey?: string } };
+    return found.NetworkSettings?.SandboxKey || undefined;
+  } catch {
+    // The engine is down, and its resolver with it.
+    return undefined;
+  }
+}
+
+async function exchange(
+  namespace: string,
+  question: ContainerQuery,
+): Promise<Uint8Array | undefined> {
+  const { promise, resolve } = Promise.withResolvers<Uint8Array | undefined>();
+  const timer = setTimeout(() => resolve(undefined), QUERY_TIMEOUT_MS);
+  const open = question.transport === "udp" ? sendUdp : sendTcp;
+  const opening: Promise<{ close(): void }>[] = [];
+  try {
+    // Bun creates the socket before the call returns, so the socket belongs to the container's namespace.
+    inNamespace((libc ??= loadLibc()).setns, namespace, () =>
+      opening.push(open(question, resolve)),
+    );
+    opening[0]?.catch(() => resolve(undefined));
+    const answer = await promise;
+    return answer && answer.length >= HEADER_BYTES ? answer : undefined;
+  } catch {
+    // The container stopped meanwhile.
+    return undefined;
+  } finally {
+    clearTimeout(timer);
+    void opening[0]?.then((socket) => socket.close()).catch(() => undefined);
+  }
+}
+
+type Done = (answer: Uint8Array | undefined) => void;
+
+async function sendUdp({ server, port, query }: ContainerQuery, done: Done) {
+  const socket = await Bun.udpSocket({
+    hostname: server.includes(":") ? "::" : "0.0.0.0",
+    connect: { hostname: server, port },
+    socket: { data: (_socket, bytes) => done(bytes), error: () => done(undefined) },
+  });
+  try {
+    socket.send(query);
+  } catch {
+    done(undefined);
+  }
+  return socket;
+}
+
+function sendTcp({ server, port, query }: ContainerQuery, done: Done) {
+  let received = Buffer.alloc(0);
+  return Bun.connect({
+    hostname: server,
+    port,
+    socket: {
+      open: (socket) => {
+        const length = Buffer.alloc(2);
+        length.writeUInt16BE(query.length);
+        socket.write(Buffer.concat([length, query]));
+      },
+      data: (_socket, bytes) => {
+        received = Buffer.concat([received, bytes]);
+        const end = received.length < 2 ? Infinity : 2 + received.readUInt16BE(0);
+        if (received.length >= end) done(received.subarray(2, end));
+      },
+      close: () => done(undefined),
+      error: () => done(undefined),
+    },
+  });
+}

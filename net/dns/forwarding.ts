@@ -1,0 +1,86 @@
+/** Decides which servers get a query for a name that is not the cluster's. Pure. */
+import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
+import { type NameTable, nameserversOf, type NetworkNames, ownerOn } from "../table/name-table.ts";
+import { type DnsAnswer, networksOfAsker } from "./answer.ts";
+import type { PlainContainer } from "./plain-containers.ts";
+import { ENGINE_RESOLVER } from "./resolv-conf-redirect.ts";
+import type { Resolver } from "./upstream.ts";
+
+const DNS_PORT = 53;
+
+export type Asker = {
+  address: string;
+  /** The overlay networks that it is on, in lookup order. */
+  networks: NetworkNames[];
+  container: PlainContainer | undefined;
+  /** Set if the query comes straight from a redirected container, not through its engine resolver. */
+  redirect: PlainContainer["redirect"];
+};
+
+/** Describes the sender of a query that arrived at `gateway`. */
+export function askerAt(
+  names: NameTable,
+  address: string,
+  gateway: string,
+  container: PlainContainer | undefined,
+): Asker {
+  if (!container) {
+    return { address, networks: networksOfAsker(names, address), container, redirect: undefined };
+  }
+  const own = new Set(container.addresses.flatMap((one) => networksOfAsker(names, one)));
+  const networks = names.ordered.filter((network) => own.has(network));
+  // At any other gateway the sender is the engine's resolver. Passing the query back to it would loop.
+  const redirect = container.redirect?.gateway === gateway ? container.redirect : undefined;
+  return { address, networks, container, redirect };
+}
+
+/**
+ * Reports whether a redirected container's query belongs to its engine resolver: the name of a container on a network
+ * of this host, or any name that the cluster does not know. The engine applies the container's own DNS settings.
+ */
+export function isForEngine({ redirect }: Asker, name: string, answer: DnsAnswer): boolean {
+  if (!redirect) return false;
+  if (redirect.localNames.includes(name.toLowerCase().replace(/\.$/, ""))) return true;
+  if (redirect.isEngineUpstreamGone) return false;
+  return answer.type === "forward";
+}
+
+/** The engine's resolver inside the asker's container. */
+export function engineResolver({ container }: Asker): Resolver[] {
+  return container ? [{ address: ENGINE_RESOLVER, port: DNS_PORT, container: container.id }] : [];
+}
+
+/**
+ * Returns the servers that the user chose, or undefined for the host's. A container on internal networks alone gets
+ * `none` unless it chose servers that it can reach itself: forwarded queries would otherwise be a way out.
+ */
+export function allowedResolvers(names: NameTable, asker: Asker): Resolver[] | "none" | undefined {
+  const { address, networks, container } = asker;
+  const isInternal =
+    networks.length > 0 &&
+    networks.every((network) => network.isInternal) &&
+    container?.hasOutsideNetwork !== true;
+  const chosen = nameserversOf(names, address);
+  if (!chosen) return isInternal ? "none" : undefined;
+  const allowed = chosen.flatMap((server): Resolver[] => {
+    const resolver = { address: server, port: DNS_PORT };
+    if (!isLoopback(server)) {
+      return !isInternal || networks.some((network) => isOn(network, server)) ? [resolver] : [];
+    }
+    // A task's container has the task's name. The engine's resolver would send the query back here.
+    const task = networks.map((network) => ownerOn(names, network, address)).find(Boolean);
+    return task === undefined || server === ENGINE_RESOLVER
+      ? []
+      : [{ ...resolver, container: task }];
+  });
+  return allowed.length === 0 ? "none" : allowed;
+}
+
+function isLoopback(address: string): boolean {
+  return address.startsWith("127.") || address === "::1";
+}
+
+function isOn({ block }: NetworkNames, address: string): boolean {
+  const value = parseIpv4(address);
+  return block !== undefined && value !== undefined && isInBlock(block, value);
+}
