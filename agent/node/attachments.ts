@@ -23,6 +23,9 @@ const GRACE_MS = 60_000;
 const GONE_DELAY_MS = 200;
 const ENGINE_TIMEOUT_MS = 20_000;
 const RPC_TIMEOUT_MS = 10_000;
+/** A fixed address is released shortly after its container's removal, which may have been on another node. */
+const RELEASE_WAIT_MS = 3_000;
+const RELEASE_POLL_MS = 150;
 
 type Ask = <M extends "attach" | "detach">(
   method: M,
@@ -119,13 +122,28 @@ export function startAttachments(options: {
     }, GONE_DELAY_MS);
   };
 
+  const askForAddress: Attachments["attach"] = async (request) => {
+    const deadlineMs = performance.now() + RELEASE_WAIT_MS;
+    for (;;) {
+      try {
+        return await options.ask("attach", request, RPC_TIMEOUT_MS);
+      } catch (error) {
+        const isTaken = error instanceof ClusterError && error.code === "failed-precondition";
+        if (!isTaken || request.address === undefined || performance.now() > deadlineMs)
+          throw error;
+      }
+      check();
+      await Bun.sleep(RELEASE_POLL_MS);
+    }
+  };
+
   return {
     attach: async (request) => {
       asking += 1;
       try {
         // One that is shared would be given to this container, and taken back with the last one's end.
         await givingBack;
-        const given = await options.ask("attach", request, RPC_TIMEOUT_MS);
+        const given = await askForAddress(request);
         const life = lifeOf(given.id);
         life.isShared = given.address === "";
         life.coming += 1;
