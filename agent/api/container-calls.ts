@@ -40,6 +40,11 @@ export function containerCall(method: string, target: string): ContainerCall | u
   return CALLS[kind][method]?.test(rest) ? { kind, ref, rest } : undefined;
 }
 
+/** Inspections pass through shoal's own server, which replaces the IDs of overlay networks (container-list.ts). */
+export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inner" {
+  return kind === "containers" && rest === "/json" ? "inner" : "engine";
+}
+
 /** The same call of a container by its id; in another version of the API where one is given. */
 export function targetOf(call: ContainerCall, target: string, version?: string): string {
   const asked = version ?? splitVersion(target).version;

@@ -1,21 +1,34 @@
 /**
- * GET /containers/json by what the engine knows otherwise. `is-task` it means of a swarm of its own: here
- * containers of this cluster's tasks have a label. And `network` may be the id of a network of the cluster.
- * Other lists are the engine's alone (paths.ts).
+ * Lists and inspections of containers, adjusted where the engine knows less than the cluster: the filter `is-task`
+ * (tasks' containers have a label), and the IDs of the cluster's networks, in filters and in responses.
  */
-import { Hono } from "hono";
+import { type Context, Hono } from "hono";
 import { z } from "zod";
 import { TASK_ID_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { ApiContext } from "./context.ts";
-import { engineNetworkNames } from "./engine-networks.ts";
+import { createNetworkIdTranslator, engineNetworkNames } from "./engine-networks.ts";
 import { type Filters, parseAnyFilters } from "../specs/filters.ts";
 import { passOn } from "./pass-on.ts";
+
+/** With `size=1` the engine measures each container's files. */
+const READ_TIMEOUT_MS = 600_000;
 
 const listSchema = z.array(z.looseObject({ Labels: z.record(z.string(), z.string()).nullish() }));
 
 export function containerListRoutes(context: ApiContext): Hono {
   const app = new Hono();
+  const translate = createNetworkIdTranslator(context.engine);
+  const read = (target: string) => context.engine.request(target, { timeoutMs: READ_TIMEOUT_MS });
+  const respond = async (c: Context, response: Response) =>
+    response.status === 200
+      ? c.body(await translate(response), 200, { "Content-Type": "application/json" })
+      : passOn(c, response);
+
+  app.get("/containers/:id/json", async (c) => {
+    const { pathname, search } = new URL(c.req.url);
+    return respond(c, await read(`${pathname}${search}`));
+  });
   app.get("/containers/json", async (c) => {
     const { pathname, searchParams } = new URL(c.req.url);
     // What is no filter at all, the engine refuses in its own words.
@@ -29,9 +42,9 @@ export function containerListRoutes(context: ApiContext): Hono {
       known.set("network", await engineNetworkNames(context.engine, networks));
     }
     if (filters.size > 0) searchParams.set("filters", JSON.stringify(Object.fromEntries(known)));
-    const answer = await context.engine.request(`${pathname}?${searchParams.toString()}`);
-    if (isTask !== false || answer.status !== 200) return passOn(c, answer);
-    const all = checkShape(await answer.json(), listSchema);
+    const answer = await read(`${pathname}?${searchParams.toString()}`);
+    if (isTask !== false || answer.status !== 200) return respond(c, answer);
+    const all = checkShape(JSON.parse(await translate(answer)), listSchema);
     return c.json(all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined));
   });
   return app;

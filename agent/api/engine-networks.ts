@@ -3,9 +3,18 @@ import { z } from "zod";
 import { NETWORK_ID_LABEL } from "../../net/mesh/plan/docker-network.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "../host/engine.ts";
+import { createRecent } from "../host/recent.ts";
+
+const NETWORK_IDS_MAX = 10_000;
+/** The following field tells it from a user's label of the same name: labels are sorted. */
+const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
 const listSchema = z.array(
-  z.looseObject({ Name: z.string(), Labels: z.record(z.string(), z.string()).nullish() }),
+  z.looseObject({
+    Id: z.string(),
+    Name: z.string(),
+    Labels: z.record(z.string(), z.string()).nullish(),
+  }),
 );
 
 /**
@@ -28,4 +37,29 @@ export async function engineNetworkNames(
     const [only] = found;
     return only && found.length === 1 ? only.Name : ref;
   });
+}
+
+/**
+ * Returns a function that reads a container list or inspection and replaces the engine's IDs of the cluster's
+ * networks with the cluster's. Compose recreates a container whose network ID differs from the network's own.
+ * The JSON is not parsed, since it holds 64-bit numbers.
+ */
+export function createNetworkIdTranslator(engine: Engine): (response: Response) => Promise<string> {
+  /** The ID to show for each ID of the engine. Neither ever changes. */
+  const shown = createRecent<string>(NETWORK_IDS_MAX);
+  return async (response) => {
+    const text = await response.text();
+    const ids = new Set([...text.matchAll(NETWORK_ID_FIELD)].map(([, id = ""]) => id));
+    const unknown = [...ids].filter((id) => shown.get(id) === undefined);
+    if (unknown.length > 0) {
+      const networks = checkShape(await engine.getJson("/networks"), listSchema);
+      // A stopped container may name a network that is gone.
+      for (const id of unknown) shown.set(id, id);
+      for (const { Id, Labels } of networks) shown.set(Id, Labels?.[NETWORK_ID_LABEL] ?? Id);
+    }
+    return text.replace(
+      NETWORK_ID_FIELD,
+      (_field, id: string) => `"NetworkID":${JSON.stringify(shown.get(id) ?? id)}`,
+    );
+  };
 }

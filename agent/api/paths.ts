@@ -94,6 +94,14 @@ export function isShoalPath(method: string, target: string): boolean {
   return method === "GET" || method === "DELETE";
 }
 
+/**
+ * Reports whether a request lists or inspects containers. The engine's response is complete but for the IDs of
+ * overlay networks (container-list.ts), so the engine may answer alone while the agent is down.
+ */
+export function isContainerRead(method: string, target: string): boolean {
+  return method === "GET" && /^\/containers\/(?:[^/]+\/)?json$/.test(routedPath(target));
+}
+
 /** Whether only the cluster has an answer: to all else the engine has one of its own. */
 export function isClusterOnly(target: string): boolean {
   return CLUSTER_ROOTS.has(splitVersion(target).path.split("/")[1] ?? "");
@@ -128,5 +136,5 @@ export function upstreamOf(method: string, target: string, isManager: boolean): 
     if (path === "/events") return isManager ? "streams" : "engine";
     if (/^\/(?:services|tasks)\/[^/]+\/logs$/.test(path)) return "streams";
   }
-  return isShoalPath(method, target) ? "inner" : "engine";
+  return isShoalPath(method, target) || isContainerRead(method, target) ? "inner" : "engine";
 }

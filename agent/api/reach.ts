@@ -10,7 +10,13 @@ import { ClusterError } from "../../core/errors.ts";
 import { createEngine } from "../host/engine.ts";
 import { createRecent } from "../host/recent.ts";
 import type { ApiPorts } from "../node/ports.ts";
-import { type ContainerCall, containerCall, targetOf, withTarget } from "./container-calls.ts";
+import {
+  type ContainerCall,
+  containerCall,
+  localUpstreamOf,
+  targetOf,
+  withTarget,
+} from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
 import { findById, findByName, findHere, type FoundContainer } from "./find-container.ts";
 import { nodeProgramCall } from "./program.ts";
@@ -63,10 +69,10 @@ export function createReach(
   });
 
   /** By the local engine. */
-  const stay = ({ kind, rest }: ContainerCall, ref: string, head: Uint8Array): Route =>
-    kind === "forward"
-      ? portRoute(engine, encodeURIComponent(ref), Number(rest.slice(1)))
-      : { upstream: "engine", head };
+  const stay = (call: ContainerCall, ref: string, head: Uint8Array): Route =>
+    call.kind === "forward"
+      ? portRoute(engine, encodeURIComponent(ref), Number(call.rest.slice(1)))
+      : { upstream: localUpstreamOf(call), head };
 
   const leadTo = (
     { containerId, nodeId, name, nodeName }: FoundContainer,

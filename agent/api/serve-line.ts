@@ -8,7 +8,7 @@ import type { RequestHead } from "../../net/http/framing.ts";
 import { createEngine, type EngineVersion } from "../host/engine.ts";
 import { isOlder } from "../host/engine-api.ts";
 import type { Logger } from "../host/logger.ts";
-import { containerCall, targetOf, withTarget } from "./container-calls.ts";
+import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
 import { isProgramCall } from "./program.ts";
 import { createClientRoom } from "./client-room.ts";
@@ -48,7 +48,10 @@ export function createLineServer(options: {
     }
     if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));
     const version = fitVersion(splitVersion(target).version, await versionOf());
-    return { upstream: "engine", head: withTarget(head, targetOf(call, target, version)) };
+    return {
+      upstream: localUpstreamOf(call),
+      head: withTarget(head, targetOf(call, target, version)),
+    };
   };
 
   const versionOf = async (): Promise<EngineVersion | undefined> => {

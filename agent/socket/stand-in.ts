@@ -13,7 +13,14 @@ import type net from "node:net";
 import type { Refusal } from "../api/serve-client.ts";
 import type { RequestHead } from "../../net/http/framing.ts";
 import { type ContainerCall, containerCall } from "../api/container-calls.ts";
-import { isClusterOnly, splitVersion, type UpstreamName, upstreamOf } from "../api/paths.ts";
+import {
+  isClusterOnly,
+  isContainerRead,
+  isShoalPath,
+  splitVersion,
+  type UpstreamName,
+  upstreamOf,
+} from "../api/paths.ts";
 import { connectTo, isAlive, peerPidOf } from "../host/socket-peer.ts";
 
 /** How long calls wait for an agent, from the end of the one before. */
@@ -69,6 +76,10 @@ export function createStandIn(
   return {
     look: async () => void (await find()),
     choose: async ({ method, target }, client) => {
+      if (isContainerRead(method, target) && !isShoalPath(method, target)) {
+        const found = await find();
+        return found && found.pid !== peerPidOf(client) ? "inner" : "engine";
+      }
       // Whether the cluster has events, the agent knows.
       if (upstreamOf(method, target, true) === "engine") {
         const call = containerCall(method, target);

@@ -40,7 +40,7 @@ test("a word that is neither is the engine's to refuse", async () => {
   expect(await ask({ "is-task": ["maybe"] })).toMatchObject({ "is-task": ["maybe"] });
 });
 
-test("other lists go to the engine as they are", () => {
+test("only lists by tasks or networks need the agent", () => {
   expect(isShoalPath("GET", "/v1.41/containers/json?all=1")).toBe(false);
   expect(
     isShoalPath("GET", "/containers/json?filters=%7B%22is-task%22%3A%5B%22true%22%5D%7D"),

@@ -195,7 +195,7 @@ const plainEngine: Reply = (socket, { head }) => socket.write(ok(`engine ${pathO
 describe("startFront()", () => {
   test("sends each request of one connection to its own server", async () => {
     const { client, engine, inner } = await startLab(plainEngine);
-    const paths = ["/v1.41/containers/json", "/v1.41/services", "/images/json", "/nodes"];
+    const paths = ["/v1.41/volumes", "/v1.41/services", "/images/json", "/nodes"];
     for (let round = 0; round < 10; round += 1) {
       for (const path of paths) {
         const before = client.bytes().length;
@@ -347,7 +347,7 @@ describe("startFront()", () => {
   test("says so when the engine is away, and serves again when it is back", async () => {
     const { client, engine, socketPath } = await startLab(plainEngine);
     await engine.close();
-    client.send(get("/containers/json"));
+    client.send(get("/images/json"));
     await client.until(client.hasEnded, "the refusal");
     expect(client.received()).toStartWith("HTTP/1.1 503 Service Unavailable\r\n");
     const message: unknown = JSON.parse(client.received().split("\r\n\r\n")[1] ?? "");
@@ -361,8 +361,8 @@ describe("startFront()", () => {
     await cluster.until(() => cluster.received().endsWith("inner /services"), "our own answer");
     const again = await startUpstream(engine.path, plainEngine);
     closers.push(again.close, async () => void cluster.socket.destroy());
-    cluster.send(get("/containers/json"));
-    await cluster.until(() => cluster.received().endsWith("engine /containers/json"), "engine");
+    cluster.send(get("/images/json"));
+    await cluster.until(() => cluster.received().endsWith("engine /images/json"), "engine");
   });
 
   test("ends the client's connection when the engine dies in an answer", async () => {
@@ -370,7 +370,7 @@ describe("startFront()", () => {
       socket.write("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nonly this");
       setImmediate(() => socket.destroy());
     });
-    client.send(get("/containers/json"));
+    client.send(get("/images/json"));
     await client.until(client.hasEnded, "the end");
     expect(client.received()).toEndWith("only this");
   });

@@ -80,7 +80,7 @@ beforeAll(async () => {
 
   const serveLine = createLineServer({
     engineSocket: at("there.sock"),
-    innerSocketPath: at("inner.sock"),
+    innerSocketPath: at("there.sock"),
     log: createLogger("silent"),
   });
   const lines = net.createServer({ allowHalfOpen: true }, serveLine);
@@ -89,7 +89,7 @@ beforeAll(async () => {
   lab.ports.openLine = async () => net.connect({ path: at("line.sock"), allowHalfOpen: true });
   front = await startFront({
     socketPath: at("front.sock"),
-    innerSocketPath: at("nowhere.sock"),
+    innerSocketPath: at("here.sock"),
     engineSocket: at("here.sock"),
     isManager: () => true,
     choose: createReach(lab.ports),

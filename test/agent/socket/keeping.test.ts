@@ -122,7 +122,7 @@ describe.skipIf(!canMount)("a socket that a container has mounted", () => {
 
     first.kill("SIGKILL");
     await first.exited;
-    expect(await ask(socket, "/containers/json")).toBe(ENGINE);
+    expect(await ask(socket, "/images/json")).toBe(ENGINE);
     expect(await ask(socket, "/_ping")).toBe(ENGINE);
     expect(existsSync(agent)).toBe(false);
     const waiting = ask(socket, "/services");
@@ -137,7 +137,7 @@ describe.skipIf(!canMount)("a socket that a container has mounted", () => {
 
     second.kill("SIGTERM");
     await second.exited;
-    expect(await ask(socket, "/containers/json")).toBe(ENGINE);
+    expect(await ask(socket, "/images/json")).toBe(ENGINE);
   });
 
   test("has no holder left when nobody has it any more", async () => {
@@ -171,7 +171,7 @@ describe("the host's own socket", () => {
     expect(fileIdOf(saved())).toBe(own);
     const first = await startAgent();
     expect(await ask(engine, "/services")).toBe(CLUSTER);
-    expect(await ask(engine, "/containers/json")).toBe(ENGINE);
+    expect(await ask(engine, "/images/json")).toBe(ENGINE);
 
     // As a restart of dockerd: its socket is another one.
     await stop();
@@ -179,11 +179,11 @@ describe("the host's own socket", () => {
     const next = fileIdOf(engine);
     await waitFor("the name", () => fileIdOf(saved()) === next && fileIdOf(engine) !== next);
     expect(await ask(engine, "/services")).toBe(CLUSTER);
-    expect(await ask(engine, "/containers/json")).toBe(ENGINE);
+    expect(await ask(engine, "/images/json")).toBe(ENGINE);
 
     first.kill("SIGKILL");
     await first.exited;
-    expect(await ask(engine, "/containers/json")).toBe(ENGINE);
+    expect(await ask(engine, "/images/json")).toBe(ENGINE);
     // A newer program takes the place of the older one.
     expect(await hostSocket()).toMatchObject({ code: 0 });
     await startAgent();
@@ -204,7 +204,7 @@ describe("the host's own socket", () => {
       };
       const [taken] = await Promise.all([hostSocket(), round % 2 === 0 ? restart() : undefined]);
       expect(taken).toMatchObject({ code: 0 });
-      expect(await ask(engine, "/containers/json")).toBe(ENGINE);
+      expect(await ask(engine, "/images/json")).toBe(ENGINE);
     }
     expect(await hostSocket("--release")).toMatchObject({ code: 0 });
     expect(await ask(engine, "/services")).toBe(ENGINE);

@@ -59,7 +59,15 @@ test("calls wait for the agent; events of the engine alone end when it is back",
   await look();
   expect(watcher.destroyed).toBe(true);
   expect(await choose(request("GET /events"), new net.Socket())).toBe("inner");
-  expect(await choose(request("GET /containers/json"), new net.Socket())).toBe("engine");
+  expect(await choose(request("GET /images/json"), new net.Socket())).toBe("engine");
+});
+
+test("container lists go to the agent while it runs, and never wait for it", async () => {
+  const { choose } = createStandIn(agentSocket, { clusterMs: 3_600_000, mergedMs: 3_600_000 });
+  const lines = ["GET /containers/json", "GET /v1.41/containers/x/json"];
+  for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("engine");
+  await startAgent();
+  for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("inner");
 });
 
 test("a container that this engine does not have is the agent's to find", async () => {
