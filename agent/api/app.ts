@@ -29,6 +29,7 @@ import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
 import { swarmRoutes } from "./swarm.ts";
 import { taskRoutes } from "./tasks.ts";
 import { useRoutes } from "./use.ts";
+import { volumeRoutes } from "./volumes.ts";
 
 /** All routes; test them with `app.request()`. */
 export function createApp(
@@ -45,6 +46,7 @@ export function createApp(
     app.route("/networks", networkRoutes(context));
     app.route("/secrets", dataRoutes(context, DATA_KINDS.secrets));
     app.route("/configs", dataRoutes(context, DATA_KINDS.configs));
+    app.route("/volumes", volumeRoutes(context));
     app.route("/", attachRoutes(context));
     app.route("/", containerListRoutes(context));
     app.route("/", infoRoutes(context));

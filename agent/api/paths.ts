@@ -84,6 +84,8 @@ export function isShoalPath(method: string, target: string): boolean {
     // They may name a network of the cluster (attach.ts).
     return method === "POST" && second === "create";
   }
+  // A cluster volume is refused (volumes.ts).
+  if (root === "volumes") return method === "POST" && second === "create" && third === undefined;
   if (root !== "networks") return false;
   if (second === undefined) return method === "GET";
   if (third !== undefined) {

@@ -95,6 +95,7 @@ export const ROUTE_ACCESS: Readonly<Record<string, Access>> = {
   "GET /shoal/v1/vault": "all",
   "POST /shoal/v1/vault/rotate": "all",
 
+  "POST /volumes/create": "all",
   "POST /containers/create": "all",
   "GET /containers/json": "look",
   // The engines', of containers of the cluster's tasks on any host.

@@ -85,6 +85,21 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
     );
   });
 
+  test("a cluster volume is refused with the reason, and other volumes reach the engine", async () => {
+    const response = await fetch("http://lab/volumes/create", {
+      unix: host().agentSocket(),
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify({ Name: "csi", ClusterVolumeSpec: { Group: "a" } }),
+    });
+    expect(response.status).toBe(501);
+    expect(await response.text()).toContain("cluster volumes (CSI) are not supported");
+    await host().docker("volume", "create", "--label", "a=b", "plain");
+    expect(await host().engine("volume", "ls", "--format", "{{.Name}} {{.Labels}}")).toBe(
+      "plain a=b",
+    );
+  });
+
   test("the MTU option reaches containers, less the encapsulation", async () => {
     await sh("docker network create -d overlay --opt com.docker.network.driver.mtu=1200 small");
     await create("small", "--network small");
