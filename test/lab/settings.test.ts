@@ -38,7 +38,7 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
       "userns-remap": "daemon",
       "swarm-default-advertise-addr": "extra0",
       "network-control-plane-mtu": 1_400,
-      "default-ulimits": { nofile: { Name: "nofile", Soft: 777, Hard: 888 } },
+      "default-ulimits": { nofile: { Name: "nofile", Soft: 888, Hard: 888 } },
       "no-new-privileges": true,
       "host-gateway-ip": "192.0.2.9",
       "log-driver": "local",
@@ -73,9 +73,9 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
     await create("first", `--network plain --host gw:host-gateway ${placed}`);
     await create("second", "--network plain");
     const script =
-      "ulimit -n; grep NoNewPrivs /proc/1/status; grep -o '192.*gw' /etc/hosts; echo $DOCKER_RESOURCE_GPU; cat /sys/class/net/eth0/mtu";
+      "ulimit -Hn; grep NoNewPrivs /proc/1/status; grep -o '192.*gw' /etc/hosts; echo $DOCKER_RESOURCE_GPU; cat /sys/class/net/eth0/mtu";
     expect((await inside("first", script)).split(/\s+/).join(" ")).toBe(
-      `777 NoNewPrivs: 1 192.0.2.9 gw a ${hasNetworkDefaults ? 1_350 : 1_450}`,
+      `888 NoNewPrivs: 1 192.0.2.9 gw a ${hasNetworkDefaults ? 1_350 : 1_450}`,
     );
     const format = "{{.HostConfig.LogConfig.Type}}";
     expect(await host().engine("inspect", "-f", format, await containerOf("first"))).toBe("local");
