@@ -184,8 +184,8 @@ export async function startLocalParts(options: {
     else if (output.type === "serving") {
       if (areManagersThere) return;
       lastHeard.keep();
-      mesh.notify({ type: "serving", taskIds: output.taskIds });
-      neighbours?.tell(output.taskIds);
+      mesh.notify(output);
+      neighbours?.tell(output.taskIds, output.awaitingIds);
     } else if (output.type === "awaited") elsewhere.ask(output.serviceNames).catch(crash);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "container-gone") {

@@ -37,8 +37,8 @@ const SILENT_AFTER_MS = 8_000;
 const TUNNEL_MS = 500;
 
 export type Neighbours = {
-  /** No manager is in reach, and these tasks of this node serve. */
-  tell(taskIds: readonly string[]): void;
+  /** No manager is in reach, and these tasks of this node serve, or await their ports. */
+  tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
   /** Managers are in reach, or the agent ends. */
   end(): void;
 };
@@ -63,9 +63,9 @@ export type NeighbourPorts = {
 export function createNeighbours(ports: NeighbourPorts): Neighbours {
   let round: Round | undefined;
   return {
-    tell: (taskIds) => {
+    tell: (taskIds, awaitingIds) => {
       round ??= startRound(ports);
-      round.tell(taskIds);
+      round.tell(taskIds, awaitingIds);
     },
     end: () => {
       round?.end();
@@ -75,12 +75,12 @@ export function createNeighbours(ports: NeighbourPorts): Neighbours {
 }
 
 /** The time from the loss of the managers to their return. */
-type Round = { tell(taskIds: readonly string[]): void; end(): void };
+type Round = Neighbours;
 
 function startRound(ports: NeighbourPorts): Round {
   const { log } = ports;
   let isOver = false;
-  let taskIds: readonly string[] = [];
+  let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
   let server: RpcServer | undefined;
   let whereabouts: Whereabouts | undefined;
   /** Dials those at once that wait for their next turn, by node. */
@@ -103,7 +103,7 @@ function startRound(ports: NeighbourPorts): Round {
     };
   };
   const say = (connection: RpcConnection) => {
-    connection.note("serving", { taskIds: [...taskIds] });
+    connection.note("serving", serving);
   };
 
   const dial = async (peer: Peer, failures = 0): Promise<void> => {
@@ -197,7 +197,7 @@ function startRound(ports: NeighbourPorts): Round {
         notes: {
           serving: (word, { peer }) => {
             if (peer.nodeId !== undefined && !isOver) {
-              ports.told({ nodeId: peer.nodeId, taskIds: word.taskIds });
+              ports.told({ ...word, nodeId: peer.nodeId });
             }
           },
         },
@@ -221,8 +221,11 @@ function startRound(ports: NeighbourPorts): Round {
   void begin().catch(crash);
 
   return {
-    tell: (ids) => {
-      taskIds = ids;
+    tell: (taskIds, awaitingIds) => {
+      serving = {
+        taskIds: [...taskIds],
+        ...(awaitingIds ? { awaitingIds: [...awaitingIds] } : {}),
+      };
       for (const connection of open) say(connection);
     },
     end: () => {

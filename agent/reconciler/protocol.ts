@@ -67,7 +67,11 @@ export type ReconcilerOutput =
       areAll: boolean;
     }
   /** While no manager is in reach: the tasks here that serve, at the beginning and when they have changed. */
-  | { type: "serving"; taskIds: string[] }
+  | {
+      type: "serving";
+      taskIds: string[] /** Started, but not listening yet. */;
+      awaitingIds?: string[];
+    }
   /** After a boot without managers: services that tasks here are to start after, wherever they run. */
   | { type: "awaited"; serviceNames: string[] }
   /** Overlay networks that exist in the engine here now (bridge device up); the mesh binds DNS and sysctls. */

@@ -203,8 +203,14 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       })
       .map(({ id }) => id)
       .sort();
-    const text = taskIds.join();
-    if (text !== toldServing) output({ type: "serving", taskIds });
+    const awaitingIds = [...tasks.values()]
+      .filter(({ id, desiredState }) => {
+        return desiredState === "running" && records.all.get(id)?.status.isAwaitingPorts;
+      })
+      .map(({ id }) => id);
+    const text = `${taskIds.join()} ${awaitingIds.join()}`;
+    const awaiting = awaitingIds.length > 0 ? { awaitingIds } : {};
+    if (text !== toldServing) output({ type: "serving", taskIds, ...awaiting });
     toldServing = text;
     return undefined;
   };

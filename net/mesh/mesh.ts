@@ -83,7 +83,11 @@ export type Mesh = {
     mark?: number;
   }): void;
   /** What serves on that node, by its own word, while no manager is in reach. @param nodeId @default this node */
-  serving(nodeId: string | undefined, taskIds: ServingWord["taskIds"]): void;
+  serving(
+    nodeId: string | undefined,
+    taskIds: ServingWord["taskIds"],
+    awaitingIds?: readonly string[],
+  ): void;
   /** Where a node is, by its own word. */
   moved(move: Move): void;
   /** The managers' word alone counts again. */
@@ -297,11 +301,12 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
         tellApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
     },
-    serving: (nodeId, taskIds) => {
+    serving: (nodeId, taskIds, awaitingIds = []) => {
       // Its own word is given while no manager is in reach.
       if (nodeId === undefined) setAlone(true);
       const whose = nodeId ?? table.settings?.nodeId;
-      if (whose !== undefined) takeWords(words.take(table, { nodeId: whose, taskIds }));
+      if (whose !== undefined)
+        takeWords(words.take(table, { nodeId: whose, taskIds, awaitingIds }));
     },
     moved: (move) => takeWords(moves.take(table, move)),
     managersBack: () => {

@@ -29,7 +29,7 @@ export type MeshInput =
   /**
    * While no manager is in reach: what serves on a node, by its own word; of this node where none is named. Notification.
    */
-  | { type: "serving"; nodeId?: string; taskIds: ServingWord["taskIds"] }
+  | ({ type: "serving"; nodeId?: string } & Omit<ServingWord, "nodeId">)
   /** A node has another underlay address than the managers have told, by its own word. Notification. */
   | ({ type: "moved" } & Move)
   /** Managers are in reach again, and have told what has changed: their word alone counts. Notification. */

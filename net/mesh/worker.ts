@@ -40,7 +40,7 @@ export function startMeshWorker(): void {
       case "assignments":
         return ifRunning((mesh) => mesh.assignments(input));
       case "serving":
-        return ifRunning((mesh) => mesh.serving(input.nodeId, input.taskIds));
+        return ifRunning((mesh) => mesh.serving(input.nodeId, input.taskIds, input.awaitingIds));
       case "moved":
         return ifRunning((mesh) => mesh.moved(input));
       case "managers-back":

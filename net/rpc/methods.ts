@@ -412,7 +412,7 @@ export type RpcNotes = {
   /** Agent → manager: this node balances by what it was sent up to this generation. */
   "assignments-applied": { role: "worker"; body: { sessionId: string; generation: number } };
   /** Node → node, while no manager is in reach: the tasks of the sender that serve (agent/node/neighbours.ts). */
-  serving: { role: "worker"; body: { taskIds: string[] } };
+  serving: { role: "worker"; body: { taskIds: string[]; awaitingIds?: string[] } };
   /** Manager → leader: what the node of that id says, a whole message. */
   "relay-up": { role: "manager"; body: { id: number; message: Uint8Array } };
   /** Likewise, what may wait for all else. */

@@ -370,7 +370,10 @@ export const NOTE_SCHEMAS: { [N in RpcNote]: z.ZodType<RpcNotes[N]["body"]> } = 
   }),
   shared: z.object({ step: bytes }),
   "assignments-applied": z.object({ sessionId: shortText, generation: count }),
-  serving: z.object({ taskIds: z.array(shortText).max(SERVING_MAX) }),
+  serving: z.object({
+    taskIds: z.array(shortText).max(SERVING_MAX),
+    awaitingIds: z.array(shortText).max(SERVING_MAX).exactOptional(),
+  }),
   "relay-up": z.object({ id: count, message: bytes }),
   "relay-up-bulk": z.object({ id: count, message: bytes }),
   "relay-down": z.object({ ids: z.array(count), message: bytes }),

@@ -7,7 +7,12 @@ import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
 
 /** `taskIds`: those of the node's tasks that serve. `silent`: it says nothing, and cannot be reached. */
-export type ServingWord = { nodeId: NodeId; taskIds: readonly string[] | "silent" };
+export type ServingWord = {
+  nodeId: NodeId;
+  taskIds: readonly string[] | "silent";
+  /** Tasks that have started and do not listen yet: DNS lists them, so that they can find each other. */
+  awaitingIds?: readonly string[];
+};
 
 export type ServingWords = {
   /** What the word changes in the table. */
@@ -23,11 +28,19 @@ export function createServingWords(): ServingWords {
   /** The entries as the managers told them, by key; of those that others have changed. */
   const managers = new Map<string, EndpointEntry>();
   /** What each node has said last, and whether it can still be reached; until managers tell of its tasks. */
-  const words = new Map<NodeId, { serving?: ReadonlySet<string>; isSilent: boolean }>();
+  const words = new Map<
+    NodeId,
+    { serving?: ReadonlySet<string>; awaiting?: ReadonlySet<string>; isSilent: boolean }
+  >();
   return {
-    take: (table, { nodeId, taskIds }) => {
+    take: (table, { nodeId, taskIds, awaitingIds }) => {
       if (taskIds === "silent") words.set(nodeId, { ...words.get(nodeId), isSilent: true });
-      else words.set(nodeId, { serving: new Set(taskIds), isSilent: false });
+      else
+        words.set(nodeId, {
+          serving: new Set(taskIds),
+          awaiting: new Set(awaitingIds),
+          isSilent: false,
+        });
       const found: { key: string; endpoint: EndpointEntry; isReady: boolean }[] = [];
       /** Services with a task that serves on a node that can be reached. */
       const served = new Set<string>();
@@ -42,12 +55,19 @@ export function createServingWords(): ServingWords {
       }
       const put: AssignmentItem[] = [];
       for (const { key, endpoint, isReady } of found) {
-        const { isSilent } = words.get(endpoint.nodeId) ?? {};
+        const { isSilent, awaiting } = words.get(endpoint.nodeId) ?? {};
         // Who cannot be reached may be behind a firewall: where nobody else serves there is nothing better.
         const mayServe = isReady && !(isSilent && served.has(endpoint.serviceId));
-        if (mayServe === endpoint.isReady) continue;
+        const { isAwaitingPorts: wasAwaiting = false, ...rest } = endpoint;
+        const isAwaiting = !isSilent && awaiting?.has(endpoint.taskId) === true;
+        if (mayServe === endpoint.isReady && isAwaiting === wasAwaiting) continue;
         if (!managers.has(key)) managers.set(key, endpoint);
-        put.push({ key, kind: "endpoint", body: { ...endpoint, isReady: mayServe } });
+        const body: EndpointEntry = {
+          ...rest,
+          isReady: mayServe,
+          ...(isAwaiting ? { isAwaitingPorts: true } : {}),
+        };
+        put.push({ key, kind: "endpoint", body });
       }
       return put;
     },

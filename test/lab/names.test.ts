@@ -108,7 +108,7 @@ describeLab("names across hosts", { hosts: 2, agents: true }, (made) => {
     const addresses = [await addressOf(1, "agent", "proxy"), await addressOf(2, "agent", "proxy")];
     await expectAddresses("tasks.agent", addresses);
     expect(await docker("service ls --filter name=agent --format {{.Replicas}}")).toBe("0/2");
-    await lab.host(2).docker("exec", await containerOf(2, "agent"), "touch", "/tmp/go");
+    await docker(`exec ${await containerOf(1, "agent")} touch /tmp/go`);
     const app = await containerOf(1, "shop_app");
     const requests = (count: number) =>
       docker(
@@ -117,5 +117,17 @@ describeLab("names across hosts", { hosts: 2, agents: true }, (made) => {
       );
     await waitFor("the listening task to get traffic", async () => (await requests(1)) === "ok");
     expect((await requests(10)).split("\n")).toHaveLength(10);
+  });
+
+  test("a task that its node restarts without a manager finds itself before it listens", async () => {
+    const agent = await containerOf(2, "agent");
+    const address = await addressOf(2, "agent", "proxy");
+    const inAgent = (script: string) => lab.host(2).docker("exec", agent, "sh", "-c", script);
+    await lab.host(1).killAgent("SIGKILL");
+    await lab.host(2).docker("kill", agent);
+    await waitFor("the restarted task to be listed", async () => {
+      const response = await inAgent("sleep 1; nslookup -type=a tasks.agent.");
+      return response.split("\n").includes(`Address: ${address}`);
+    });
   });
 });

@@ -21,8 +21,10 @@ function aTable(...endpoints: EndpointEntry[]) {
     entries.map((body) => ({ key: `endpoint/${body.taskId}`, kind: "endpoint" as const, body }));
   change(items(endpoints));
   return {
-    take: (nodeId: string, taskIds: string[] | "silent") =>
-      change(words.take(table, { nodeId, taskIds })),
+    take: (nodeId: string, taskIds: string[] | "silent", awaitingIds: string[] = []) =>
+      change(words.take(table, { nodeId, taskIds, awaitingIds })),
+    awaiting: () =>
+      [...table.endpoints.values()].flatMap((one) => (one.isAwaitingPorts ? [one.taskId] : [])),
     managersTell: (entry: EndpointEntry) => {
       const put = items([entry]);
       words.managersTold({ isComplete: false, put, removed: [] });
@@ -33,6 +35,17 @@ function aTable(...endpoints: EndpointEntry[]) {
       [...table.endpoints.values()].filter(({ isReady }) => isReady).map(({ taskId }) => taskId),
   };
 }
+
+test("a task that its node restarted is listed in DNS, and not balanced, until it listens", () => {
+  const table = aTable(endpoint("a1", "a"));
+  table.take("a", [], ["a1"]);
+  expect([table.ready(), table.awaiting()]).toEqual([[], ["a1"]]);
+  table.take("a", []);
+  expect([table.ready(), table.awaiting()]).toEqual([[], []]);
+  table.take("a", [], ["a1"]);
+  table.end();
+  expect([table.ready(), table.awaiting()]).toEqual([["a1"], []]);
+});
 
 test("a node's word stands for its own tasks until the managers are back", () => {
   const table = aTable(endpoint("a1", "a"), endpoint("a2", "a", false), endpoint("b1", "b"));
