@@ -23,6 +23,7 @@ const fileSchema = z.looseObject({
   dns: stringList,
   "dns-search": stringList,
   "dns-opts": stringList,
+  "resolv-conf": z.string().catch(""),
   "swarm-default-advertise-addr": z.string().catch(""),
   "default-network-opts": z
     .object({ overlay: z.record(z.string(), z.string()).default({}) })
@@ -34,6 +35,8 @@ export type EngineConfig = {
   /** The entry `overlay` of `default-network-opts`. */
   overlayOptions: Record<string, string>;
   dns: { servers: string[]; search: string[]; options: string[] };
+  /** The file that the engine reads in place of the host's resolv.conf. */
+  resolvConfPath?: string;
   /** The keys of UNUSED_NUMBERS that are set. */
   unused: string[];
 };
@@ -74,6 +77,7 @@ export function parseEngineConfig(args: readonly string[], fileText: string): En
     flagValues(args, "swarm-default-advertise-addr").at(-1) ?? file["swarm-default-advertise-addr"];
   return {
     ...(address === "" ? {} : { defaultAdvertiseAddr: address }),
+    ...(file["resolv-conf"] === "" ? {} : { resolvConfPath: file["resolv-conf"] }),
     overlayOptions,
     dns: {
       servers: [...flagValues(args, "dns").flatMap((value) => value.split(",")), ...file.dns],

@@ -7,15 +7,29 @@ const HOST_FILE = "/etc/resolv.conf";
 /** The engine reads this one instead if the host's file names only the stub of systemd-resolved. */
 const RESOLVED_FILE = "/run/systemd/resolve/resolv.conf";
 
-/** `servers` is empty unless dockerd has the setting `dns`: the host's servers are read by net/dns/upstream.ts. */
+/**
+ * `servers` is empty unless dockerd has the setting `dns` or `resolv-conf`: the host's servers are read by
+ * net/dns/upstream.ts.
+ */
 export function readEngineDns(engineSocket: string): EngineDns {
-  const host = readOrEmpty(HOST_FILE);
-  const isStub = Bun.deepEquals(linesOf(host, "nameserver"), [["127.0.0.53"]]);
-  return engineDns(readEngineConfig(engineSocket).dns, isStub ? readOrEmpty(RESOLVED_FILE) : host);
+  return resolveEngineDns(readEngineConfig(engineSocket), readOrEmpty);
+}
+
+/** Combines dockerd's settings with the resolv.conf that it reads. */
+export function resolveEngineDns(
+  { dns, resolvConfPath }: Pick<EngineConfig, "dns" | "resolvConfPath">,
+  read: (path: string) => string,
+): EngineDns {
+  const text = read(resolvConfPath ?? HOST_FILE);
+  const servers = linesOf(text, "nameserver").flat();
+  if (resolvConfPath !== undefined) {
+    return withDefaults(dns.servers.length > 0 ? dns : { ...dns, servers }, text);
+  }
+  return withDefaults(dns, servers.join() === "127.0.0.53" ? read(RESOLVED_FILE) : text);
 }
 
 /** Fills in search domains and options that dockerd does not set from the text of the host's resolv.conf. */
-export function engineDns({ servers, search, options }: EngineDns, resolvConf: string): EngineDns {
+function withDefaults({ servers, search, options }: EngineDns, resolvConf: string): EngineDns {
   // Source: resolv.conf(5). The last search line counts, and options add up.
   const domains = search.length > 0 ? search : (linesOf(resolvConf, "search").at(-1) ?? []);
   return {
