@@ -635,6 +635,15 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     stock: /PermissionDenied desc = network \w+ not manually attachable/,
     shoal: /network \w+ not manually attachable: create it with --attachable/,
   },
+  // ---- inside containers on two hosts ---------------------------------------------------------
+  {
+    reason:
+      "A task's full name resolves before the task is healthy: it names one task, so no client is sent there by accident",
+    name: /^across: /,
+    where: /^stdout$/,
+    stock: /^<sickname>: none$/,
+    shoal: /^<sickname>: task=sick$/,
+  },
 ];
 
 export function findAccepted(

@@ -116,6 +116,8 @@ const TASK_NAMES = [
   found("$peer", "probe tasks.probe $probe member-2", onWorker),
   found("$innerbox", "probe.across_closed", onWorker),
   who("$probe", "sick tasks.sick sick-host apart peer.across_small"),
+  setup("docker inspect -f '{{slice .Name 1}}' $sickbox", { save: "sickname", ...onWorker }),
+  who("$probe", "$sickname"),
   pointer("$peerip"),
 ];
 
