@@ -10,6 +10,8 @@ import { LONG_HANG_MS, run, tryRun } from "./lab/command.ts";
 const ROOT = join(import.meta.dir, "..");
 /** The first release: what every later version has to work beside, and whose files it has to open. */
 export const RELEASED_COMMIT = "d031ec8";
+/** Version 0.2.0. */
+export const LATEST_RELEASED_COMMIT = "d8459dd";
 
 const COMMIT_DIGITS = 12;
 

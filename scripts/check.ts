@@ -41,6 +41,7 @@ const LONE_LAB_FILES = ["lossless", "chaos", "upgrade", "engines"];
 const LONG_LAB_FILES = [
   "mesh",
   "differential",
+  "apps",
   "mesh-ipvs",
   "mesh-encryption",
   "faults",

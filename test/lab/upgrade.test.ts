@@ -3,7 +3,7 @@
  * upgrade/steps.ts for what must hold after each step.
  */
 import { beforeAll, expect, test } from "bun:test";
-import { buildCommit, commitObstacle, RELEASED_COMMIT } from "../../scripts/build-commit.ts";
+import { buildCommit, commitObstacle, LATEST_RELEASED_COMMIT, RELEASED_COMMIT } from "../../scripts/build-commit.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { describeLab } from "./lab.ts";
 import { SHORT_MOVES } from "./upgrade/cases.ts";
@@ -36,6 +36,22 @@ describeLab(
 
     test("the old version takes no part in a cluster of the new level, and says what to do", async () => {
       expect(problemsOf(await runRefusals(lab(), versions, say))).toEqual([]);
+    });
+  },
+);
+
+const latestObstacle = await commitObstacle(LATEST_RELEASED_COMMIT);
+describeLab(
+  "upgrade from the latest release",
+  { hosts: 3, ...(latestObstacle ? { obstacle: latestObstacle } : {}) },
+  (lab) => {
+    test("host by host, led by either version: no request lost, no container replaced", async () => {
+      const old = { name: LATEST_RELEASED_COMMIT, binary: await buildCommit(LATEST_RELEASED_COMMIT) };
+      const both = { old, new: { name: "today's", binary: DEFAULT_BINARY } };
+      const reports = await runMoves(lab(), both, SHORT_MOVES, say);
+      expect(problemsOf(reports)).toEqual([]);
+      expect(reports.length).toBe(SHORT_MOVES.length);
+      expect(Math.min(...reports.map(({ requests }) => requests))).toBeGreaterThan(0);
     });
   },
 );
