@@ -91,6 +91,7 @@ export function createLimits(
     if (!isLimited(caller)) return named;
     const choose: Choose = (...args) => {
       const [request] = args;
+      if (isAmbiguous(request.target)) return Promise.resolve(AMBIGUOUS_PATH);
       const needed = accessNeeded(request);
       if (!isAtLeast(caller.access, needed))
         return Promise.resolve(refuseRoute(caller, request, needed));
@@ -102,6 +103,22 @@ export function createLimits(
     };
     return { ...named, choose };
   };
+}
+
+const AMBIGUOUS_PATH: Refusal = {
+  status: 400,
+  message: "Invalid request path: it contains a backslash or an escaped slash. Use plain slashes",
+};
+
+/**
+ * Reports whether the servers behind the front could split the path differently from the role check, which would
+ * authorize one route and serve another. URL parsers read a backslash as a slash, and only some decode `%2F`.
+ */
+function isAmbiguous(target: string): boolean {
+  const [path = ""] = target.split("?");
+  // Image names contain slashes, and these requests go to the engine, which decodes them as the role check does.
+  const isImageLookup = routedPath(target).startsWith("/distribution/");
+  return path.includes("\\") || (/%2f/i.test(path) && !isImageLookup);
 }
 
 /** The engine does not know the caller, so only registry lookups go to it unfiltered. */

@@ -5,6 +5,8 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text as readText } from "node:stream/consumers";
+import { connect } from "node:tls";
 import { startTlsFront } from "../../../agent/api/front-tls.ts";
 import { createReach } from "../../../agent/api/reach.ts";
 import { createVisits } from "../../../agent/api/visits.ts";
@@ -169,6 +171,13 @@ async function request(
   const [ca, cert, key] = ["ca", "cert", "key"].map((name) =>
     readFileSync(join(certs, `${name}.pem`), "utf8"),
   );
+  // fetch would turn a backslash into a slash.
+  if (path.includes("\\")) {
+    const socket = connect({ host: "127.0.0.1", port, ca, cert, key });
+    socket.write(`${method} ${path} HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n`);
+    const text = await readText(socket);
+    return { status: Number(text.split(" ")[1]), text };
+  }
   try {
     const response = await fetch(`https://127.0.0.1:${port}${path}`, {
       method,

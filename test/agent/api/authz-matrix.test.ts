@@ -299,3 +299,19 @@ test("the responses that are filtered do contain other stacks for an unscoped us
     expect(text.replaceAll("loner_net", ""), path).not.toMatch(FOREIGN);
   }
 });
+
+test.each([
+  "/v1.41/networks/..\\swarm",
+  "/v1.41/networks/..\\containers\\bystander\\json",
+  "/v1.41/containers/bystander%2F..%2F/json",
+  "/v1.41/containers/%2F/json",
+])("a limited user cannot reach another route through %s", async (path) => {
+  for (const { name } of USERS.filter(({ role }) => role !== "all")) {
+    const { status, text } = await authz.call(name, "GET", path);
+    expect([name, status, text]).toEqual([
+      name,
+      400,
+      expect.stringContaining("Invalid request path"),
+    ]);
+  }
+});
