@@ -10,6 +10,7 @@ import type { ApiContext } from "./context.ts";
 import { createNetworkIdTranslator, engineNetworkNames } from "./engine-networks.ts";
 import { type Filters, parseAnyFilters } from "../specs/filters.ts";
 import { passOn } from "./pass-on.ts";
+import { versionPrefix } from "./paths.ts";
 
 /** With `size=1` the engine measures each container's files. */
 const READ_TIMEOUT_MS = 600_000;
@@ -26,11 +27,11 @@ export function containerListRoutes(context: ApiContext): Hono {
       : passOn(c, response);
 
   app.get("/containers/:id/json", async (c) => {
-    const { pathname, search } = new URL(c.req.url);
-    return respond(c, await read(`${pathname}${search}`));
+    const { search } = new URL(c.req.url);
+    return respond(c, await read(`${versionPrefix(c.req.url)}${c.req.path}${search}`));
   });
   app.get("/containers/json", async (c) => {
-    const { pathname, searchParams } = new URL(c.req.url);
+    const { searchParams } = new URL(c.req.url);
     // What is no filter at all, the engine refuses in its own words.
     const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
     const isTask = wantedKind(filters);
@@ -42,7 +43,9 @@ export function containerListRoutes(context: ApiContext): Hono {
       known.set("network", await engineNetworkNames(context.engine, networks));
     }
     if (filters.size > 0) searchParams.set("filters", JSON.stringify(Object.fromEntries(known)));
-    const answer = await read(`${pathname}?${searchParams.toString()}`);
+    const answer = await read(
+      `${versionPrefix(c.req.url)}${c.req.path}?${searchParams.toString()}`,
+    );
     if (isTask !== false || answer.status !== 200) return respond(c, answer);
     const all = checkShape(JSON.parse(await translate(answer)), listSchema);
     return c.json(all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined));

@@ -1,10 +1,12 @@
 import type { Context } from "hono";
 import type { StatusCode } from "hono/utils/http-status";
 
-/** The engine's answer as ours: status, type and body. */
+/** The engine's answer as ours: status, type, redirect target and body. */
 export function passOn(c: Context, answer: Response): Response {
-  const type = answer.headers.get("content-type");
-  if (type !== null) c.header("content-type", type);
+  for (const name of ["content-type", "location"]) {
+    const value = answer.headers.get(name);
+    if (value !== null) c.header(name, value);
+  }
   // Whatever the engine has said is a status.
   return c.newResponse(answer.body, answer.status as StatusCode);
 }

@@ -15,7 +15,7 @@ import type { ApiPorts } from "../node/ports.ts";
 import { renderProblem } from "../specs/problem.ts";
 import { CALLER_HEADER, runForCaller } from "./caller.ts";
 import type { ApiContext } from "./context.ts";
-import { SLOTS_PATH, splitVersion, STACKS_PATH } from "./paths.ts";
+import { isContainerRead, SLOTS_PATH, splitVersion, STACKS_PATH } from "./paths.ts";
 import { checkVersion } from "./version.ts";
 
 /** A spec that the managers can store has 4 MiB at most. */
@@ -62,7 +62,9 @@ export function createRouted({ ports, engine }: ApiContext, addRoutes: (app: Hon
       c.header("Docker-Experimental", String(known.Experimental ?? false));
     }
     c.header("Ostype", "linux");
-    if (version !== undefined && known && !path.startsWith("/shoal/")) {
+    // The engine answers these, and may support older versions than the cluster's routes do.
+    const isEngines = isContainerRead(c.req.method, c.req.url) || path === "/volumes/create";
+    if (version !== undefined && known && !path.startsWith("/shoal/") && !isEngines) {
       checkVersion(version, known.ApiVersion);
     }
     const isRead = c.req.method === "GET" || c.req.method === "HEAD";

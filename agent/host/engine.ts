@@ -56,6 +56,8 @@ export function createEngine(socketPath: string, nowMs: () => UnixMs): Engine {
       const prefix = NAMES_VERSION.test(path) ? "" : await apiPrefix(socketPath);
       return await fetch(`http://engine${prefix}${path}`, {
         unix: socketPath,
+        // Bun would follow a redirect over TCP, to a host named "engine".
+        redirect: "manual",
         method: options.method ?? "GET",
         headers: options.headers ?? {},
         ...(options.body === undefined ? {} : { body: options.body }),

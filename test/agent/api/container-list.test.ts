@@ -46,3 +46,8 @@ test("only lists by tasks or networks need the agent", () => {
     isShoalPath("GET", "/containers/json?filters=%7B%22is-task%22%3A%5B%22true%22%5D%7D"),
   ).toBe(true);
 });
+
+test("the engine decides which API versions it lists containers for", async () => {
+  await lab.call("GET", "/v1.23/containers/json");
+  expect(lab.engine.requests.at(-1)).toStartWith("GET /v1.23/containers/json");
+});
