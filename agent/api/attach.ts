@@ -101,7 +101,7 @@ export function attachRoutes(context: ApiContext): Hono {
       throw new ClusterError("invalid-argument", error.message);
     }
     if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
-      return settled(context, ids, forward(context, c, text));
+      return settled(context, ids, forward(context, c, text), false);
     }
     const next = {
       ...body,
@@ -278,6 +278,7 @@ async function settled(
   context: ApiContext,
   ids: readonly string[],
   answer: Promise<Response>,
+  isAttached = true,
 ): Promise<Response> {
   let isMade = false;
   try {
@@ -285,7 +286,7 @@ async function settled(
   } finally {
     for (const id of ids) context.ports.attached(id, isMade);
   }
-  if (isMade) await context.ports.refreshContainerDns(ids.length > 0);
+  if (isMade) await context.ports.refreshContainerDns(isAttached);
   return answer;
 }
 

@@ -62,7 +62,7 @@ type Details = z.infer<typeof detailsSchema>;
 export type ContainerDns = {
   /**
    * Reads the engine's containers and updates the DNS thread. Never rejects: a failure is logged, and the next refresh
-   * repairs it. `isAttached`: a container may have joined an overlay network.
+   * repairs it. `isAttached`: a container on an overlay network may have joined or left a network.
    */
   refresh(isAttached?: boolean): Promise<void>;
   stop(): void;
@@ -138,13 +138,9 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
     const used = new Map<string, Details>();
     const inspect = async (container: Listed): Promise<Details | undefined> => {
       const key = JSON.stringify([container.Id, container.Names, networksOf(container)]);
-      let details = used.get(key) ?? inspected.get(key);
-      if (!details) {
-        const response = await engine.request(`/containers/${container.Id}/json`);
-        // Removed since it was listed.
-        if (response.status !== 200) return undefined;
-        details = checkShape(await response.json(), detailsSchema);
-      }
+      const details =
+        used.get(key) ?? inspected.get(key) ?? (await inspectIfPresent(engine, container.Id));
+      if (!details) return undefined;
       used.set(key, details);
       return details;
     };
@@ -202,6 +198,16 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
     inspected = used;
     return found;
   };
+}
+
+async function inspectIfPresent(engine: Engine, id: string): Promise<Details | undefined> {
+  try {
+    return checkShape(await engine.getJson(`/containers/${id}/json`), detailsSchema);
+  } catch (error) {
+    // Removed since it was listed.
+    if (error instanceof ClusterError && error.code === "docker") return undefined;
+    throw error;
+  }
 }
 
 function networksOf(container: Listed): string[] {

@@ -92,7 +92,12 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
         : upstream.ask({ query: bytes, transport, asker: source, chosen });
     if (isForEngine(asker, query.question.name, answer)) {
       counts.forwarded += 1;
-      return orFailure(query, transport, ask(engineResolver(asker)));
+      // The local container of that name may be stopped. The cluster's name then applies again.
+      const orCluster = (found: Uint8Array | undefined) =>
+        answer.type === "reply" && !isSuccess(found)
+          ? encodeAnswer(query, { ...answer, isAuthority: true }, transport)
+          : found;
+      return orFailure(query, transport, ask(engineResolver(asker)).then(orCluster));
     }
     if (answer.type === "reply") {
       return encodeAnswer(query, { ...answer, isAuthority: true }, transport);
@@ -104,7 +109,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
     const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
     return Promise.race([asked, late]).then((found) =>
-      found && ((found[3] ?? 0) & 0xf) === 0
+      isSuccess(found)
         ? found
         : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),
     );
@@ -249,6 +254,10 @@ function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: numbe
   }
 }
 const SEND_TRIES_MAX = 3;
+
+function isSuccess(answer: Uint8Array | undefined): answer is Uint8Array {
+  return answer !== undefined && ((answer[3] ?? 0) & 0xf) === 0;
+}
 
 function askerOf({ remoteAddress = "" }: Socket): string {
   return remoteAddress.replace(/^::ffff:/, "");

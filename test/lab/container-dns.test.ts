@@ -59,6 +59,17 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
   });
   const vip = (service: string) => vips.get(service) ?? "no VIP";
 
+  // First, while no other container of the node needs special handling.
+  test("an internal network hides outside names only while the container has no other network", async () => {
+    await docker(2, "run -d --init --name inner --network inside lab:latest");
+    expect([await resolve("inner", "vault"), await resolve("inner", "a.example")]).toEqual([
+      vip("vault"),
+      "",
+    ]);
+    await docker(2, "network connect project inner");
+    expect(await resolve("inner", "a.example")).toBe(HOST_RESOLVER);
+  });
+
   test("a running container resolves services after network connect, until it disconnects", async () => {
     await docker(2, "run -d --init --name late lab:latest");
     await docker(2, "network connect front late");
@@ -93,8 +104,8 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     await docker(2, "run -d --name own-db --network project --network-alias db lab:latest");
     const own = await addressOf("own-db", "project");
     expect([await resolve("app", "db"), await resolve("app", "own-db")]).toEqual([own, own]);
-    await docker(2, "rm -f own-db");
-    await waitFor("the service's name", async () => (await resolve("app", "db")) === vip("db"));
+    await docker(2, "stop own-db");
+    expect(await resolve("app", "db")).toBe(vip("db"));
   });
 
   test("it still resolves them after a restart of the agent and of itself", async () => {
@@ -126,16 +137,6 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     expect(await resolve("chosen", "web.example")).toBe(USER_RESOLVER);
     await docker(2, "run -d --init --name dots --network front --dns-option ndots:2 lab:latest");
     expect(await resolve("dots", "web")).toBe(vip("web"));
-  });
-
-  test("an internal network hides outside names only while the container has no other network", async () => {
-    await docker(2, "run -d --init --name inner --network inside lab:latest");
-    expect([await resolve("inner", "vault"), await resolve("inner", "a.example")]).toEqual([
-      vip("vault"),
-      "",
-    ]);
-    await docker(2, "network connect project inner");
-    expect(await resolve("inner", "a.example")).toBe(HOST_RESOLVER);
   });
 
   test("a task may use a DNS server on its own loopback", async () => {
@@ -193,6 +194,7 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     expect(await docker(2, "inspect --format", format, "chosen")).toBe(id);
     expect(await docker(1, "inspect --format", format, "beside")).toBe(id);
     expect(await docker(1, "container inspect --format", format, "hole.1")).toBe(id);
+    expect(await docker(2, "container inspect --format", format, "/chosen")).toBe(id);
     const curl = ["curl", "-s", "--unix-socket", "/run/shoal/docker.sock"];
     const listed = await lab.host(2).run([...curl, "http://docker/containers/json"]);
     expect(listed).toContain(`"NetworkID":"${id}"`);

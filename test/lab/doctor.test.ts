@@ -76,7 +76,8 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
   test("what is broken on hosts is named, with what to do", async () => {
     const drop = ["PREROUTING", "-p", "udp", "-j", "DROP", "--dport"];
     const tunnel = [...drop, "4789", "-s", lab.host(2).address];
-    const dns = [...drop, "53"];
+    // The host's own queries arrive on loopback with the port already redirected.
+    const dns = [...drop, "61053"];
     // The host's own questions take another way: only a container notices.
     const inside = [...drop, "53", "-i", "sh+"];
     await lab.host(1).run(["iptables", "-t", "raw", "-I", ...tunnel]);
