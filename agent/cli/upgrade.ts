@@ -18,6 +18,7 @@ import {
   sha256Of,
 } from "../upgrade/program.ts";
 import type { ApiClient } from "../client/api-client.ts";
+import type { Picture } from "../specs/picture.ts";
 import { print } from "./print.ts";
 import { table } from "./table.ts";
 
@@ -147,8 +148,11 @@ function chooseNodes(nodes: Node[], only: readonly string[] | undefined): Node[]
 
 async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Promise<Surveyed[]> {
   const architecture = architectureOf(program.bytes);
+  const withoutEngine = await nodesWithoutEngine(api, nodes);
   const look = async (node: Node): Promise<Surveyed> => {
     if (node.state === "down") return { ...node, obstacle: "it is down" };
+    // It would never become ready, and so would hold up the hosts after it.
+    if (withoutEngine.has(node.id)) return { ...node, obstacle: "its Docker Engine is down" };
     try {
       const report = await firstReport(calls, node);
       if (report.architecture === architecture) return { ...node, report };
@@ -178,6 +182,14 @@ async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Pr
     found.push(...(await Promise.all(nodes.slice(from, from + SURVEYS_AT_ONCE).map(look))));
   }
   return found;
+}
+
+/** Docker's API shows an engine outage only as the state `unknown`, which also covers an agent's restart. */
+async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promise<Set<string>> {
+  if (!nodes.some(({ state }) => state === "unknown")) return new Set();
+  const signal = AbortSignal.timeout(LIST_TIMEOUT_MS);
+  const overview = (await (await api.request("/shoal/v1/picture", { signal })).json()) as Picture;
+  return new Set(overview.nodes.flatMap(({ id, isEngineDown }) => (isEngineDown ? [id] : [])));
 }
 
 /** A host that is here, but cannot be reached, may just be restarting or changing its role. */

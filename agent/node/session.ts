@@ -40,6 +40,7 @@ const COMPLETE_TIMEOUT_MS = 60_000;
 /** How many notes may overtake the answer to session-open. */
 const EARLY_NOTES_MAX = 64;
 const ANOTHER_LEADS = "another manager leads now";
+const DESCRIPTION_CHANGED = "this node's description has changed";
 
 export type SessionState = "connected" | "disconnected";
 
@@ -118,6 +119,7 @@ export function startSession(ports: SessionPorts): Session {
   let dialed: RpcConnection | undefined;
   /** Word of a leader that no attempt has followed yet. */
   let hinted: ManagerAddress | undefined;
+  let descriptionChanges = 0;
   const holding = createHeldSet();
   const managers = createKnownManagers(ports);
   const state = createStateTeller(ports);
@@ -137,6 +139,7 @@ export function startSession(ports: SessionPorts): Session {
   // ---- one session --------------------------------------------------------------------------------
 
   const runSession = async (target: ManagerAddress): Promise<SessionEnd> => {
+    const changesSeen = descriptionChanges;
     const description = await ports.description();
     outOfReach.add(target.addr);
     const connection = await ports.connect(target.addr);
@@ -208,6 +211,11 @@ export function startSession(ports: SessionPorts): Session {
     try {
       if (isClosed) {
         end("closed here");
+        return await ended.promise;
+      }
+      // Nothing else would correct it for as long as the session lasts.
+      if (descriptionChanges !== changesSeen) {
+        end(DESCRIPTION_CHANGED, target);
         return await ended.promise;
       }
       // Word that came while we dialed: an open session with another manager would be of no use.
@@ -365,7 +373,8 @@ export function startSession(ports: SessionPorts): Session {
       else wake?.();
     },
     descriptionChanged: () => {
-      if (current) current.end("this node's description has changed", current.manager);
+      descriptionChanges += 1;
+      if (current) current.end(DESCRIPTION_CHANGED, current.manager);
       // The attempt under way may have the old one.
       else dialed?.close();
     },

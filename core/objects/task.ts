@@ -134,6 +134,11 @@ export function isTaskDead(state: TaskState): boolean {
   return TASK_STATE_ORDER[state] > TASK_STATE_ORDER.running;
 }
 
+/** Reports whether the task's process runs. During an engine outage, an exited task is `running` for a while longer. */
+export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
+  return status.state === "running" && status.hasExited !== true;
+}
+
 export type TaskStatus = {
   state: TaskState;
   atMs: UnixMs;

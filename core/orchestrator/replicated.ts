@@ -16,7 +16,7 @@ import {
   TASKS_OF_SERVICE_MAX,
 } from "../objects/service.ts";
 import { isOrdered, isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Planner } from "../store/plan.ts";
 import { planMoves } from "./drain.ts";
@@ -114,7 +114,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
 
 function isServing(draft: PlanDraft, slot: Slot): boolean {
   return wantedIn(draft, slot).some(
-    ({ status, nodeId = "" }) => status.state === "running" && mayServe(draft.view.node(nodeId)),
+    (task) => isTaskAlive(task) && mayServe(draft.view.node(task.nodeId ?? "")),
   );
 }
 
@@ -123,7 +123,7 @@ function inKeepOrder(draft: PlanDraft, slots: readonly Slot[]): Slot[] {
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {
     const task = bestTask(draft, slot);
-    const serving = task === undefined ? 2 : task.status.state === "running" ? 0 : 1;
+    const serving = task === undefined ? 2 : isTaskAlive(task) ? 0 : 1;
     return { slot, serving, nodeId: task?.nodeId ?? "", nthOnNode: 0 };
   });
   rated.sort((a, b) => a.serving - b.serving || a.slot.number - b.slot.number);
@@ -139,5 +139,5 @@ function inKeepOrder(draft: PlanDraft, slots: readonly Slot[]): Slot[] {
 
 function bestTask(draft: PlanDraft, slot: Slot): Task | undefined {
   const wanted = wantedIn(draft, slot);
-  return wanted.find((task) => task.status.state === "running") ?? wanted.at(-1);
+  return wanted.find(isTaskAlive) ?? wanted.at(-1);
 }

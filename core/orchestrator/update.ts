@@ -22,6 +22,8 @@
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
 import type { UnixMs } from "../ids.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
+import type { NodeObject } from "../objects/node.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import {
   isUpdateActive,
@@ -30,7 +32,7 @@ import {
   type UpdateState,
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
-import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { isTaskAlive, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Moves } from "./drain.ts";
 import {
   endOfWait,
@@ -304,7 +306,7 @@ function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"
     hasNoPlace =
       order === "stop-first" && !isIdle && !taskStateAtLeast(best.status.state, "assigned");
     if (hasNoPlace) ended.push(best);
-    else if (isIdle || best.status.state === "running") ended.push(serving);
+    else if (isIdle || isTaskAlive(best)) ended.push(serving);
   }
   for (const task of ended) {
     if (!draft.endedIds.has(task.id)) updateTask(draft, task, { desiredState: "shutdown" });
@@ -318,7 +320,7 @@ function inKeepOrder(tasks: readonly Task[], isFirst: (task: Task) => boolean = 
   const rank = (task: Task) => {
     const { state } = task.status;
     if (isFirst(task)) return 3;
-    if (state === "running") return 2;
+    if (state === "running") return isTaskAlive(task) ? 2 : -1;
     return taskStateAtLeast(state, "ready") && !isTaskDead(state) ? 1 : 0;
   };
   return tasks.toSorted((a, b) => rank(b) - rank(a) || compareTasks(a, b));
@@ -474,12 +476,12 @@ function movedAtMs(view: ClusterView, task: Task): UnixMs {
   return Math.max(task.updatedAtMs, node?.updatedAtMs ?? 0);
 }
 
+/** Reports whether the task waits for a node whose state is about to be known. An engine outage can last for ever. */
 function isNodeUnknown(view: ClusterView, task: Task): boolean {
-  if (task.nodeId === undefined) {
-    return view.nodes().some((node) => node.status.state === "unknown");
-  }
-  const state = view.node(task.nodeId)?.status.state;
-  return state === "unknown" || state === "disconnected";
+  const isUnknown = (node: NodeObject) => node.status.state === "unknown" && !engineOutageOf(node);
+  if (task.nodeId === undefined) return view.nodes().some(isUnknown);
+  const node = view.node(task.nodeId);
+  return node !== undefined && (isUnknown(node) || node.status.state === "disconnected");
 }
 
 /** Pauses or rolls back, as the settings say and as it can; a failing rollback is only ever paused. */

@@ -62,16 +62,23 @@ export function wantedSlots(service: Service, tasks: readonly Task[]): Set<numbe
 }
 
 /** When the slots of a node that is down leave it, if ever. */
-function leaveAtMs(service: Service, node: NodeObject): UnixMs {
+function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
   // A node's last change while it is down is at the earliest its going down.
-  return node.updatedAtMs + replaceAfterMs(service.spec.Labels);
+  let sinceMs = node.updatedAtMs;
+  if (node.status.state !== "down") {
+    // A container can outlive its engine by hours, and that time is no outage of the service.
+    for (const task of view.tasksByNode(node.id)) {
+      if (task.serviceId === service.id) sinceMs = Math.max(sinceMs, task.updatedAtMs);
+    }
+  }
+  return sinceMs + replaceAfterMs(service.spec.Labels);
 }
 
 /** True once a node is nobody's home any more, of this service. */
 function isGivenUp(view: ClusterView, service: Service, nodeId: NodeId, nowMs: UnixMs): boolean {
   const node = view.node(nodeId);
   if (node === undefined) return true;
-  return isOutOfService(view, service, node) && nowMs >= leaveAtMs(service, node);
+  return isOutOfService(view, service, node) && nowMs >= leaveAtMs(view, service, node);
 }
 
 /** Returns true if the node is down, or if its engine is down and no container of the service can be running there. */
@@ -100,7 +107,7 @@ export function planHomes(draft: PlanDraft, service: Service, slots: readonly Sl
     slot.stateful = isHome ? { homeId } : {};
     const home = isHome ? view.node(homeId) : undefined;
     if (!home || !isOutOfService(view, service, home)) continue;
-    const untilMs = leaveAtMs(service, home);
+    const untilMs = leaveAtMs(view, service, home);
     if (Number.isFinite(untilMs)) wakeAt(draft, untilMs);
   }
   if (Object.keys(changed).length === 0) return;

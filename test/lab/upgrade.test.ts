@@ -3,7 +3,12 @@
  * upgrade/steps.ts for what must hold after each step.
  */
 import { beforeAll, expect, test } from "bun:test";
-import { buildCommit, commitObstacle, LATEST_RELEASED_COMMIT, RELEASED_COMMIT } from "../../scripts/build-commit.ts";
+import {
+  buildCommit,
+  commitObstacle,
+  LATEST_RELEASED_COMMIT,
+  RELEASED_COMMIT,
+} from "../../scripts/build-commit.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { describeLab } from "./lab.ts";
 import { SHORT_MOVES } from "./upgrade/cases.ts";
@@ -46,7 +51,10 @@ describeLab(
   { hosts: 3, ...(latestObstacle ? { obstacle: latestObstacle } : {}) },
   (lab) => {
     test("host by host, led by either version: no request lost, no container replaced", async () => {
-      const old = { name: LATEST_RELEASED_COMMIT, binary: await buildCommit(LATEST_RELEASED_COMMIT) };
+      const old = {
+        name: LATEST_RELEASED_COMMIT,
+        binary: await buildCommit(LATEST_RELEASED_COMMIT),
+      };
       const both = { old, new: { name: "today's", binary: DEFAULT_BINARY } };
       const reports = await runMoves(lab(), both, SHORT_MOVES, say);
       expect(problemsOf(reports)).toEqual([]);

@@ -435,6 +435,21 @@ describe("startSession()", () => {
     expect(agent.dialed).toEqual([one.addr, one.addr]);
   });
 
+  test("never opens a session with a description that changed while it dialed", async () => {
+    const leader = await startManager();
+    let dials = 0;
+    const agent: Agent = startAgent([leader], {
+      connect: async (addr) => {
+        const connection = await connectRpc({ addr, tls: worker, timeoutMs: HANG_MS });
+        dials += 1;
+        if (dials === 1) agent.descriptionChanged();
+        return connection;
+      },
+    });
+    await agent.waitConnected(HANG_MS);
+    expect([dials, leader.sessions.length]).toEqual([2, 1]);
+  });
+
   test("ends with close(), whatever it is doing", async () => {
     const leader = await startManager();
     const agent = startAgent([leader]);

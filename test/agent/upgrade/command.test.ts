@@ -31,6 +31,7 @@ const report = { version: "1", commit: "a", level: 2, sha256: "0", architecture,
 type Answer = [status: number, body: object];
 /** Of each node's program, one after the other; the last one stays. */
 let programs: Record<string, Answer[]> = {};
+let stateOfW2 = "down";
 
 const server = http.createServer((request, response) => {
   const answers: Record<string, object> = {
@@ -38,8 +39,9 @@ const server = http.createServer((request, response) => {
     "/nodes": [
       node("m1", "manager", leads),
       node("w1", "worker"),
-      node("w2", "worker", {}, "down"),
+      node("w2", "worker", {}, stateOfW2),
     ],
+    "/shoal/v1/picture": { nodes: [{ id: "w1" }, { id: "w2", isEngineDown: true }] },
     "/swarm": {},
   };
   const name = /^\/shoal\/v1\/nodes\/(\w+)\/program/.exec(request.url ?? "")?.[1] ?? "";
@@ -55,6 +57,7 @@ afterAll(() => {
   rmSync(dir, { recursive: true });
 });
 beforeEach(() => {
+  stateOfW2 = "down";
   programs = { m1: [[200, report]], w1: [[200, report]] };
 });
 
@@ -100,4 +103,11 @@ test("a host that refuses the new program ends the upgrade before those behind i
   expect(code).toBe(1);
   expect(stdout).toContain("w1: tries the new program");
   expect(stderr).toBe(`Stopped at w1: ${refused}. The hosts after it stay as they are\n`);
+});
+
+test("a host whose engine is down is left out", async () => {
+  stateOfW2 = "unknown";
+  programs["w2"] = [[200, report]];
+  const { stdout } = await upgrade("--dry-run");
+  expect(stdout).toContain("w2    worker         its Docker Engine is down");
 });

@@ -110,6 +110,46 @@ describe("a node whose engine is down", () => {
     expect([alive.nodesAfter(HOUR_MS), alive.desired()]).toEqual([["n1"], "running"]);
   });
 
+  test("counts replace-after from the container's exit, not from the start of the outage", () => {
+    const labels = { ...STATEFUL, "shoal.stateful.replace-after": "10m" };
+    const { cluster, nodesAfter } = withOutage({ replicas: 1, labels }, "running");
+    nodesAfter(HOUR_MS);
+    const atMs = START_MS + HOUR_MS;
+    set(cluster, "task", "old", { status: { state: "failed", atMs, message: "" } }, atMs);
+    const planUntil = (ms: number) => {
+      runToQuiet(cluster, { planners: PLANNERS, nowMs: atMs, untilMs: atMs + ms });
+      return cluster.view.services()[0]?.slots?.[1]?.nodeId;
+    };
+    expect(planUntil(599_000)).toBe("n1");
+    expect(planUntil(601_000)).toBe("n2");
+  });
+
+  test("keeps the replacement when a down node returns with an exited task", () => {
+    const { cluster, nodesAfter, desired } = withOutage({ replicas: 1 }, "running");
+    const { status } = cluster.view.node("n1") ?? aNode({ id: "n1" });
+    set(cluster, "node", "n1", { status: { ...status, state: "down" } }, START_MS);
+    expect(nodesAfter(60_000)).toContain("n2");
+    const exited = { state: "running" as const, atMs: START_MS, message: "", hasExited: true };
+    set(cluster, "task", "old", { status: exited }, START_MS + 60_000);
+    set(cluster, "node", "n1", { status }, START_MS + 60_000);
+    nodesAfter(61_000);
+    const kept = cluster.view.tasks().filter(({ desiredState }) => desiredState === "running");
+    expect([desired(), kept.map(({ nodeId }) => nodeId)]).toEqual(["shutdown", ["n2"]]);
+  });
+
+  test("does not suspend the progress deadline of an update", () => {
+    const { cluster, nodesAfter } = withOutage({ replicas: 1 }, "running", { nodeId: "n2" });
+    const [service] = cluster.view.services();
+    if (!service) throw new Error("The fixture has no service");
+    const { spec, specVersion } = service;
+    const Resources = { Reservations: { MemoryBytes: 2 ** 50 } };
+    const next = { ...spec, TaskTemplate: { ...spec.TaskTemplate, Resources } };
+    const update = { previousSpec: spec, specVersion: specVersion + 100, spec: next };
+    set(cluster, "service", service.id, update, START_MS);
+    nodesAfter(HOUR_MS);
+    expect(cluster.view.service(service.id)?.updateStatus?.state).toBe("paused");
+  });
+
   test("holds back the replacement of a task that must never run twice until it has exited", () => {
     const one = withOutage({ replicas: 1, labels: { "shoal.when-silent": "stop:1m" } }, "running");
     setAvailability(one.cluster, "n1", "drain", START_MS);
