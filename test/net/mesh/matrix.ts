@@ -599,7 +599,7 @@ export function describeMatrix(options: MatrixOptions): void {
       });
       // Its chains, and a jump per built-in chain of the table and in DOCKER-USER.
       if (isNft) expect(repairs["nft-table"]).toBe(1);
-      else expect(repairs["iptables-chains"]).toBe(isIpvs ? 4 : 5);
+      else expect(repairs["iptables-chains"]).toBe(5);
       if (isIpvs) expect(repairs["ipvs"]).toBeGreaterThan(10);
       expect(lab.outputs.at(-1)?.type).toBe("repaired");
       await expectAll([
