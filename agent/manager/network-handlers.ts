@@ -3,6 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { findForWorker, planAttachment } from "../../core/allocator/attachments.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
+import { ATTACHMENT_NAMES_LEVEL, requireLevel } from "../../core/store/levels.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import { createTurns } from "../host/turns.ts";
@@ -42,9 +43,11 @@ export function networkHandlers(options: {
     "attachment-names": async ({ attachments }, connection) => {
       callers.mustLead();
       const { id: nodeId } = await callers.node(connection);
-      const own = await manager.read((view) =>
-        attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId),
-      );
+      const own = await manager.read((view) => {
+        // The node repeats its report until the names arrive in its assignments.
+        requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of plain containers");
+        return attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId);
+      });
       const actions = own.map(
         ({ id, ...set }) => ({ type: "update", table: "attachment", id, set }) as const,
       );

@@ -11,7 +11,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | everything of the first release, whose managers know nothing of levels |
  * | 2 | 0.2.0 | levels themselves: managers below the cluster's level take no part; more than 4,095 nodes |
- * | 3 | unreleased | no new kind of state; every manager that can lead honours engine outages and `hasExited` |
+ * | 3 | unreleased | updates of attachments; every manager that can lead honours engine outages and `hasExited` |
  *
  * What two programs say to each other is by the peer's own level, which its hello tells, not by the cluster's.
  */
@@ -31,6 +31,8 @@ export const PARTS_LEVEL = 2;
 export const CLUSTER_KNOWS_HELD_LEVEL = 2;
 /** Nodes from this one on reach those beyond the marks (core/objects/node.ts, `isMarked`); others leave them out. */
 export const BEYOND_MARKS_LEVEL = 2;
+/** From this level on, nodes update the names of their attachments (agent/node/attachment-names.ts). */
+export const ATTACHMENT_NAMES_LEVEL = 3;
 /** The feature level of clusters and nodes that say none. */
 export const FIRST_LEVEL = 1;
 
