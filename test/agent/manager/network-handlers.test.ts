@@ -37,7 +37,11 @@ test("a container is told which network it joins: the node may have one of that 
   const given = await handlers.attach?.({ network: "net", name: "c1", aliases: [] }, connection);
   expect(given).toMatchObject({ networkName: "net", networkId: id, gateway: "10.9.0.1" });
   const names = { id: given?.id ?? "", name: "c2", hostnames: ["h"], isStopped: true };
-  await handlers["attachment-names"]?.({ attachments: [names] }, connection);
+  const report = async () => handlers["attachment-names"]?.({ attachments: [names] }, connection);
+  expect(await report().catch(String)).toContain("needs feature level 3");
+  const clusterId = rows.cluster()?.id ?? "";
+  applyOrThrow(rows, { type: "update", table: "cluster", id: clusterId, set: { level: 3 } });
+  await report();
   expect(rows.attachment(names.id)).toMatchObject(names);
   const stranger = { ...callers, node: async () => ({ id: "n2" }) } as unknown as Callers;
   const other = networkHandlers({ manager, callers: stranger, netDoctor: undefined, random });
