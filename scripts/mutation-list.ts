@@ -348,7 +348,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "silences",
     file: "core/orchestrator/update.ts",
-    find: '    if (state === "running") return 2;',
+    find: '    if (state === "running") return isTaskAlive(task) ? 2 : -1;',
     replace: '    if (state === "running") return -1;',
   },
   {
