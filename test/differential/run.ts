@@ -223,12 +223,35 @@ async function list(side: Side, path: string): Promise<Listed[]> {
 export async function sweep(side: Side): Promise<void> {
   const remove = async (path: string) =>
     (await side.request(1, "DELETE", path, undefined, {}, promised(STEP_TIMEOUT_MS))).status < 300;
+  if (side.name === "stock") await awaitReaper(side);
   for (const kind of ["services", "secrets", "configs"]) {
     for (const { ID } of await list(side, `/${kind}`)) await remove(`/${kind}/${ID}`);
   }
   const custom = `/networks?filters=${encodeURIComponent('{"type":["custom"]}')}`;
   for (const { Id, Name } of await list(side, custom)) {
     if (Name !== "ingress" && Name !== "docker_gwbridge") await remove(`/networks/${Id}`);
+  }
+}
+
+const REAPER_WAIT_MS = 2_000;
+const REAPER_POLL_MS = 100;
+/** SwarmKit's reaper deletes a task in one of these states within 250 ms of its removal. */
+const REAPED_STATES = new Set(["new", "pending", "complete", "shutdown", "failed", "rejected"]);
+
+/**
+ * Waits until the reaper has deleted the tasks that a scale-down removed. Engine 20.10 panics if it deletes a task
+ * while the task's service is being removed (swarmkit, orchestrator.SetServiceTasksRemove).
+ */
+async function awaitReaper(side: Side): Promise<void> {
+  const services = new Set((await list(side, "/services")).map(({ ID }) => ID));
+  const isDue = (task: unknown) =>
+    services.has(String(at(task, "ServiceID"))) &&
+    at(task, "DesiredState") === "remove" &&
+    REAPED_STATES.has(String(at(at(task, "Status"), "State")));
+  const deadlineMs = performance.now() + promised(REAPER_WAIT_MS);
+  while (services.size > 0 && performance.now() < deadlineMs) {
+    if (!(await list(side, "/tasks")).some(isDue)) return;
+    await Bun.sleep(REAPER_POLL_MS);
   }
 }
 
