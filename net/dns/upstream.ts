@@ -71,27 +71,31 @@ const RESOLVED_STUBS = new Set(["127.0.0.53", "127.0.0.54"]);
 export function hostResolvers(
   paths: readonly string[] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"],
 ): () => Promise<Resolver[]> {
-  let known: Resolver[] = [];
+  // The promise is kept, so that queries which arrive during a reading wait for it.
+  let known = Promise.resolve<Resolver[]>([]);
   let readAtMs = Number.NEGATIVE_INFINITY;
-  return async () => {
-    if (performance.now() - readAtMs < RESOLV_CONF_AGE_MS) return known;
-    readAtMs = performance.now();
-    const stubs: string[] = [];
-    for (const path of paths) {
-      const text = await readFile(path, "utf8").catch(() => "");
-      const { remote, loopback } = parseResolvers(text);
-      stubs.push(...loopback);
-      if (remote.length === 0) {
-        // A resolver of the host's own has names that nobody else knows.
-        if (loopback.some((address) => !RESOLVED_STUBS.has(address))) break;
-        continue;
-      }
-      known = remote.slice(0, RESOLVERS_MAX).map((address) => ({ address, port: 53 }));
-      return known;
+  return () => {
+    if (performance.now() - readAtMs >= RESOLV_CONF_AGE_MS) {
+      readAtMs = performance.now();
+      known = readResolvers(paths);
     }
-    known = stubs.slice(0, RESOLVERS_MAX).map((address) => ({ address, port: 53 }));
     return known;
   };
+}
+
+async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
+  const resolversAt = (addresses: string[]) =>
+    addresses.slice(0, RESOLVERS_MAX).map((address) => ({ address, port: 53 }));
+  const stubs: string[] = [];
+  for (const path of paths) {
+    const text = await readFile(path, "utf8").catch(() => "");
+    const { remote, loopback } = parseResolvers(text);
+    if (remote.length > 0) return resolversAt(remote);
+    stubs.push(...loopback);
+    // A resolver of the host's own has names that nobody else knows.
+    if (loopback.some((address) => !RESOLVED_STUBS.has(address))) break;
+  }
+  return resolversAt(stubs);
 }
 
 /**

@@ -464,6 +464,10 @@ describe("the host's resolvers", () => {
     writeFileSync(real, "nameserver 192.0.2.1\n");
     expect(await hostResolvers([stub, real])()).toEqual([{ address: "192.0.2.1", port: 53 }]);
     expect(await hostResolvers([stub])()).toEqual([{ address: "127.0.0.53", port: 53 }]);
+    // A lookup sends two queries at once, and both need the first reading.
+    const resolvers = hostResolvers([real]);
+    const [first, second] = await Promise.all([resolvers(), resolvers()]);
+    expect(second).toEqual(first);
     // A resolver of the host's own, beside systemd's.
     writeFileSync(stub, "nameserver 127.0.0.1\n");
     expect(await hostResolvers([stub, real])()).toEqual([{ address: "127.0.0.1", port: 53 }]);
