@@ -103,3 +103,20 @@ export function createEngine(socketPath: string, nowMs: () => UnixMs): Engine {
     },
   };
 }
+
+/**
+ * Inspects a container. Returns undefined if the engine refuses, as it does for a removed container.
+ * @throws {ClusterError} unavailable when the engine cannot be reached.
+ */
+export async function inspectIfPresent<T>(
+  engine: Pick<Engine, "getJson">,
+  id: string,
+  schema: z.ZodType<T>,
+): Promise<T | undefined> {
+  try {
+    return checkShape(await engine.getJson(`/containers/${id}/json`), schema);
+  } catch (error) {
+    if (error instanceof ClusterError && error.code === "docker") return undefined;
+    throw error;
+  }
+}

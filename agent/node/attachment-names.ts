@@ -8,12 +8,11 @@
 import { isDeepStrictEqual } from "node:util";
 import { z } from "zod";
 import type { AssignmentsMessage, EndpointEntry } from "../../core/dispatcher/assignment.ts";
-import { ClusterError } from "../../core/errors.ts";
 import type { AttachmentNames } from "../../core/objects/attachment.ts";
 import { SHORT_ID_LENGTH } from "../../core/objects/task-hostnames.ts";
 import { ATTACHMENT_NAMES_MAX } from "../../net/rpc/schemas.ts";
 import { TASK_ID_LABEL } from "../host/engine-labels.ts";
-import type { Engine } from "../host/engine.ts";
+import { type Engine, inspectIfPresent } from "../host/engine.ts";
 import type { Logger } from "../host/logger.ts";
 import { checkShape } from "../host/shape.ts";
 
@@ -144,12 +143,9 @@ async function namesOf(
   engine: Options["engine"],
   id: string,
 ): Promise<Omit<AttachmentNames, "id"> | undefined> {
-  const details = await engine.getJson(`/containers/${id}/json`).catch((error: unknown) => {
-    if (error instanceof ClusterError && error.code === "docker") return undefined;
-    throw error;
-  });
-  if (details === undefined) return undefined;
-  const { Name, State, Config } = checkShape(details, detailsSchema);
+  const details = await inspectIfPresent(engine, id, detailsSchema);
+  if (!details) return undefined;
+  const { Name, State, Config } = details;
   const hostnames = new Set([id.slice(0, SHORT_ID_LENGTH), Config.Hostname]);
   return {
     name: Name.replace(/^\//, "").slice(0, NAME_LENGTH_MAX),

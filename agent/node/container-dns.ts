@@ -11,7 +11,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { parseIpv4 } from "../../core/ipv4.ts";
 import type { PlainContainer } from "../../net/dns/plain-containers.ts";
 import { NETWORK_ID_LABEL } from "../../net/mesh/plan/docker-network.ts";
-import type { Engine } from "../host/engine.ts";
+import { type Engine, inspectIfPresent } from "../host/engine.ts";
 import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../host/engine-labels.ts";
 import type { Logger } from "../host/logger.ts";
 import { checkShape } from "../host/shape.ts";
@@ -139,7 +139,9 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
     const inspect = async (container: Listed): Promise<Details | undefined> => {
       const key = JSON.stringify([container.Id, container.Names, networksOf(container)]);
       const details =
-        used.get(key) ?? inspected.get(key) ?? (await inspectIfPresent(engine, container.Id));
+        used.get(key) ??
+        inspected.get(key) ??
+        (await inspectIfPresent(engine, container.Id, detailsSchema));
       if (!details) return undefined;
       used.set(key, details);
       return details;
@@ -198,16 +200,6 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
     inspected = used;
     return found;
   };
-}
-
-async function inspectIfPresent(engine: Engine, id: string): Promise<Details | undefined> {
-  try {
-    return checkShape(await engine.getJson(`/containers/${id}/json`), detailsSchema);
-  } catch (error) {
-    // Removed since it was listed.
-    if (error instanceof ClusterError && error.code === "docker") return undefined;
-    throw error;
-  }
 }
 
 function networksOf(container: Listed): string[] {
