@@ -2,7 +2,6 @@
  * Sends a query from inside a container's network namespace, to a server on the container's loopback: the engine's
  * resolver, or a server of the user's. Each query has its own socket, since an open socket keeps a namespace alive.
  */
-import { dlopen, FFIType } from "bun:ffi";
 import { existsSync } from "node:fs";
 import { inNamespace } from "../mesh/kernel/netlink.ts";
 
@@ -23,12 +22,6 @@ export type ContainerQuery = {
 };
 /** Resolves to undefined if the container is not running or its server does not answer. */
 export type AskInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
-
-function loadLibc() {
-  const { i32 } = FFIType;
-  return dlopen("libc.so.6", { setns: { args: [i32, i32], returns: i32 } }).symbols;
-}
-let libc: ReturnType<typeof loadLibc> | undefined;
 
 /** Finds namespaces by asking the engine at `engineSocket`. */
 export function createContainerResolver(engineSocket: () => string | undefined): AskInContainer {
@@ -79,9 +72,7 @@ async function exchange(
   const opening: Promise<{ close(): void }>[] = [];
   try {
     // Bun creates the socket before the call returns, so the socket belongs to the container's namespace.
-    inNamespace((libc ??= loadLibc()).setns, namespace, () =>
-      opening.push(open(question, resolve)),
-    );
+    inNamespace(namespace, () => opening.push(open(question, resolve)));
     opening[0]?.catch(() => resolve(undefined));
     const answer = await promise;
     return answer && answer.length >= HEADER_BYTES ? answer : undefined;

@@ -157,14 +157,13 @@ export function startAnnouncer(namespacePath?: string): Announcer {
   const c = dlopen("libc.so.6", {
     socket: { args: [i32, i32, i32], returns: i32 },
     sendto: { args: [i32, pointer, u64, i32, pointer, FFIType.u32], returns: FFIType.i64 },
-    setns: { args: [i32, i32], returns: i32 },
     close: { args: [i32], returns: i32 },
   }).symbols;
   // Protocol 0: it receives nothing.
   const open = () => c.socket(AF_PACKET, SOCK_RAW_CLOEXEC, 0);
   let socket = -1;
   try {
-    socket = namespacePath === undefined ? open() : inNamespace(c.setns, namespacePath, open);
+    socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   } catch {
     // as if the socket was refused
   }

@@ -147,7 +147,7 @@ let libc: ReturnType<typeof loadLibc> | undefined;
 export function openNetlink(protocol: number, namespacePath?: string): NetlinkSocket {
   const c = (libc ??= loadLibc());
   const open = () => c.socket(AF_NETLINK, SOCK_RAW_CLOEXEC, protocol);
-  const socket = namespacePath === undefined ? open() : inNamespace(c.setns, namespacePath, open);
+  const socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   if (socket < 0) {
     throw new ClusterError("unavailable", "Cannot open a netlink socket: run as root");
   }
@@ -184,11 +184,8 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
  * A socket stays in the namespace in which it was made; this thread comes back at once.
  * @throws {ClusterError} unavailable when there is no way there.
  */
-export function inNamespace(
-  setns: (file: number, kind: number) => number,
-  path: string,
-  make: () => number,
-): number {
+export function inNamespace(path: string, make: () => number): number {
+  const { setns } = (libc ??= loadLibc());
   const home = openNamespace("/proc/thread-self/ns/net");
   try {
     const there = openNamespace(path);
