@@ -250,10 +250,10 @@ export function kernelRouting(run: RunCommand): Routing {
     },
     mendFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
       const accepts = [...backendRules, ...rules4];
-      const mended4 = await mendFilter((listing) => planFirewall(listing, dataPathPort, accepts));
-      const mended = mended4 + (await mendFirewall6(backendRules, hasIpv6));
+      const repairs4 = await mendFilter((listing) => planFirewall(listing, dataPathPort, accepts));
+      const repairs = repairs4 + (await mendFirewall6(backendRules, hasIpv6));
       const raw6 = hasIpv6 ? await mendRaw("ip6tables", planRaw) : 0;
-      return mended + (await mendRaw("iptables", planRaw)) + raw6;
+      return repairs + (await mendRaw("iptables", planRaw)) + raw6;
     },
     wipe: async (dataPathPort) => {
       const rules = parseRules(await read(["ip", "-j", "-4", "rule", "show"]));

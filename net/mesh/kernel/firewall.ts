@@ -121,8 +121,8 @@ function parseChains(text: string): { chains: Chains; policies: Map<string, stri
 }
 
 /**
- * The `iptables` commands that mend the filter table, given the
- * output of `iptables -w -S`. Empty when all is as it should be.
+ * Returns the `iptables` commands that repair the filter table, given the output of `iptables -w -S`. Returns none if
+ * the table is correct.
  */
 export function planFirewall(
   output: string,
