@@ -29,11 +29,13 @@ trap 'rm -rf "$place"' EXIT
 mkdir -p "$place"/apt/{lists/partial,cache/archives/partial,parts} "$place/root"
 
 # Where this machine has its packages from, whatever form its list of sources has.
+# shellcheck disable=SC2016 # apt expands $(REPO_URI).
 uri=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Component: main' | head -n 1)
 if [ -z "$uri" ]; then
   echo "engine: apt has no source of packages (component main) on this machine" >&2
   exit 1
 fi
+# shellcheck source=/dev/null
 . /etc/os-release
 keys=/usr/share/keyrings/${ID:-debian}-archive-keyring.gpg
 echo "deb [signed-by=$keys] $uri $suite main" > "$place/apt/sources.list"
@@ -52,7 +54,7 @@ apt-get "${apt[@]}" -o APT::Update::Error-Mode=any update
 packages=(docker.io containerd runc tini libc6 libsystemd0 libseccomp2 libcap2)
 # Parts of docker.io and tini in older releases.
 for package in docker-cli tini-static; do
-  if [ -n "$(apt-cache "${apt[@]}" madison $package)" ]; then packages+=($package); fi
+  if [ -n "$(apt-cache "${apt[@]}" madison $package)" ]; then packages+=("$package"); fi
 done
 (cd "$place/apt/cache" && apt-get "${apt[@]}" download "${packages[@]}")
 for package in "$place"/apt/cache/*.deb; do dpkg-deb -x "$package" "$place/root"; done

@@ -430,6 +430,7 @@ uninstall_all() {
   fi
   # Programs that came by "shoal upgrade" have twelve digits behind their name.
   four='[0-9a-f][0-9a-f][0-9a-f][0-9a-f]'
+  # shellcheck disable=SC2086 # $four is a glob.
   rm -f "$root$program".$four$four$four "$root$program".$four$four$four.part
   rm -f "$root$program" "$root$program.new" "$root$unit" "$root$unit.new" "$root$enabled"
   rm -f "$root$socket_unit" "$root$socket_enabled" "$root$networkd_settings"
@@ -495,6 +496,7 @@ show_leftovers() {
   left=$(docker -H unix:///run/docker.sock ps -aq --filter label=shoal.task.id 2>/dev/null || true)
   if [ -n "$left" ]; then
     echo "Containers of the cluster are still here; remove them with:"
+    # shellcheck disable=SC2086 # Word splitting joins the IDs into one line.
     echo "  docker -H unix:///run/docker.sock rm -f" $left
   fi
   if ip link show shmesh >/dev/null 2>&1; then

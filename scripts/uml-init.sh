@@ -20,5 +20,6 @@ for tool in iptables iptables-restore iptables-save ip6tables ip6tables-restore 
   ln -s /usr/sbin/xtables-legacy-multi /run/bin/$tool
 done
 export PATH=/run/bin:$PATH XTABLES_LOCKFILE=/run/xtables.lock TMPDIR=/run/tmp
+# shellcheck source=/dev/null
 . "$PAYLOAD" || true
 echo "UML DONE"
