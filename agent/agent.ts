@@ -4,33 +4,38 @@ import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../core/errors.ts";
 import type { BackendName } from "../net/mesh/backends/backend.ts";
 import { createFirstApp } from "./api/first-app.ts";
-import { startFront } from "./api/front.ts";
-import { type ApiListen, type ApiTlsFiles, apiListenOf, keepTlsFront } from "./api/front-tls.ts";
+import { startFront } from "./api/proxy/listener.ts";
+import {
+  type ApiListen,
+  type ApiTlsFiles,
+  apiListenOf,
+  keepTlsFront,
+} from "./api/authz/tls-listener.ts";
 import { serveApp } from "./api/inner-server.ts";
-import { createReach } from "./api/reach.ts";
-import { createLineServer } from "./api/serve-line.ts";
+import { createReach } from "./api/remote/remote-containers.ts";
+import { createLineServer } from "./api/remote/serve-stream.ts";
 import { serveStreams } from "./api/stream-server.ts";
-import { createVisits, nameOfClient } from "./api/visits.ts";
+import { createVisits, nameOfClient } from "./api/remote/audit.ts";
 import {
   createFormation,
   type Formation,
   type FormationOptions,
   parsePeers,
   wasInCluster,
-} from "./formation/formation.ts";
-import type { FormRole } from "./formation/decide.ts";
-import { formKey } from "./formation/message.ts";
+} from "./bootstrap/bootstrap.ts";
+import type { FormRole } from "./bootstrap/decide.ts";
+import { formKey } from "./bootstrap/message.ts";
 import { createLogger, type Logger } from "./host/logger.ts";
 import { createNode } from "./node/node.ts";
 import { spawnWorker } from "./spawn-workers.ts";
 import { systemRandom } from "./host/random.ts";
 import { outliveAgent } from "./socket/held-socket.ts";
 import { guardHostSocket } from "./socket/take-host-socket.ts";
-import { keepReleasingProgramPages } from "./host/program-pages.ts";
+import { keepReleasingProgramPages } from "./host/binary-pages.ts";
 import { notifySystemd } from "./host/systemd.ts";
 import { VERSION } from "./host/version.ts";
 import { createHostUpgrade } from "./upgrade/host-upgrade.ts";
-import { reasonToStay } from "./upgrade/may-leave.ts";
+import { reasonToStay } from "./upgrade/quorum-check.ts";
 
 export type AgentOptions = {
   dataDir: string;

@@ -2,10 +2,10 @@
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
-import { addClientCommands } from "./cli/commands.ts";
+import { addClientCommands } from "./client/cli/commands.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
 import { forbidCoreDumps } from "./host/core-dumps.ts";
-import { startDnsEarly } from "./node/dns-thread.ts";
+import { startDnsEarly } from "./node/local/dns-thread.ts";
 import { spawnWorker } from "./spawn-workers.ts";
 import { VERSION } from "./host/version.ts";
 
@@ -23,7 +23,7 @@ program
       process.stdout.write(`${version}\n`);
       return;
     }
-    const { ownVersion } = await import("./upgrade/program.ts");
+    const { ownVersion } = await import("./upgrade/binary.ts");
     process.stdout.write(`${JSON.stringify(ownVersion())}\n`);
   });
 

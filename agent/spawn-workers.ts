@@ -20,5 +20,5 @@ const ENTRIES: Record<WorkerName, URL> = {
   mesh: new URL("./mesh-worker.ts", import.meta.url),
   dns: new URL("./dns-worker.ts", import.meta.url),
   compose: new URL("./compose-worker.ts", import.meta.url),
-  passage: new URL("./passage-worker.ts", import.meta.url),
+  passage: new URL("./nat-tunnel-worker.ts", import.meta.url),
 };

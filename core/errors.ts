@@ -1,6 +1,6 @@
 /**
  * Every refusal and failure that a caller may act on. `code` decides the HTTP status
- * (`agent/specs/problem.ts`), `retry` whether trying again can help.
+ * (`agent/specs/request/problem.ts`), `retry` whether trying again can help.
  */
 export type ErrorCode =
   | "invalid-argument"

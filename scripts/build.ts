@@ -11,7 +11,7 @@ import { $ } from "bun";
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { bundlePage } from "../agent/ui/bundle.ts";
+import { bundlePage } from "../agent/client/console/bundle.ts";
 
 const ROOT = join(import.meta.dir, "..");
 
@@ -24,7 +24,7 @@ export const ENTRY_POINTS = [
   "agent/mesh-worker.ts",
   "agent/dns-worker.ts",
   "agent/compose-worker.ts",
-  "agent/passage-worker.ts",
+  "agent/nat-tunnel-worker.ts",
 ];
 
 /** What takes the place of packages that only parts need which shoal never calls, or which Bun has itself. */

@@ -229,7 +229,7 @@ async function runTools(): Promise<void> {
   const tools: [string, string[]][] = [
     ["lint", [BUN, join(BIN, "oxlint"), "--type-aware"]],
     ["types", [BUN, join(BIN, "tsc"), "--noEmit"]],
-    ["types of the page", [BUN, join(BIN, "tsc"), "--noEmit", "-p", "agent/ui/page"]],
+    ["types of the page", [BUN, join(BIN, "tsc"), "--noEmit", "-p", "agent/client/console/page"]],
     ["format", [BUN, join(BIN, "biome"), ...biome]],
     ...(flags.quick ? [] : [["build dist/shoal", [BUN, "scripts/build.ts"]] as [string, string[]]]),
   ];

@@ -10,7 +10,7 @@ import {
   inspectPath,
   OPTION_LABEL_PREFIX,
   REFUSED_OPTIONS,
-} from "../agent/specs/container-options.ts";
+} from "../agent/specs/options/container-options.ts";
 
 const PAGE = join(import.meta.dir, "../agent/manual/options.md");
 const BEGIN = "<!-- options: made by scripts/options-table.ts -->";

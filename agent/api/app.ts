@@ -1,35 +1,35 @@
 /**
  * The cluster's part of the Docker API, and shoal's own. Calls that are not ours never come here
- * (front.ts sends them to the engine). Handlers parse, read a view or propose, and render; what is
+ * (proxy/listener.ts sends them to the engine). Handlers parse, read a view or propose, and render; what is
  * decided, apply and the planners decide.
  */
 import type { Hono } from "hono";
-import type { ApiPorts } from "../node/ports.ts";
-import { DATA_KINDS } from "../specs/data-spec.ts";
-import { attachRoutes } from "./attach.ts";
-import { containerListRoutes } from "./container-list.ts";
-import type { ApiContext } from "./context.ts";
-import { dataRoutes } from "./data-objects.ts";
-import { eventRoutes } from "./events.ts";
-import { infoRoutes } from "./info.ts";
-import { journalRoutes } from "./journal.ts";
-import { logRoutes } from "./logs.ts";
-import { networkRoutes } from "./networks.ts";
-import { nodeRoutes } from "./nodes.ts";
-import { ownResponses } from "./own-responses.ts";
-import { SLOTS_PATH, STACKS_PATH } from "./paths.ts";
-import { pictureRoutes } from "./picture.ts";
-import { programRoutes } from "./program.ts";
+import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import { DATA_KINDS } from "../specs/validate/data-spec.ts";
+import { attachRoutes } from "./routes/attach.ts";
+import { containerListRoutes } from "./routes/container-list.ts";
+import type { ApiContext } from "./routes/context.ts";
+import { dataRoutes } from "./routes/data-objects.ts";
+import { eventRoutes } from "./routes/events.ts";
+import { infoRoutes } from "./routes/info.ts";
+import { journalRoutes } from "./routes/event-log.ts";
+import { logRoutes } from "./routes/logs.ts";
+import { networkRoutes } from "./routes/networks.ts";
+import { nodeRoutes } from "./routes/nodes.ts";
+import { ownResponses } from "./routes/response-filter.ts";
+import { SLOTS_PATH, STACKS_PATH } from "./request/paths.ts";
+import { pictureRoutes } from "./routes/overview.ts";
+import { programRoutes } from "./remote/upgrade.ts";
 import { createContext, createRouted } from "./routed.ts";
-import { serviceRoutes } from "./services.ts";
-import { shoalRoutes } from "./shoal.ts";
-import { slotRoutes } from "./slots.ts";
-import { stackRoutes } from "./stacks.ts";
+import { serviceRoutes } from "./routes/services.ts";
+import { shoalRoutes } from "./routes/shoal.ts";
+import { slotRoutes } from "./routes/slots.ts";
+import { stackRoutes } from "./routes/stacks.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
-import { swarmRoutes } from "./swarm.ts";
-import { taskRoutes } from "./tasks.ts";
-import { useRoutes } from "./use.ts";
-import { volumeRoutes } from "./volumes.ts";
+import { swarmRoutes } from "./routes/swarm.ts";
+import { taskRoutes } from "./routes/tasks.ts";
+import { useRoutes } from "./routes/usage.ts";
+import { volumeRoutes } from "./routes/volumes.ts";
 
 /** All routes; test them with `app.request()`. */
 export function createApp(

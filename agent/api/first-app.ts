@@ -2,12 +2,12 @@
  * The API as an agent begins with it: the few routes that every host is asked for. All routes (app.ts) take some
  * megabytes, and are loaded with the first call of another one: most workers live without.
  */
-import type { ApiPorts } from "../node/ports.ts";
+import type { ApiPorts } from "../node/lifecycle/node-api.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
-import { infoRoutes } from "./info.ts";
-import { splitVersion } from "./paths.ts";
+import { infoRoutes } from "./routes/info.ts";
+import { splitVersion } from "./request/paths.ts";
 import { createContext, createRouted } from "./routed.ts";
-import { swarmRoutes } from "./swarm.ts";
+import { swarmRoutes } from "./routes/swarm.ts";
 
 export type App = { fetch(request: Request): Response | Promise<Response> };
 

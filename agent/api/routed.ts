@@ -9,14 +9,14 @@ import { AssertionError } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { createEngine, type EngineVersion } from "../host/engine.ts";
-import { createTurns } from "../host/turns.ts";
+import { createTurns } from "../host/serial-queue.ts";
 import { type ReadMark, runMayBeStale, STALE_HEADER, staleHeader } from "../manager/stale.ts";
-import type { ApiPorts } from "../node/ports.ts";
-import { renderProblem } from "../specs/problem.ts";
-import { CALLER_HEADER, runForCaller } from "./caller.ts";
-import type { ApiContext } from "./context.ts";
-import { isContainerRead, SLOTS_PATH, splitVersion, STACKS_PATH } from "./paths.ts";
-import { checkVersion } from "./version.ts";
+import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import { renderProblem } from "../specs/request/problem.ts";
+import { CALLER_HEADER, runForCaller } from "./request/caller.ts";
+import type { ApiContext } from "./routes/context.ts";
+import { isContainerRead, SLOTS_PATH, splitVersion, STACKS_PATH } from "./request/paths.ts";
+import { checkVersion } from "./request/version.ts";
 
 /** A spec that the managers can store has 4 MiB at most. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;

@@ -8,7 +8,7 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
-import { createAnswerReader } from "../api/answer-reader.ts";
+import { createAnswerReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../host/socket-peer.ts";
 
 /** `path`: of shoal's socket there; docker's usual one is the engine's, unless the host was installed otherwise. */

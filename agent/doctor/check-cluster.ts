@@ -8,12 +8,12 @@ import {
 import { describeOutage, engineOutageOf, outageRemedy } from "../../core/objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../../core/objects/node.ts";
 import { isJob, replicasOf } from "../../core/objects/service.ts";
-import { isAway } from "../../core/placement/away.ts";
+import { isAway } from "../../core/placement/disconnected-tasks.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 import type { NetFinding, NetNodeReport } from "../../net/rpc/methods.ts";
-import { nodeName } from "../specs/lookup.ts";
-import { partedNetworks } from "../specs/parted-networks.ts";
+import { nodeName } from "../specs/request/lookup.ts";
+import { partedNetworks } from "../specs/validate/partitioned-networks.ts";
 import { error, ok, warning } from "./report.ts";
 
 const POOL_WARNING = 0.8;

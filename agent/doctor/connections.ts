@@ -7,7 +7,7 @@ import { type Flow, kernelFlows } from "../../net/mesh/flows.ts";
 import { addressDigits } from "../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../net/mesh/plan/names.ts";
 import type { NodeConnections, PortConnections } from "../../net/rpc/methods.ts";
-import type { MeshTable } from "../../net/table/table.ts";
+import type { MeshTable } from "../../net/endpoints/table.ts";
 import { askNodes, type AskNodesPorts } from "../manager/ask-nodes.ts";
 
 /** How many lines a node gives: those with the most connections. */

@@ -9,10 +9,10 @@
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import type { MeshTable } from "../../net/table/table.ts";
+import type { MeshTable } from "../../net/endpoints/table.ts";
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
-import { findNode } from "../specs/lookup.ts";
+import { findNode } from "../specs/request/lookup.ts";
 import {
   checkClock,
   checkDataPath,

@@ -6,7 +6,7 @@
  * task may be gone before the table on disk says so.
  */
 import { randomUUID } from "node:crypto";
-import { emptyTable, type MeshTable } from "../../net/table/table.ts";
+import { emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 import { MESH_DEVICE } from "../../net/mesh/plan/names.ts";
 import { parseIpv4 } from "../../core/ipv4.ts";
 import type { Interface } from "../../net/mesh/kernel/observe.ts";

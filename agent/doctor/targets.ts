@@ -6,9 +6,9 @@ import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
 import { isMarked } from "../../core/objects/node.ts";
 import { bridgeName, encryptedProbeAddress } from "../../net/mesh/plan/names.ts";
-import { isReachedByPassage, isTranslatedBetween } from "../../net/mesh/plan/passage-plan.ts";
+import { isReachedByPassage, isTranslatedBetween } from "../../net/mesh/plan/nat-tunnel-plan.ts";
 import { publishAddressOf } from "../../net/mesh/plan/plan.ts";
-import type { MeshTable } from "../../net/table/table.ts";
+import type { MeshTable } from "../../net/endpoints/table.ts";
 import type {
   DnsTarget,
   EndpointTarget,

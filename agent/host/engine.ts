@@ -1,6 +1,6 @@
 /**
  * Calls to the local Docker Engine from our own handlers (what is only passed through does not come
- * here: front.ts). Keeps the engine's version for a short time, for every answer names it.
+ * here: proxy/listener.ts). Keeps the engine's version for a short time, for every answer names it.
  */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";

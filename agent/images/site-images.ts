@@ -9,7 +9,7 @@
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { within } from "../../net/rpc/within.ts";
+import { within } from "../../net/rpc/timeout.ts";
 import { LAYER_PORT } from "../../net/mesh/plan/names.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";

@@ -19,7 +19,7 @@ import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { createNodeEntry } from "./node-entry.ts";
 import { strangerError } from "./peer-admission.ts";
-import { reachJoiner } from "./reach-joiner.ts";
+import { reachJoiner } from "./probe-joiner.ts";
 
 /** Answers a host that forms a cluster by itself (formation/). */
 export type AnswerForming = (

@@ -16,7 +16,7 @@ import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { nodeName } from "../specs/lookup.ts";
+import { nodeName } from "../specs/request/lookup.ts";
 
 /** How many past events are kept. */
 export const PAST_EVENTS_MAX = 1_000;

@@ -1,6 +1,6 @@
 /**
  * Watches the free space below a manager's data directory, so that it stops while it still can. A
- * thread that finds the disk full in the middle of a write stands still (core/sqlite-room.ts), and the
+ * thread that finds the disk full in the middle of a write stands still (core/sqlite-disk-full.ts), and the
  * state is `critical` until it has written.
  *
  *   ok        everything
@@ -17,7 +17,7 @@
 import { randomBytes } from "node:crypto";
 import { existsSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { isOutOfRoom } from "../../core/sqlite-room.ts";
+import { isOutOfRoom } from "../../core/sqlite-disk-full.ts";
 
 const MIB = 1024 * 1024;
 export const LOW_BYTES = 64 * MIB;

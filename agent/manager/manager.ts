@@ -1,7 +1,7 @@
 /**
  * A manager's main thread: the consensus and state workers, and what is done over them. Proposals are proposer.ts's,
- * linearizable reads read-barrier.ts's, and who is heard standing.ts's. What others may ask of a manager by RPC is in
- * manager-handlers.ts; who becomes a manager, in role-manager.ts.
+ * linearizable reads read-barrier.ts's, and who is heard membership-status.ts's. What others may ask of a manager by
+ * RPC is in manager-handlers.ts; who becomes a manager, in role-manager.ts.
  */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -38,7 +38,7 @@ import { createPeerRoutes, type PeerRoutes } from "./peer-routes.ts";
 import { createProposer, type Leader, PROPOSE_TIMEOUT_MS } from "./proposer.ts";
 import { createReadBarrier } from "./read-barrier.ts";
 import type { Staleness } from "./stale.ts";
-import { createStanding, type Standing } from "./standing.ts";
+import { createStanding, type Standing } from "./membership-status.ts";
 
 /** How often the log tells of the same broken manager. */
 const FAULT_LOG_MS = 60_000;

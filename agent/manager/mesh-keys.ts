@@ -3,7 +3,7 @@
  * so. The bytes are made here, and sealed by the data keys before they are proposed.
  */
 import { planMeshKeys } from "../../core/encryption/mesh-keys.ts";
-import { withFreeTurn } from "../../core/encryption/turns.ts";
+import { withFreeTurn } from "../../core/encryption/key-epochs.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
 import type { MeshKey } from "../../core/objects/cluster.ts";

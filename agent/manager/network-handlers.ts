@@ -6,7 +6,7 @@ import type { Random } from "../../core/random.ts";
 import { ATTACHMENT_NAMES_LEVEL, requireLevel } from "../../core/store/levels.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import { createTurns } from "../host/turns.ts";
+import { createTurns } from "../host/serial-queue.ts";
 import type { Callers } from "./callers.ts";
 import { chooseFree } from "./choose-free.ts";
 import type { Manager } from "./manager.ts";

@@ -1,6 +1,6 @@
 /**
  * Who is heard by a manager's port, beyond what the certificate says: asked when a certified peer has said hello, and
- * before each of its requests and notes. Pure; server.ts asks, node/managing.ts says what is known.
+ * before each of its requests and notes. Pure; server.ts asks, lifecycle/managing.ts says what is known.
  *
  * What is applied here may be old, so only what is certain all the same refuses. Who is merely unknown, or a worker as
  * far as is known here, is judged behind a barrier by the handlers (memberCaller in manager-handlers.ts), and what

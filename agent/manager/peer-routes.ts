@@ -5,7 +5,7 @@
  * Peers are found by who they are when their address has changed: each is certified, so where its connection comes from
  * is where it is. That address is used in turn with the known one while the known one fails; the peer itself then makes
  * the new one known (raft-join). One that is in nothing that is known here is answered there, on the usual port: it may
- * lead a cluster whose managers have all changed since this one was last in it (core/raft/standing.ts, S5).
+ * lead a cluster whose managers have all changed since this one was last in it (core/raft/peer-filter.ts, S5).
  */
 import type { NodeId } from "../../core/ids.ts";
 import type {
@@ -16,7 +16,7 @@ import type {
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { DEFAULT_RPC_PORT } from "../host/address.ts";
 import type { WorkerClient } from "../host/worker-client.ts";
-import type { Standing } from "./standing.ts";
+import type { Standing } from "./membership-status.ts";
 
 export type PeerRoutes = {
   /** Tells the thread whom it reaches itself, when that has changed. */

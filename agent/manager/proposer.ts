@@ -25,13 +25,13 @@ import type {
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
-import { within } from "../../net/rpc/within.ts";
+import { within } from "../../net/rpc/timeout.ts";
 import { createRecent } from "../host/recent.ts";
 import type { WorkerClient } from "../host/worker-client.ts";
 import type { Applied, ExpectedOutcome } from "./applied.ts";
 import { type LeaderWatch, REFUSE_AFTER_MS } from "./leader-watch.ts";
 import type { ReadBarrier } from "./read-barrier.ts";
-import { NO_SPACE, type Standing } from "./standing.ts";
+import { NO_SPACE, type Standing } from "./membership-status.ts";
 
 /** How long a proposal may take, as stock Swarm's swarmRequestTimeout. */
 export const PROPOSE_TIMEOUT_MS = 20_000;

@@ -6,7 +6,7 @@ import { ClusterError, isSystemError } from "../../core/errors.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { Logger } from "../host/logger.ts";
 import type { AskManagers } from "./ask-managers.ts";
-import type { DataKeyKeeper } from "./data-key-keeper.ts";
+import type { DataKeyKeeper } from "./data-key-controller.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 

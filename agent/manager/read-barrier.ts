@@ -12,7 +12,7 @@ import type {
 import type { WorkerClient } from "../host/worker-client.ts";
 import type { Applied } from "./applied.ts";
 import { REFUSE_AFTER_MS, STALE_AFTER_MS } from "./leader-watch.ts";
-import type { Standing } from "./standing.ts";
+import type { Standing } from "./membership-status.ts";
 
 /** How long one ReadIndex round may take; a new leader is normally there in less than half of it. */
 const READ_TIMEOUT_MS = 10_000;

@@ -9,7 +9,7 @@ import { clusterLevel } from "../../core/store/levels.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcMethods, RpcNotes } from "../../net/rpc/methods.ts";
 import { noteToAll } from "../../net/rpc/relayed.ts";
-import { tickOfSession } from "../../net/rpc/silence.ts";
+import { tickOfSession } from "../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../host/logger.ts";

@@ -6,7 +6,7 @@ import { nodesInWave } from "../../core/dispatcher/absence.ts";
 import type { NodeState } from "../../core/objects/node.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import type { LocalNode } from "./ports.ts";
+import type { LocalNode } from "./lifecycle/node-api.ts";
 
 export type NodeMetrics = {
   version: string;

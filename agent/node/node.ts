@@ -1,9 +1,9 @@
 /**
  * This node's life in a cluster: which steps there are, and in which state each may be taken. What a step does is in a
- * file of its own: found.ts, join.ts, leave.ts, force.ts, go-on.ts; what happens without anybody asking in role.ts and
- * rebuilding.ts.
+ * file of its own: lifecycle/init.ts, lifecycle/join.ts, lifecycle/leave.ts, lifecycle/force.ts, lifecycle/resume.ts;
+ * what happens without anybody asking in lifecycle/role.ts and lifecycle/rebuilding.ts.
  *
- * 1. Nothing half made: a step that fails before its commit point undoes what it made (enter.ts).
+ * 1. Nothing half made: a step that fails before its commit point undoes what it made (lifecycle/enter.ts).
  * 2. The local parts (reconciler, mesh) run from their own journals from the first moment, whether or not a manager can
  *    be reached.
  * 3. What the node is follows what the managers say of it (`settings.role`), never a local wish.
@@ -20,21 +20,26 @@ import { loadIdentity, removeIdentity, saveIdentity } from "../host/identity.ts"
 import { waitForRoom } from "../manager/manager-disk.ts";
 import { logNodeStates } from "../manager/node-log.ts";
 import { LOCKED } from "../sealing/lock.ts";
-import { createApiPorts } from "./api-ports.ts";
-import { reasonToStop } from "./farewell.ts";
-import { goOn, stopLife } from "./go-on.ts";
-import { createHostPorts } from "./host-ports.ts";
-import { joinCluster } from "./join.ts";
-import { leaveCluster } from "./leave.ts";
-import { createLifeCore, type Life } from "./life.ts";
-import { endMembership } from "./member.ts";
-import { createNodeHost, type NodeHost, type NodeOptions, sessionOf } from "./node-host.ts";
-import { followAddress, withAddress } from "./own-address.ts";
-import type { ApiPorts, InitRequest } from "./ports.ts";
-import { ALREADY_IN_SWARM } from "./refusals.ts";
-import { managerOf, type Waiting } from "./state.ts";
-import { missingPart } from "./status.ts";
-import { sweepNode } from "./sweep.ts";
+import { createApiPorts } from "./api-deps.ts";
+import { reasonToStop } from "./session/shutdown-notice.ts";
+import { goOn, stopLife } from "./lifecycle/resume.ts";
+import { createHostPorts } from "./host-deps.ts";
+import { joinCluster } from "./lifecycle/join.ts";
+import { leaveCluster } from "./lifecycle/leave.ts";
+import { createLifeCore, type Life } from "./lifecycle/context.ts";
+import { endMembership } from "./lifecycle/member.ts";
+import {
+  createNodeHost,
+  type NodeHost,
+  type NodeOptions,
+  sessionOf,
+} from "./lifecycle/node-host.ts";
+import { followAddress, withAddress } from "./lifecycle/own-address.ts";
+import type { ApiPorts, InitRequest } from "./lifecycle/node-api.ts";
+import { ALREADY_IN_SWARM } from "./lifecycle/errors.ts";
+import { managerOf, type Waiting } from "./lifecycle/state.ts";
+import { missingPart } from "./lifecycle/status.ts";
+import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
   api: ApiPorts;
@@ -79,7 +84,7 @@ export function createNode(options: NodeOptions): Node {
     join: (request) => enter(() => joinCluster(life, host, request)),
     restore: (request) =>
       enter(async () => {
-        const { restoreFromBackup } = await import("./found.ts");
+        const { restoreFromBackup } = await import("./lifecycle/init.ts");
         return restoreFromBackup(life, host, request);
       }),
     leave: ({ force }) =>
@@ -118,7 +123,7 @@ async function init(life: Life, host: NodeHost, request: InitRequest): Promise<s
   const { state } = life.now;
   if (state.type === "out") {
     if (!request.ForceNewCluster) {
-      const { initCluster } = await import("./found.ts");
+      const { initCluster } = await import("./lifecycle/init.ts");
       return initCluster(life, host, request);
     }
     throw new ClusterError(
@@ -127,7 +132,7 @@ async function init(life: Life, host: NodeHost, request: InitRequest): Promise<s
     );
   }
   if (request.ForceNewCluster && state.type === "member") {
-    const { forceDamaged, forceNewCluster } = await import("./force.ts");
+    const { forceDamaged, forceNewCluster } = await import("./lifecycle/force.ts");
     const { duty } = state;
     if (duty.type === "manager") return forceNewCluster(life, state, duty.parts, request);
     if (duty.type === "rebuilding") return forceDamaged(life, host, state, request);

@@ -32,9 +32,9 @@ import {
 import { CLUSTER_ID_LABEL, TASK_ID_LABEL, TASK_NAME_LABEL } from "../host/engine-labels.ts";
 import { type ApiSockets, shareApiSocket } from "./api-socket.ts";
 import { type EngineIsolation, fileMounts, withHostOwner } from "./file-mounts.ts";
-import { applyContainerOptions, requireEngine } from "../specs/container-options.ts";
+import { applyContainerOptions, requireEngine } from "../specs/options/container-options.ts";
 import type { EngineDns } from "../host/engine-dns.ts";
-import { RESOLV_CONF } from "../specs/resolv-conf.ts";
+import { RESOLV_CONF } from "../specs/render/resolv-conf.ts";
 import { taskDns } from "./task-dns.ts";
 import {
   expandTemplate,

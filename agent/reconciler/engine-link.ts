@@ -8,7 +8,7 @@ import { nodeDescription } from "./description.ts";
 import type { Docker, EngineInfo } from "./docker.ts";
 import { startEngineHealth } from "./engine-health.ts";
 import type { ExecuteInput } from "./execute.ts";
-import type { Journal } from "./journal.ts";
+import type { Journal } from "./local-store.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";

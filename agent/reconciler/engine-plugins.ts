@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { apiPrefix } from "../host/engine-api.ts";
 import { type FailedLine, failureIn } from "./pull-progress.ts";
 import type { EnginePlugin, Plugins, Privilege } from "./plugins.ts";
-import { canonicalRegistryAuth } from "../specs/registry-auth.ts";
+import { canonicalRegistryAuth } from "../specs/request/registry-auth.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
 /** How long a pull may take; the registry may be slow, and there is no progress to follow without reading it all. */

@@ -36,7 +36,7 @@ export type PlanInput = {
   nowMs: UnixMs;
   /** By how much that is ahead of the cluster's time. */
   aheadMs?: number | undefined;
-  /** From when on this node does without managers (alone.ts); absent while they are in reach. */
+  /** From when on this node does without managers (offline-mode.ts); absent while they are in reach. */
   aloneFromMs?: UnixMs | undefined;
   /** Since when none is in reach. */
   lostAtMs?: UnixMs | undefined;

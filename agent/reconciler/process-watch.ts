@@ -11,7 +11,7 @@ import type { Observed } from "./observed.ts";
 import { stepWithoutEngine } from "./step-without-engine.ts";
 import type { TaskRecords } from "./task-records.ts";
 import { currentRecord, type TaskRecord } from "./task-step.ts";
-import type { WantedSet } from "./wanted-set.ts";
+import type { WantedSet } from "./desired-set.ts";
 
 const PERIOD_MS = 400;
 

@@ -25,7 +25,7 @@ export type ReconcilerInput =
   | { type: "assignments"; isComplete: boolean; put: AssignmentItem[]; removed: string[] }
   /** Answer `{ type: "description", … }`: what the engine and machine are. Error: docker. */
   | { type: "describe" }
-  /** Answer `{ type: "use", … }`: what the host and its tasks use (../use). `past`: as startSampler has it. */
+  /** Answer `{ type: "use", … }`: what the host and its tasks use (../usage). `past`: as startSampler has it. */
   | { type: "use"; past?: string }
   /**
    * Answer `{ type: "kept", … }`: whether the network of this attachment, a user's container's, stays in the engine from

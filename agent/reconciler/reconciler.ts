@@ -11,7 +11,7 @@
  *     (process-watch.ts). The same holds for a single task whose container the engine does not report.
  * R4. Without the node's settings (cluster id) nothing is touched; without a complete set ever seen, nothing is
  *     removed.
- * R5. While no manager is in reach, tasks that end are started again here (start-again.ts): a site that has lost its
+ * R5. While no manager is in reach, tasks that end are started again here (local-restart.ts): a site that has lost its
  *     way to the managers, or power as well, keeps its services.
  */
 import { assert } from "../../core/assert.ts";
@@ -22,16 +22,16 @@ import type { NodeDescription } from "../../core/objects/node.ts";
 import type { Task } from "../../core/objects/task.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { createAlone } from "./alone.ts";
+import { createAlone } from "./offline-mode.ts";
 import { createEngineLink } from "./engine-link.ts";
 import { type ExecutePorts, executeStep } from "./execute.ts";
-import { createHostEnds } from "./host-end.ts";
-import type { Journal } from "./journal.ts";
+import { createHostEnds } from "./reboot-detection.ts";
+import type { Journal } from "./local-store.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
-import type { Running } from "../use/sampler.ts";
+import type { Running } from "../usage/sampler.ts";
 import { createFetchNotice } from "./fetch-notice.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
-import { createLook, RESYNC_PERIOD_MS } from "./look.ts";
+import { createLook, RESYNC_PERIOD_MS } from "./engine-snapshot.ts";
 import { createNetworkChanges } from "./network-changes.ts";
 import { dockerNetworkName } from "./networks.ts";
 import { createObserver } from "./observe.ts";
@@ -43,7 +43,7 @@ import { awaitedServices, type TaskElsewhere } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createTaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskRecord, TaskStep } from "./task-step.ts";
-import { createWantedSet } from "./wanted-set.ts";
+import { createWantedSet } from "./desired-set.ts";
 
 export type ReconcilerPorts = ExecutePorts & {
   /** Where the programs beside this process listen; `undefined` when it cannot be known. */

@@ -1,7 +1,7 @@
 /** The resolver settings of a task's container. Pure. */
 import type { EngineDns } from "../host/engine-dns.ts";
 import { ENGINE_RESOLVER } from "../../net/dns/resolv-conf-redirect.ts";
-import { isNdotsOption, resolvConf } from "../specs/resolv-conf.ts";
+import { isNdotsOption, resolvConf } from "../specs/render/resolv-conf.ts";
 
 /** The C libraries' default. It stands in for an empty list, which the engine would fill with the host's options. */
 const NEUTRAL_OPTION = "attempts:2";

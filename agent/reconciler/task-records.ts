@@ -3,9 +3,9 @@
  * each task the latest only, since states passed through within a moment are of no use to them.
  */
 import type { TaskStatus } from "../../core/objects/task.ts";
-import type { Journal } from "./journal.ts";
+import type { Journal } from "./local-store.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
-import { toldStatus } from "./start-again.ts";
+import { toldStatus } from "./local-restart.ts";
 import type { TaskRecord } from "./task-step.ts";
 
 /** The time between two reports; the first one after a pause leaves at once, with what its pass has found. */

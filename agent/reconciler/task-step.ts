@@ -1,11 +1,11 @@
 /**
- * One transition of one task: (task, what was reported so far, its container as observed, the last
- * attempt) → the next step. Level-based: nothing depends on how the situation came about.
+ * One transition of one task: (task, what was reported so far, its container as observed, the last attempt) → the next
+ * step. Level-based: nothing depends on how the situation came about.
  *
  * Invariants:
  * T1. A status only moves forward, and a dead status is final as long as managers are in reach.
- * T2. A task's container is started once: one that has exited is not started again but by start-again.ts, which does so
- *     while no manager is in reach. One that is removed before its start is made again.
+ * T2. A task's container is started once: one that has exited is not started again but by local-restart.ts, which does
+ * so while no manager is in reach. One that is removed before its start is made again.
  * T3. Until a task's key is gone its container is kept, dead or not (logs, history).
  * T4. A dead or unwanted task has no running container: it is stopped with its grace time.
  * T5. An error before STARTING rejects the task, one from STARTING on fails it.
@@ -28,7 +28,7 @@ import { reportsHostname } from "../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { ContainerProcess } from "./liveness-probes.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { isToStart, runOver, startAgain, type StartsAgain } from "./start-again.ts";
+import { isToStart, runOver, startAgain, type StartsAgain } from "./local-restart.ts";
 
 /** Steps that change the engine; each is found done by observing, never by its answer. */
 export type EngineStep =
@@ -106,7 +106,7 @@ export type TaskSituation = {
   record?: TaskRecord | undefined;
   container?: ObservedContainer | undefined;
   attempt?: Attempt | undefined;
-  /** From when on this node does without managers (alone.ts); absent while they are in reach. */
+  /** From when on this node does without managers (offline-mode.ts); absent while they are in reach. */
   aloneFromMs?: UnixMs | undefined;
   /** When it is to stop, as its service wants it of a node that no manager hears (core/objects/when-silent.ts). */
   stopAtMs?: UnixMs | undefined;

@@ -8,9 +8,9 @@ import { readEngineConfig } from "../host/engine-config.ts";
 import { apiSocketsOf } from "./api-socket.ts";
 import { createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
-import { isFirstSinceBoot } from "./host-end.ts";
+import { isFirstSinceBoot } from "./reboot-detection.ts";
 import { createImages } from "./image.ts";
-import { openJournal } from "./journal.ts";
+import { openJournal } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
 import { readOpenPorts } from "./open-ports.ts";
@@ -19,9 +19,9 @@ import { type Reconciler, startReconciler } from "./reconciler.ts";
 import { createSiteSeeds } from "./site-seeds.ts";
 import { createTaskFiles } from "./task-files.ts";
 import { drainConnections } from "./tcp-drain.ts";
-import { containerCounters, readHierarchies } from "../use/control-groups.ts";
-import { hostCounters, spaceOf } from "../use/host-counters.ts";
-import { type Sampler, startSampler } from "../use/sampler.ts";
+import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
+import { hostCounters, spaceOf } from "../usage/host-counters.ts";
+import { type Sampler, startSampler } from "../usage/sampler.ts";
 
 /** Files of tasks live in memory below this; task ids are unique, so agents in a lab may share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";

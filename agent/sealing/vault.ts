@@ -3,7 +3,7 @@
  * the data of secrets and the credentials of registries are sealed before they are proposed, so that
  * raft.db, state.db, snapshots and what peers send each other hold them sealed; they are opened at two
  * places: on the leader's way to a node whose task needs them (`openAssignments`), and where an update is
- * compared with what there is (api/data-objects.ts).
+ * compared with what there is (routes/data-objects.ts).
  *
  * 1. A key is on disk before anything is sealed by it.
  * 2. Keys are never replaced, only added: what an older one has sealed can be opened. The newest seals, until the

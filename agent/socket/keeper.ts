@@ -1,16 +1,16 @@
 /**
  * `shoal keep-socket`: serves a socket that outlives the agent, and passes its clients on to whichever agent
- * runs (stand-in.ts). Started by a holder (holder.ts), which starts it again if it dies, and which ends with
+ * runs (fallback-proxy.ts). Started by a holder (holder.ts), which starts it again if it dies, and which ends with
  * it once nobody needs the socket.
  */
 import { writeFileSync } from "node:fs";
-import type { ContainerCall } from "../api/container-calls.ts";
-import { createFront } from "../api/front.ts";
+import type { ContainerCall } from "../api/remote/container-calls.ts";
+import { createFront } from "../api/proxy/listener.ts";
 import { createLogger } from "../host/logger.ts";
 import { isMounted, removeName } from "./file-id.ts";
 import { type HostSocket, keepHostSocket } from "./host-socket.ts";
 import { LISTENER_FD } from "./holder.ts";
-import { createStandIn } from "./stand-in.ts";
+import { createStandIn } from "./fallback-proxy.ts";
 
 const LOOK_PERIOD_MS = 5_000;
 const NEED_PERIOD_MS = 30_000;

@@ -32,15 +32,19 @@ import type { StoreAction } from "../../core/store/action.ts";
 import { parseIpv4Block } from "../../core/ipv4.ts";
 import { parseCidr6 } from "../../core/store/cidr6.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { alignKeys } from "../specs/align-keys.ts";
+import { alignKeys } from "../specs/request/align-keys.ts";
 import { checkShape } from "../host/shape.ts";
-import { networkRequestWarnings } from "../specs/network-warnings.ts";
-import { specWarnings } from "../specs/spec-warnings.ts";
-import { checkDataSpec, DATA_KINDS, type DataKind } from "../specs/data-spec.ts";
-import { withoutNulls } from "../specs/go-values.ts";
-import { nodeName } from "../specs/lookup.ts";
-import { withWords } from "../specs/render.ts";
-import { checkNetworkRequest, isClusterNetwork, planNetwork } from "../specs/network-plan.ts";
+import { networkRequestWarnings } from "../specs/validate/network-warnings.ts";
+import { specWarnings } from "../specs/validate/spec-warnings.ts";
+import { checkDataSpec, DATA_KINDS, type DataKind } from "../specs/validate/data-spec.ts";
+import { withoutNulls } from "../specs/request/go-values.ts";
+import { nodeName } from "../specs/request/lookup.ts";
+import { withWords } from "../specs/render/render.ts";
+import {
+  checkNetworkRequest,
+  isClusterNetwork,
+  planNetwork,
+} from "../specs/validate/network-plan.ts";
 import {
   createServiceAction,
   keptAuth,
@@ -49,20 +53,20 @@ import {
   sealedAuth,
   updateAction,
   withAuth,
-} from "../specs/service-change.ts";
+} from "../specs/validate/service-change.ts";
 import {
   dataSpecSchema,
   type NetworkCreate,
   networkCreateSchema,
   serviceSpecSchema,
-} from "../specs/spec-schema.ts";
+} from "../specs/request/spec-schema.ts";
 import {
   normaliseServiceSpec,
   resolveNetworks,
   validateName,
   validateServiceSpec,
-} from "../specs/validate.ts";
-import { resolveContainerOptions } from "../specs/container-options.ts";
+} from "../specs/validate/validate.ts";
+import { resolveContainerOptions } from "../specs/options/container-options.ts";
 import { openSecret, sealSecret, type Vault } from "../sealing/vault.ts";
 import { diffFields, type FieldChange } from "./diff.ts";
 import { portTakers, withoutGivenPorts } from "./port-moves.ts";

@@ -6,7 +6,7 @@ import { STACK_LABEL, type Stack } from "../../core/objects/stack.ts";
 import type { Task } from "../../core/objects/task.ts";
 import { diedByItself } from "../../core/placement/may-restart.ts";
 import { failedForGood, hasCompleted, serviceStatus } from "../../core/placement/service-status.ts";
-import { isAway } from "../../core/placement/away.ts";
+import { isAway } from "../../core/placement/disconnected-tasks.ts";
 import { compareTasks, isWanted } from "../../core/placement/slot.ts";
 import { UPDATE_IN_PROGRESS } from "../../core/orchestrator/update.ts";
 import { isTaskDirty } from "../../core/placement/task-dirty.ts";

@@ -4,7 +4,7 @@ import { open, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Logger } from "../host/logger.ts";
-import { createIntake, type Part } from "./intake.ts";
+import { createIntake, type Part } from "./staging.ts";
 import { applyPatch } from "./patch.ts";
 import {
   architectureOf,
@@ -16,7 +16,7 @@ import {
   type ProgramVersion,
   sha256Of,
   triedPath,
-} from "./program.ts";
+} from "./binary.ts";
 import {
   beginTrial,
   findTrial,

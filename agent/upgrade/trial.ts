@@ -11,7 +11,7 @@ import { z } from "zod";
 import { isSystemError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
-import { isSameFile, sweepTried, triedPath } from "./program.ts";
+import { isSameFile, sweepTried, triedPath } from "./binary.ts";
 
 /** How long the new program may take until it is well. With the old one's start it is less than two minutes. */
 export const TRIAL_MS = 80_000;

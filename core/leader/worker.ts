@@ -4,7 +4,7 @@
  *
  * An error here that no request waits for ends the thread, and with it the process: memory may then
  * be ahead of state.db, and a restart replays the log from what the file says. A full disk is none: the
- * thread stands still until there is room (sqlite-room.ts), reads of others go on.
+ * thread stands still until there is room (core/sqlite-disk-full.ts), reads of others go on.
  */
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
@@ -27,7 +27,7 @@ import type {
   StateToConsensus,
 } from "../threads/protocol.ts";
 import type { Random } from "../random.ts";
-import type { Room } from "../sqlite-room.ts";
+import type { Room } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
 import { serveWorker } from "../threads/worker-server.ts";
 import { CLEAR_ROWS, sealedRows } from "../store/sqlite-row-form.ts";

@@ -1,6 +1,6 @@
 /**
  * Options of a container that Docker's ServiceSpec has no word for, under the engine's own names and in
- * its own shapes. What each means, its label and its place: agent/specs/container-options.ts.
+ * its own shapes. What each means, its label and its place: agent/specs/options/container-options.ts.
  *
  * Source: Docker Engine API, HostConfig and ContainerConfig of POST /containers/create.
  */

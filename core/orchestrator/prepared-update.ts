@@ -18,7 +18,7 @@ import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
-import { isInOwnWay } from "../scheduler/own-way.ts";
+import { isInOwnWay } from "../scheduler/blocked-by-predecessor.ts";
 
 /** Whether a task of the service may go on until its successor is prepared. */
 export function canBeRelieved(draft: PlanDraft, service: Service): boolean {

@@ -22,7 +22,7 @@ import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import { staysWhenSilent } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/away.ts";
+import { isAway } from "../placement/disconnected-tasks.ts";
 import {
   closeDraft,
   openDraft,

@@ -16,7 +16,7 @@ import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { replacedAfterMs, staysWhenSilent } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/away.ts";
+import { isAway } from "../placement/disconnected-tasks.ts";
 import { isPutOut } from "./constraint-enforcer.ts";
 import type { Moves } from "./drain.ts";
 import { mayRestart } from "../placement/may-restart.ts";

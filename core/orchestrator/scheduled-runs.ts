@@ -19,7 +19,7 @@ import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/away.ts";
+import { isAway } from "../placement/disconnected-tasks.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import { closeDraft, openDraft, updateService, wakeAt } from "../placement/plan-draft.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../placement/service-status.ts";
@@ -72,8 +72,8 @@ function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
 }
 
 /**
- * Whether nodes that no manager reaches run it themselves (agent/reconciler/start-again.ts), and nobody else can. What
- * they tell when they are back counts as its last run.
+ * Whether nodes that no manager reaches run it themselves (agent/reconciler/local-restart.ts), and nobody else can.
+ * What they tell when they are back counts as its last run.
  */
 function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;

@@ -53,7 +53,7 @@ import {
   type Slot,
   wantedIn,
 } from "../placement/slot.ts";
-import { isInOwnWay } from "../scheduler/own-way.ts";
+import { isInOwnWay } from "../scheduler/blocked-by-predecessor.ts";
 import { isPreparedFor, relieve, servingUntilPrepared } from "./prepared-update.ts";
 import { rollbackObstacle } from "./rollback-obstacle.ts";
 import { waitOf } from "../placement/start-order.ts";
@@ -287,12 +287,13 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
 }
 
 /**
- * Ends the tasks that have been superseded within their slot. Of outdated ones a start-first update
- * keeps the one that serves: updates that follow each other closely would else leave one each, and
- * all of them would go on for as long as the newest spec cannot be placed.
+ * Ends the tasks that have been superseded within their slot. Of outdated ones a start-first update keeps the one that
+ * serves: updates that follow each other closely would else leave one each, and all of them would go on for as long as
+ * the newest spec cannot be placed.
  *
- * With stop-first an outdated task stands beside a new one only when it was away (away.ts): it too serves until the
- * new one runs. A new one that no node has taken goes instead, for it may be the old one that is in its way; true then.
+ * With stop-first an outdated task stands beside a new one only when it was away (placement/disconnected-tasks.ts): it
+ * too serves until the new one runs. A new one that no node has taken goes instead, for it may be the old one that is
+ * in its way; true then.
  */
 function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);

@@ -3,7 +3,7 @@ import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import { type GenericResource, readGenericResources } from "../objects/generic-resource.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objects/task.ts";
-import { isAway } from "./away.ts";
+import { isAway } from "./disconnected-tasks.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
@@ -16,7 +16,7 @@ export const FAILURES_MAX = 5;
 /** Amounts by kind: `nanoCpus`, `memoryBytes`, `generic/<Kind>`. */
 export type Amounts = ReadonlyMap<string, number>;
 
-/** What is kept free on a node for a slot whose home it is (kept-room.ts). */
+/** What is kept free on a node for a slot whose home it is (scheduler/reserved-capacity.ts). */
 export type KeptRoom = {
   serviceId: ServiceId;
   serviceName: string;

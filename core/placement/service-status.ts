@@ -3,7 +3,7 @@ import { mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
-import { isAway } from "./away.ts";
+import { isAway } from "./disconnected-tasks.ts";
 import { diedByItself, mayRestart } from "./may-restart.ts";
 import { nodeFit } from "./node-fit.ts";
 import { isWanted, lastIn, slotsOf } from "./slot.ts";

@@ -23,7 +23,7 @@ import {
 } from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
-import { isAway } from "./away.ts";
+import { isAway } from "./disconnected-tasks.ts";
 import { endOfWait, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
 /** Source: moby api/types/container, the grace of a container that has none of its own. */

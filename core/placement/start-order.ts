@@ -16,7 +16,7 @@ import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/serv
 import { type Dependency, dependenciesOf, misfitOf } from "../objects/start-order.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "./away.ts";
+import { isAway } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
 import { failedForGood, hasCompleted, serviceStatus } from "./service-status.ts";
 import { isWanted } from "./slot.ts";

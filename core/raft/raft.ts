@@ -4,7 +4,7 @@
  * so the same inputs always give the same duties.
  *
  * Its neighbours: log.ts knows the log, progress.ts one member's replication, quorum.ts counting,
- * membership.ts the rules of change, standing.ts who is heard, read-index.ts waiting reads. host.ts
+ * membership.ts the rules of change, peer-filter.ts who is heard, read-index.ts waiting reads. host.ts
  * carries out the duties, in order, for production and for the simulator alike.
  *
  * Invariants (cited below):
@@ -82,7 +82,7 @@ import {
   takeDueForwards,
   takeForward,
 } from "./read-index.ts";
-import { faultOf, hasJoined, isHeard, NOBODY_NAMED } from "./standing.ts";
+import { faultOf, hasJoined, isHeard, NOBODY_NAMED } from "./peer-filter.ts";
 
 /** Bytes that are proposed and not yet committed; more is refused as busy. */
 export const UNCOMMITTED_BYTES_MAX = 32 * 1024 * 1024;
@@ -212,7 +212,7 @@ export type Raft = {
   configuration: Configuration;
   configurationIndex: RaftIndex;
   voters: NodeId[];
-  /** See standing.ts. */
+  /** See peer-filter.ts. */
   named: NamedManagers;
 
   /** Ticks since the start; only differences matter. */

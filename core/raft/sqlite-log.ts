@@ -3,7 +3,7 @@
  * per batch of duties; what `persist` has returned from survives a power cut.
  *
  * Owns: the file, its format, and the proof that what is read is what was written (a CRC-32 per entry,
- * per snapshot piece, and over the state row) and all that was written (sqlite-witness.ts). Decides
+ * per snapshot piece, and over the state row) and all that was written (sqlite-durability-marker.ts). Decides
  * nothing about consensus.
  *
  * Invariants: (D1) entries are consecutive from base + 1; (D2) a snapshot named in the state row has
@@ -20,7 +20,7 @@
  * configurations and the state row do not. Checksums are over what is stored. What was written before there was a
  * sealer stays as it is until it is compacted away.
  *
- * A full disk makes the writer wait (sqlite-room.ts). The write-ahead log is made long in advance: an
+ * A full disk makes the writer wait (core/sqlite-disk-full.ts). The write-ahead log is made long in advance: an
  * fsync that need not write the file's new length takes half the time.
  */
 import { Database, SQLiteError } from "bun:sqlite";
@@ -43,7 +43,7 @@ import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
 import { migrate, type MigrationStep, readUserVersion } from "../sqlite-migrate.ts";
-import { isOutOfRoom, type Room, writeWithRoom } from "../sqlite-room.ts";
+import { isOutOfRoom, type Room, writeWithRoom } from "../sqlite-disk-full.ts";
 import type { RowSealer } from "../sqlite-seal.ts";
 import { crc32 } from "./checksum.ts";
 import { configurationOf, decodeConfiguration, encodeConfiguration } from "./configuration.ts";
@@ -58,7 +58,7 @@ import {
 } from "./messages.ts";
 import type { PersistBatch, StoredRaft } from "./raft.ts";
 import { inspectWal } from "./sqlite-wal.ts";
-import { openWitness, type Witness } from "./sqlite-witness.ts";
+import { openWitness, type Witness } from "./sqlite-durability-marker.ts";
 
 const FILE_NAME = "raft.db";
 const WITNESS_NAME = "witness";

@@ -6,7 +6,7 @@
  * cut off anywhere, its pages written in any order. Two cannot: the second begins when the first is on
  * disk. So a frame of this generation (its salts) that follows a commit behind the first bad frame
  * proves that what was synced has rotted. A bad last transaction proves nothing: see
- * sqlite-witness.ts for that one.
+ * sqlite-durability-marker.ts for that one.
  *
  * Source: https://www.sqlite.org/fileformat2.html#walformat
  */

@@ -24,7 +24,7 @@ import type {
   StateToConsensus,
 } from "../threads/protocol.ts";
 import type { Random } from "../random.ts";
-import type { Room } from "../sqlite-room.ts";
+import type { Room } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
 import { serveWorker, type WorkerServer } from "../threads/worker-server.ts";
 import { useNativeCrc32 } from "./checksum.ts";

@@ -5,7 +5,7 @@
  * goes to the best node that is left (spread.ts). Those of a service that waits for others get none
  * yet (start-order.ts). A task whose node is given (global services) is
  * only checked; so is the home of a stateful service's slot, where its room is kept free of others
- * (kept-room.ts). What cannot be placed stays pending with
+ * (reserved-capacity.ts). What cannot be placed stays pending with
  * the reason in `status.err`, written only when it changed. There is no rebalancing: a running task
  * never moves because of this planner.
  *
@@ -20,7 +20,7 @@ import { homeOf } from "../placement/stateful.ts";
 import type { Planner } from "../store/plan.ts";
 import { explain, type Filter, failedFilter, type Wish, wishOf } from "../placement/filters.ts";
 import { explainHome } from "./home.ts";
-import { observeRoom, openKeptRoom } from "./kept-room.ts";
+import { observeRoom, openKeptRoom } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, place } from "./spread.ts";
 

@@ -17,7 +17,7 @@ import type { ClusterView } from "../store/view.ts";
 import { attributeOf, type Constraint, satisfiesAll } from "../placement/constraint.ts";
 import { countBeside, FILTERS, type Filter, type Wish, wishOf } from "../placement/filters.ts";
 import { moveCommand } from "./home.ts";
-import { observeRoom, openKeptRoom } from "./kept-room.ts";
+import { observeRoom, openKeptRoom } from "./reserved-capacity.ts";
 import { capacityOf, hostPortsOf, type KeptRoom, type NodeInfo } from "../placement/node-info.ts";
 
 export type NodeReason = {

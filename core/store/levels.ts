@@ -2,7 +2,7 @@
  * Feature levels: what all managers of a cluster understand, as one number in the cluster object. Every
  * manager applies the same log, so a rule of `apply`, a table or a kind of action that some manager does not know
  * must not be used while that one may apply it. The leader raises the level once every manager can
- * (agent/manager/level-keeper.ts); it never falls.
+ * (agent/manager/level-controller.ts); it never falls.
  *
  * A new optional field of an object needs no level as long as no rule of `apply` reads it: every version keeps
  * fields that it does not know.
@@ -25,13 +25,13 @@ declare const SHOAL_LEVEL: number | undefined;
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
 /** Nodes from this one on take what all nodes have in steps (core/dispatcher/shared-table.ts). */
 export const STEPS_LEVEL = 2;
-/** Peers from this one on take large messages in parts (net/rpc/outgoing.ts). */
+/** Peers from this one on take large messages in parts (net/rpc/send-queue.ts). */
 export const PARTS_LEVEL = 2;
 /** In clusters from this one on a leader knows tasks that are held while another one of their slot is to go on. */
 export const CLUSTER_KNOWS_HELD_LEVEL = 2;
 /** Nodes from this one on reach those beyond the marks (core/objects/node.ts, `isMarked`); others leave them out. */
 export const BEYOND_MARKS_LEVEL = 2;
-/** From this level on, nodes update the names of their attachments (agent/node/attachment-names.ts). */
+/** From this level on, nodes update the names of their attachments (agent/node/local/attachment-names.ts). */
 export const ATTACHMENT_NAMES_LEVEL = 3;
 /** The feature level of clusters and nodes that say none. */
 export const FIRST_LEVEL = 1;

@@ -22,7 +22,7 @@ import { assert, unreachable } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
 import { otherFormat } from "../other-format.ts";
-import { type Room, writeWithRoom } from "../sqlite-room.ts";
+import { type Room, writeWithRoom } from "../sqlite-disk-full.ts";
 import { isSealedText } from "../sqlite-seal.ts";
 import type { Change, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";

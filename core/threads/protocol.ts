@@ -98,7 +98,7 @@ export type ConsensusInput =
   | { type: "lines"; settings: LineSettings }
   /**
    * Notification, before the first `peer-message` and whenever it changes: the managers that a leader has named, who
-   * are heard while this node's log is behind (raft/standing.ts).
+   * are heard while this node's log is behind (raft/peer-filter.ts).
    */
   | { type: "named"; managers: NamedManagers }
   /** Notification: the transport could not deliver to this peer (advisory). */

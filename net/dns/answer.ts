@@ -17,14 +17,14 @@
  */
 import { formatAddress6, parseAddress6, parseCidr6 } from "../../core/store/cidr6.ts";
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
-import { findNameOn, type FoundName } from "../table/name-lookup.ts";
+import { findNameOn, type FoundName } from "../endpoints/name-lookup.ts";
 import {
   type NameTable,
   type NetworkNames,
   networksOfTask,
   ownerOn,
   stackOfTask,
-} from "../table/name-table.ts";
+} from "../endpoints/name-table.ts";
 
 /** How long an answer may be kept by who asked. Lists of tasks change at any time; a service's address stays. */
 export const LIST_TTL_S = 3;

@@ -1,6 +1,11 @@
 /** Decides which servers get a query for a name that is not the cluster's. Pure. */
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
-import { type NameTable, nameserversOf, type NetworkNames, ownerOn } from "../table/name-table.ts";
+import {
+  type NameTable,
+  nameserversOf,
+  type NetworkNames,
+  ownerOn,
+} from "../endpoints/name-table.ts";
 import { type DnsAnswer, networksOfAsker } from "./answer.ts";
 import type { PlainContainer } from "./plain-containers.ts";
 import { ENGINE_RESOLVER } from "./resolv-conf-redirect.ts";

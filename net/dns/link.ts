@@ -3,7 +3,7 @@
  * can answer questions between two of them.
  */
 import type { MessagePort } from "node:worker_threads";
-import type { NameChange } from "../table/name-table.ts";
+import type { NameChange } from "../endpoints/name-table.ts";
 import type { DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 
 /** How many names go in one message: some 0.2 ms of work for the other end. */

@@ -1,7 +1,7 @@
 /**
  * The plain containers (not tasks) of this node that need more than the cluster's table says about them: those on
  * several overlay networks, and those whose engine resolver does not forward to this server. The main thread finds
- * them (agent/node/container-dns.ts). The list is kept on disk, because DNS is served before the engine is asked.
+ * them (agent/node/local/container-dns.ts). The list is kept on disk, because DNS is served before the engine is asked.
  */
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";

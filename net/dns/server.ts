@@ -8,7 +8,7 @@
  * messages are dropped and counted.
  */
 import { createServer, type Server, type Socket } from "node:net";
-import type { NameTable } from "../table/name-table.ts";
+import type { NameTable } from "../endpoints/name-table.ts";
 import { answerQuestion } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
 import { createContainerResolver } from "./container-resolver.ts";

@@ -2,7 +2,7 @@
  * The mesh of one node: keeps the table, and keeps the kernel and the DNS server as the table says.
  *
  * Owns: what a round does, and when one is due. Its parts have the order of rounds (`rounds.ts`), the kernel
- * (`kernel-keeper.ts`), the host's events (`host-watch.ts`), the file with the last table (`table-file.ts`).
+ * (`kernel-reconciler.ts`), the host's events (`host-watch.ts`), the file with the last table (`table-file.ts`).
  * Invariants: the kernel is only changed by a round; a round works from the newest table; a table without
  * this node's own entry changes nothing; nothing is removed from the kernel at the end.
  * Not here: what the kernel should hold (`plan.ts`), how it is told (`routing.ts`, the back-end).
@@ -10,10 +10,15 @@
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { NameService } from "../dns/link.ts";
-import { changeTable } from "../table/name-change.ts";
-import { createMoves, type Move } from "../table/moves.ts";
-import { createServingWords, type ServingWord } from "../table/serving.ts";
-import { type AssignmentsChange, loadTable, type MeshTable, removeTable } from "../table/table.ts";
+import { changeTable } from "../endpoints/name-change.ts";
+import { createMoves, type Move } from "../endpoints/moves.ts";
+import { createServingWords, type ServingWord } from "../endpoints/serving.ts";
+import {
+  type AssignmentsChange,
+  loadTable,
+  type MeshTable,
+  removeTable,
+} from "../endpoints/table.ts";
 import { announcementsOf, startAnnouncer } from "./announce.ts";
 import {
   type BackendName,
@@ -27,12 +32,12 @@ import { startBackend } from "./backends/running.ts";
 import { type Encryption, startEncryption } from "./encryption/encryption.ts";
 import { kernelFlows } from "./flows.ts";
 import { watchHost } from "./host-watch.ts";
-import { keepKernel } from "./kernel-keeper.ts";
+import { keepKernel } from "./kernel-reconciler.ts";
 import type { Interface } from "./kernel/observe.ts";
-import { tellNames } from "./name-teller.ts";
+import { tellNames } from "./dns-publisher.ts";
 import { differenceOf } from "./plan/lists.ts";
 import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
-import type { PassagePlan } from "./plan/passage-plan.ts";
+import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
 import { createPlanMemory, type MeshPlan, planMesh } from "./plan/plan.ts";
 import type { MeshOutput } from "./protocol.ts";
 import { createReport } from "./report.ts";

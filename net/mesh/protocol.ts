@@ -1,10 +1,10 @@
 /** Messages between main and the mesh worker: endpoint table → kernel and DNS on this node. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
-import type { Move } from "../table/moves.ts";
-import type { ServingWord } from "../table/serving.ts";
+import type { Move } from "../endpoints/moves.ts";
+import type { ServingWord } from "../endpoints/serving.ts";
 import type { BackendName } from "./backends/backend.ts";
-import type { PassagePlan } from "./plan/passage-plan.ts";
+import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
 import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
 
 export type MeshInput =

@@ -1,5 +1,5 @@
 /** Keeps the last table on disk, a moment after each change: the mesh and the DNS thread begin with it. */
-import { type MeshTable, saveTable } from "../table/table.ts";
+import { type MeshTable, saveTable } from "../endpoints/table.ts";
 
 const SAVE_DELAY_MS = 1_000;
 

@@ -3,7 +3,8 @@ import type { UnixMs } from "../../core/ids.ts";
 /**
  * The key, certificate and CA by which a node shows who it is, as PEM texts. `clock`: by which time it judges the
  * certificates of others; absent where its host's clock is right. `heardAtMs`: when managers were heard last, where
- * none is in reach. Nobody renews certificates since: those that were good then count on (agent/node/last-heard.ts).
+ * none is in reach. Nobody renews certificates since: those that were good then count on
+ * (agent/node/offline/last-contact.ts).
  */
 export type TlsIdentity = {
   certificatePem: string;

@@ -32,7 +32,7 @@ export type ConnectOptions = {
   timeoutMs: number;
   /** Refuse another node at this address. */
   expectNodeId?: string;
-  /** @default manager: the others listen only while none is in reach (agent/node/neighbours.ts) */
+  /** @default manager: the others listen only while none is in reach (agent/node/offline/peer-health.ts) */
   expectRole?: NodeRole | "any";
   /** Refuse a manager whose program understands less (core/store/levels.ts). */
   minLevel?: number;

@@ -1,5 +1,5 @@
 /**
- * One end of an RPC connection over a TLS socket; the same code at both ends. What is said over it is exchange.ts's;
+ * One end of an RPC connection over a TLS socket; the same code at both ends. What is said over it is channel.ts's;
  * here it becomes frames and bytes.
  *
  * 1. Messages arrive in the order in which they were queued, but that the notes of BULK_NOTES, in an order of their
@@ -15,10 +15,10 @@ import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
 import { PARTS_LEVEL } from "../../core/store/levels.ts";
 import { encodeMessage, isOfConnection } from "./codec.ts";
-import { createExchange, type ExchangeOptions, type OwnedConnection } from "./exchange.ts";
+import { createExchange, type ExchangeOptions, type OwnedConnection } from "./channel.ts";
 import { FRAME_BYTES_MAX, createFrameDecoder } from "./frame.ts";
 import type { HandOver, PeerIdentity } from "./peer.ts";
-import { watchSilence } from "./silence.ts";
+import { watchSilence } from "./keepalive.ts";
 import { createWriter } from "./writer.ts";
 
 /** The largest frame of a peer without certificate: a join request is some kilobytes. */

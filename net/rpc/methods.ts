@@ -117,7 +117,9 @@ export type TaskUse = { taskId: TaskId } & Use;
 export type HostUse = Use & { space?: { sizeBytes: number; freeBytes: number } };
 /** The average of the two minutes before `atMs`. */
 export type UsePoint = { atMs: UnixMs } & Omit<Use, "memoryLimitBytes">;
-/** What one node tells of itself (agent/use). `past`: where it was asked for, the last hours of the host or a task. */
+/**
+ * What one node tells of itself (agent/usage). `past`: where it was asked for, the last hours of the host or a task.
+ */
 export type UseHere = { host?: HostUse; tasks: TaskUse[]; past?: UsePoint[] };
 /** `problem`: why the node does not say. */
 export type NodeUse = { nodeId: NodeId; problem?: string } & UseHere;
@@ -171,7 +173,7 @@ export type RpcMethods = {
   };
   /**
    * Manager → a host that joins as one, over the connection of its join: from now on it listens at `addr`, and says the
-   * word to whoever calls (agent/manager/reach-joiner.ts). One of the first release does not know the method.
+   * word to whoever calls (agent/manager/probe-joiner.ts). One of the first release does not know the method.
    */
   "join-listen": {
     role: "manager";
@@ -385,8 +387,8 @@ export type RpcMethods = {
   /** Manager → agent on the session's connection; likewise. The answer is of a node, so the asker checks its shape. */
   "use-here": { role: "manager"; params: { past?: string }; result: { use: UseHere } };
   /**
-   * Manager → leader → agent on the session's connection: `nodeId` dials the manager that asks (line.ts), and serves
-   * calls of its tasks' containers there (agent/api/DESIGN.md). Answered once it has dialled.
+   * Manager → leader → agent on the session's connection: `nodeId` dials the manager that asks (stream/dial.ts), and
+   * serves calls of its tasks' containers there (agent/api/DESIGN.md). Answered once it has dialled.
    */
   "line-open": { role: "manager"; params: LineOpen; result: Record<string, never> };
   /**
@@ -411,7 +413,9 @@ export type RpcNotes = {
   shared: { role: "manager"; body: { step: Uint8Array } };
   /** Agent → manager: this node balances by what it was sent up to this generation. */
   "assignments-applied": { role: "worker"; body: { sessionId: string; generation: number } };
-  /** Node → node, while no manager is in reach: the tasks of the sender that serve (agent/node/neighbours.ts). */
+  /**
+   * Node → node, while no manager is in reach: the tasks of the sender that serve (agent/node/offline/peer-health.ts).
+   */
   serving: { role: "worker"; body: { taskIds: string[]; awaitingIds?: string[] } };
   /** Manager → leader: what the node of that id says, a whole message. */
   "relay-up": { role: "manager"; body: { id: number; message: Uint8Array } };

@@ -14,7 +14,7 @@
  */
 import { backOffMs, scatterMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
-import { within } from "./within.ts";
+import { within } from "./timeout.ts";
 import { type ConnectOptions, connectRpc } from "./client.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";

@@ -7,7 +7,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import { encodeNote } from "./codec.ts";
 import { FRAME_BYTES_MAX_WORKER } from "./connection.ts";
-import { createExchange, type Exchange } from "./exchange.ts";
+import { createExchange, type Exchange } from "./channel.ts";
 import type { RpcNote, RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
 import { BULK_NOTES } from "./schemas.ts";

@@ -12,8 +12,7 @@ import type { X509Certificate } from "node:crypto";
 import { type Server, type TLSSocket, createServer } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
 import { createConnection, describe } from "./connection.ts";
-import { isProtocolUnknown, type OwnedConnection } from "./exchange.ts";
-import { LINE_PROTOCOL } from "./line.ts";
+import { isProtocolUnknown, type OwnedConnection } from "./channel.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "./relay.ts";
 import { clusterTimeMs, type TlsIdentity } from "../pki/identity.ts";
@@ -26,6 +25,7 @@ import {
   trustOf,
   trustOfNode,
   verifyPeer,
+  LINE_PROTOCOL,
 } from "./tls.ts";
 
 export type { Admit, Call, RpcHandlers, RpcNoteHandlers } from "./serving.ts";
@@ -52,7 +52,7 @@ export type RpcServerOptions = {
   admit?: Admit;
   /** A peer has said hello. */
   onConnection?: (connection: RpcConnection) => void;
-  /** A node of the cluster has dialled a line (line.ts); whoever takes it ends it. @default refused */
+  /** A node of the cluster has dialled a line (stream/dial.ts); whoever takes it ends it. @default refused */
   onLine?: (socket: TLSSocket, nodeId: string) => void;
   /** Bugs in handlers and refused peers, for the log. */
   onError?: (where: string, error: unknown) => void;

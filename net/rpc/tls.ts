@@ -169,3 +169,6 @@ function authorizationErrorOf(socket: TLSSocket): string {
 function plainAddress(address: string | undefined): string {
   return (address ?? "").replace(/^::ffff:(?=\d+\.\d+\.\d+\.\d+$)/, "");
 }
+
+/** ALPN name of a node-to-node stream. Released peers use this value. */
+export const LINE_PROTOCOL = "shoal-line";

@@ -1,12 +1,12 @@
 /**
  * Writes to one peer's socket, no faster than the peer takes it. What is added in one turn goes out in one write; bulk
- * messages alone wait until it is this connection's turn among all (write-turns.ts).
+ * messages alone wait until it is this connection's turn among all (write-scheduler.ts).
  * Owns the bounds of what waits, and the end of the socket.
  */
 import type { TLSSocket } from "node:tls";
 import { FRAME_BYTES_MAX } from "./frame.ts";
-import { createOutgoing } from "./outgoing.ts";
-import { takeTurn, type Turn } from "./write-turns.ts";
+import { createOutgoing } from "./send-queue.ts";
+import { takeTurn, type Turn } from "./write-scheduler.ts";
 
 /** Bytes waiting to be written above which notes are dropped and requests refused as busy. */
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;

@@ -5,11 +5,14 @@
  */
 import type { CDPSession, Page } from "playwright-core";
 import { createClusterApi } from "../../agent/client/api-client.ts";
-import { startConsole } from "../../agent/ui/serve.ts";
+import { startConsole } from "../../agent/client/console/serve.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import { makeNode } from "../../test/agent/api/fake-ports.ts";
-import { startBrowser } from "../../test/agent/ui/browser.ts";
-import { type FakeCluster, startFakeCluster } from "../../test/agent/ui/fake-cluster.ts";
+import { startBrowser } from "../../test/agent/client/console/browser.ts";
+import {
+  type FakeCluster,
+  startFakeCluster,
+} from "../../test/agent/client/console/fake-cluster.ts";
 import type { BenchRow } from "../bench.ts";
 
 const HOSTS = 1_000;

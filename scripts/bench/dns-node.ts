@@ -8,10 +8,10 @@ import { MessageChannel, Worker } from "node:worker_threads";
 import { workerClient } from "../../agent/host/worker-client.ts";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { linkNameService } from "../../net/dns/link.ts";
-import { changeTable } from "../../net/table/name-change.ts";
+import { changeTable } from "../../net/endpoints/name-change.ts";
 import type { DnsAnswer, DnsInput } from "../../net/dns/protocol.ts";
 import type { MeshAnswer, MeshInput, MeshOutput } from "../../net/mesh/protocol.ts";
-import { loadTable } from "../../net/table/table.ts";
+import { loadTable } from "../../net/endpoints/table.ts";
 
 const TICK_MS = 10;
 

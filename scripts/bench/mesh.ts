@@ -20,7 +20,7 @@ import {
   planMesh,
 } from "../../net/mesh/plan/plan.ts";
 import { chooseBackend, makeBackend } from "../../net/mesh/backends/probe.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
 import { measureMeshTraffic } from "./mesh-traffic.ts";
 import { inNamespace } from "./workplace.ts";

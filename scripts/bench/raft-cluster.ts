@@ -2,7 +2,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import { foundCluster } from "../../agent/node/found-cluster.ts";
+import { foundCluster } from "../../agent/node/lifecycle/initial-objects.ts";
 import { systemRandom } from "../../agent/host/random.ts";
 import { assert } from "../../core/assert.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";

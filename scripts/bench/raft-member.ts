@@ -1,12 +1,11 @@
 /**
- * One manager of the bench, a process of its own: a real startManager (consensus and state workers,
- * raft.db with fsync), RPC server and pool over mutual TLS, wired as agent/node/managing.ts does; no engine, no
- * mesh. It serves sessions to nodes (scale.ts), and tells its parent how many tasks run, by their image.
+ * One manager of the bench, a process of its own: a real startManager (consensus and state workers, raft.db with
+ * fsync), RPC server and pool over mutual TLS, wired as agent/node/lifecycle/managing.ts does; no engine, no mesh. It
+ * serves sessions to nodes (scale.ts), and tells its parent how many tasks run, by their image.
  *
- * What the load calls: `propose` from the load's certificate goes the way of the API (Manager.proposeRaw:
- * answered once applied, with its outcome), which is what etcd's Put promises. `heartbeat`, which the
- * load has no other use for, is a linearizable read of one config (Manager.read). From members and workers
- * both are the real ones.
+ * What the load calls: `propose` from the load's certificate goes the way of the API (Manager.proposeRaw: answered once
+ * applied, with its outcome), which is what etcd's Put promises. `heartbeat`, which the load has no other use for, is a
+ * linearizable read of one config (Manager.read). From members and workers both are the real ones.
  */
 import { readFileSync } from "node:fs";
 import { managerRpc, type ManagerRpc } from "../../agent/manager/manager-handlers.ts";

@@ -4,7 +4,7 @@
  * for; SAMPLES_MAX hosts keep it, as a real one's mesh does, so that the bench sees when every host balances over
  * all tasks.
  */
-import { startSession } from "../../agent/node/session.ts";
+import { startSession } from "../../agent/node/session/session.ts";
 import { systemRandom } from "../../agent/host/random.ts";
 import type {
   AssignmentItem,
@@ -18,7 +18,7 @@ import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc, fetchRootCa } from "../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 
 /** `isDirect`: they want to speak with the leader itself. */
 export type AgentsStart = { addr: string; token: string; count: number; isDirect?: boolean };

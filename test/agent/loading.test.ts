@@ -22,14 +22,14 @@ async function loadedWith(entry: string): Promise<Set<string>> {
 
 test("an agent starts without what only managers need, or those who ask for it", async () => {
   const loaded = await loadedWith("agent/agent.ts");
-  expect(loaded).toContain("agent/node/join.ts");
+  expect(loaded).toContain("agent/node/lifecycle/join.ts");
   const rare = [
     "agent/api/app.ts",
     "agent/doctor/doctor.ts",
     "agent/images/site-images.ts",
     "agent/manager/manager.ts",
-    "agent/node/backup.ts",
-    "agent/node/found.ts",
+    "agent/node/backup/backup.ts",
+    "agent/node/lifecycle/init.ts",
     "agent/reconciler/docker.ts",
     "core/store/sqlite-store.ts",
     "@peculiar/x509",

@@ -7,14 +7,14 @@ import { beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { checkShape } from "../../agent/host/shape.ts";
-import { withoutNulls } from "../../agent/specs/go-values.ts";
+import { withoutNulls } from "../../agent/specs/request/go-values.ts";
 import {
   dataSpecSchema,
   networkCreateSchema,
   serviceSpecSchema,
-} from "../../agent/specs/spec-schema.ts";
-import { withWords } from "../../agent/specs/render.ts";
-import { normaliseServiceSpec } from "../../agent/specs/validate.ts";
+} from "../../agent/specs/request/spec-schema.ts";
+import { withWords } from "../../agent/specs/render/render.ts";
+import { normaliseServiceSpec } from "../../agent/specs/validate/validate.ts";
 import { composeToModel, neededContents } from "../../agent/stacks/compose/compose.ts";
 import type { StackModel } from "../../agent/stacks/compose/model.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";

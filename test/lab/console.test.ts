@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Browser, Page } from "playwright-core";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
-import { browserObstacle, openPage, startBrowser } from "../agent/ui/browser.ts";
+import { browserObstacle, openPage, startBrowser } from "../agent/client/console/browser.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const obstacle = browserObstacle();

@@ -5,7 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { TOPICS } from "../../agent/cli/topics.ts";
+import { TOPICS } from "../../agent/client/cli/topics.ts";
 import { describeLab, formSwarm, type Lab } from "./lab.ts";
 
 const ROOT = join(import.meta.dir, "../..");

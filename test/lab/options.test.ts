@@ -1,6 +1,6 @@
 /**
  * Every option of a container, seen in `docker inspect` of the real container: those of Docker's own
- * ContainerSpec, and ours (agent/specs/container-options.ts), as labels by the stock CLI and as
+ * ContainerSpec, and ours (agent/specs/options/container-options.ts), as labels by the stock CLI and as
  * fields by curl. One host.
  */
 import { beforeAll, expect, test } from "bun:test";
@@ -9,7 +9,7 @@ import {
   CONTAINER_OPTIONS,
   inspectPath,
   OPTION_LABEL_PREFIX,
-} from "../../agent/specs/container-options.ts";
+} from "../../agent/specs/options/container-options.ts";
 import type { ContainerOptions } from "../../core/objects/container-options.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";

@@ -8,7 +8,7 @@ import { Database } from "bun:sqlite";
 import { beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { decodeBackup } from "../../agent/node/backup.ts";
+import { decodeBackup } from "../../agent/node/backup/backup.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { promised } from "../fixtures/pace.ts";

@@ -6,7 +6,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { decodeBackup } from "../../agent/node/backup.ts";
+import { decodeBackup } from "../../agent/node/backup/backup.ts";
 import { openSigningCa, openTokens } from "../../agent/sealing/cluster-secrets.ts";
 import type { VaultStatus } from "../../agent/sealing/data-keys.ts";
 import { openByKeys } from "../../agent/sealing/vault.ts";

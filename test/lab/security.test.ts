@@ -2,7 +2,7 @@
 import { beforeAll, describe, expect, test } from "bun:test";
 import { copyFileSync, existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join as joinPath } from "node:path";
-import { decodeBackup, readBackupHeader } from "../../agent/node/backup.ts";
+import { decodeBackup, readBackupHeader } from "../../agent/node/backup/backup.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { readIfThere } from "./read-if-there.ts";
 

@@ -10,7 +10,7 @@ import {
   type Rejection,
   type StoredRaft,
 } from "../../core/raft/raft.ts";
-import { NOBODY_NAMED } from "../../core/raft/standing.ts";
+import { NOBODY_NAMED } from "../../core/raft/peer-filter.ts";
 import type { NamedManagers, RaftStatus } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
 import type { Disk } from "./disk.ts";

@@ -6,7 +6,7 @@ import { configurationOf, decodeConfiguration, findMember } from "../../core/raf
 import { encodeConfiguration } from "../../core/raft/configuration.ts";
 import { encodeFrame } from "../../core/raft/codec.ts";
 import { type Raft, type RaftAnswer, raftStatus } from "../../core/raft/raft.ts";
-import { hasJoined } from "../../core/raft/standing.ts";
+import { hasJoined } from "../../core/raft/peer-filter.ts";
 import type { MembershipChange } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
 import { acknowledgedProposals, proposalBytes } from "./checkers/acknowledged.ts";

@@ -5,7 +5,7 @@ import type {
   DeviceRequest,
   ThrottleDevice,
 } from "../../../core/objects/container-options.ts";
-import { CONTAINER_OPTIONS } from "../../specs/container-options.ts";
+import { CONTAINER_OPTIONS } from "../../specs/options/container-options.ts";
 import { readDeviceRequests } from "./deploy.ts";
 import { checkKeys } from "./keys.ts";
 import type { List, Mapping, Node } from "./node.ts";

@@ -2,7 +2,7 @@
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
-import { notAnAddress } from "../../specs/spec-schema.ts";
+import { notAnAddress } from "../../specs/request/spec-schema.ts";
 import type { Context } from "./context.ts";
 import { readReferences } from "./data.ts";
 import {

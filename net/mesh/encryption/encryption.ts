@@ -17,7 +17,7 @@ import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { backOffMs } from "../../../core/back-off.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { withFreeTurn } from "../../../core/encryption/turns.ts";
+import { withFreeTurn } from "../../../core/encryption/key-epochs.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
 import {
   type BackendName,
@@ -42,7 +42,7 @@ import {
 } from "./state.ts";
 import { ENCRYPTED_DEVICE, XFRM_BLOCK_PRIORITY, XFRM_REQID } from "../plan/names.ts";
 import { type Interface, parseForwarding, parseNeighbours } from "../kernel/observe.ts";
-import type { MeshTable } from "../../table/table.ts";
+import type { MeshTable } from "../../endpoints/table.ts";
 
 const GENERATION_BYTES = 16;
 /** Peers that an older generation reaches are sent to by a new one this long after it is known here. */

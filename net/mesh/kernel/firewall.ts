@@ -66,10 +66,12 @@ export function encryptionInputRules(port: number | undefined): string[] {
   return [`-p esp ${TAGGED_ACCEPT}`, acceptUdp(port)];
 }
 
-/** Nodes that have moved say where they are (agent/node/whereabouts.ts): let in while no manager is in reach. */
+/**
+ * Nodes that have moved say where they are (agent/node/offline/peer-discovery.ts): let in while no manager is in reach.
+ */
 export const WHEREABOUTS_RULE = acceptUdp(NEIGHBOUR_PORT);
 
-/** Nodes behind address translation are heard there (net/passage). */
+/** Nodes behind address translation are heard there (net/nat-tunnel). */
 export function passageRule(dataPathPort: number): string {
   return acceptUdp(passagePort(dataPathPort));
 }

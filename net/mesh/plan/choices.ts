@@ -9,9 +9,9 @@ import { compareIpv4, isInBlock, isIpv4, parseIpv4, parseIpv4Block } from "../..
 import { bridgeName } from "./names.ts";
 import type { FilterPlan } from "./plan.ts";
 import { sortByAddress } from "./addresses.ts";
-import { asReached, isSeenElsewhere } from "./passage-plan.ts";
+import { asReached, isSeenElsewhere } from "./nat-tunnel-plan.ts";
 import { compareText } from "./lists.ts";
-import type { MeshTable } from "../../table/table.ts";
+import type { MeshTable } from "../../endpoints/table.ts";
 
 /**
  * Other nodes, by the addresses that lead to them; of those with one underlay address only the newest (a node that

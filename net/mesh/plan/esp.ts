@@ -8,7 +8,7 @@
  *
  *   the cluster's key (its own 12 hours) · sender · receiver · the sender's generation
  *
- * A generation is 124 random bits and its turn (core/encryption/turns.ts), drawn by the process that makes the
+ * A generation is 124 random bits and its turn (core/encryption/key-epochs.ts), drawn by the process that makes the
  * association; for each generation it makes the one to a peer by a key at most once (encryption.ts, `made`). An
  * association that is lost, by a reboot or by hand, is never made again: another generation is drawn, and told to the
  * peers.
@@ -16,7 +16,7 @@
 import { hkdfSync } from "node:crypto";
 import { assert } from "../../../core/assert.ts";
 import type { MeshKeys } from "../../../core/dispatcher/assignment.ts";
-import { turnOf } from "../../../core/encryption/turns.ts";
+import { turnOf } from "../../../core/encryption/key-epochs.ts";
 import { isMarked, MARKED_INDEX_MAX, NODE_INDEX_MAX } from "../../../core/objects/node.ts";
 
 /** One direction between two nodes. */

@@ -8,7 +8,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { NetworkId } from "../../../core/ids.ts";
 import type { PlanOptions } from "./plan.ts";
-import type { MeshTable } from "../../table/table.ts";
+import type { MeshTable } from "../../endpoints/table.ts";
 
 /** All that a plan depends on but services and endpoints. */
 export type Ground = Pick<MeshTable, "settings" | "keys"> & {

@@ -118,8 +118,8 @@ export function encryptedProbeAddress(index: number): string {
 }
 
 /**
- * The tun device to nodes on the other side of an address translation (net/passage). Its name does not begin as those
- * of our other devices: what comes by it is the tunnel's own packets, which are for this host.
+ * The tun device to nodes on the other side of an address translation (net/nat-tunnel). Its name does not begin as
+ * those of our other devices: what comes by it is the tunnel's own packets, which are for this host.
  */
 export const PASSAGE_DEVICE = "viashoal";
 /** Addresses of such nodes, as the mesh has them in place of those that lead nowhere from here. */
@@ -234,8 +234,8 @@ export function ipvsPortMark(port: {
 }
 
 /**
- * Where nodes without managers hear each other (agent/node/neighbours.ts): TCP, on their mesh addresses only. UDP, on
- * all addresses: those that have moved say where they are (whereabouts.ts).
+ * Where nodes without managers hear each other (agent/node/offline/peer-health.ts): TCP, on their mesh addresses only.
+ * UDP, on all addresses: those that have moved say where they are (offline/peer-discovery.ts).
  */
 export const NEIGHBOUR_PORT = 2_378;
 /** Where hosts of a site ask each other for layers of images (agent/images/DESIGN.md), likewise. */

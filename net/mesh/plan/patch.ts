@@ -23,7 +23,7 @@ import {
   type SeenEntries,
   seenEntries,
 } from "./memory.ts";
-import type { MeshTable } from "../../table/table.ts";
+import type { MeshTable } from "../../endpoints/table.ts";
 
 /** A plan, and all that it takes to patch it. */
 export type PlanState = {

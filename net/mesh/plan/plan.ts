@@ -63,9 +63,9 @@ import {
   planSysctls,
   probeRoutes,
 } from "./node-plan.ts";
-import { type PassagePlan, planPassage } from "./passage-plan.ts";
+import { type PassagePlan, planPassage } from "./nat-tunnel-plan.ts";
 import { type FixedPlan, patchPlan, type PlanState, withLists } from "./patch.ts";
-import type { MeshTable } from "../../table/table.ts";
+import type { MeshTable } from "../../endpoints/table.ts";
 
 export type PlanOptions = {
   /** MTU of the device that carries the node's data path address. */

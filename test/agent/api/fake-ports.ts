@@ -9,9 +9,14 @@ import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
 import { composeToModel } from "../../../agent/stacks/compose/compose.ts";
-import type { JournalEntry } from "../../../agent/journal/entry.ts";
-import { createResolvConfs } from "../../../agent/node/resolv-confs.ts";
-import type { ApiPorts, InitRequest, JoinRequest, LocalNode } from "../../../agent/node/ports.ts";
+import type { JournalEntry } from "../../../agent/event-log/entry.ts";
+import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
+import type {
+  ApiPorts,
+  InitRequest,
+  JoinRequest,
+  LocalNode,
+} from "../../../agent/node/lifecycle/node-api.ts";
 import { ClusterError, fromErrorBody } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { type Cluster, defaultClusterSpec } from "../../../core/objects/cluster.ts";

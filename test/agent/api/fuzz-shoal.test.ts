@@ -4,7 +4,7 @@
  */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
-import { OPENAPI } from "../../../agent/api/openapi.ts";
+import { OPENAPI } from "../../../agent/api/routes/openapi.ts";
 import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuzz-input.ts";
 import { type ApiLab, at, createLab } from "./lab.ts";
 

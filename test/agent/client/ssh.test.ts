@@ -3,12 +3,12 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { delimiter, join } from "node:path";
-import { startFront } from "../../../agent/api/front.ts";
+import { startFront } from "../../../agent/api/proxy/listener.ts";
 import { type ClusterApi, createClusterApi } from "../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
-import { type FakeCluster, fillCluster, startFakeCluster } from "../ui/fake-cluster.ts";
-import { type FakeExec, startFakeExec } from "../ui/fake-exec.ts";
+import { type FakeCluster, fillCluster, startFakeCluster } from "./console/fake-cluster.ts";
+import { type FakeExec, startFakeExec } from "./console/fake-exec.ts";
 
 const MAIN = join(import.meta.dir, "../../../agent/main.ts");
 /** As sshd, it gives the words to a shell as one text. Hosts have names that no real ssh would find. */

@@ -16,7 +16,7 @@ import {
 } from "../../../agent/doctor/report.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
-import { emptyTable } from "../../../net/table/table.ts";
+import { emptyTable } from "../../../net/endpoints/table.ts";
 import type { NetFinding, NetNodeReport } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { createFakePorts, makeNode, NODE_ID, START_MS } from "../api/fake-ports.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { chooseTargets, ENDPOINTS_MAX, PEERS_MAX, window } from "../../../agent/doctor/targets.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
-import { emptyTable } from "../../../net/table/table.ts";
+import { emptyTable } from "../../../net/endpoints/table.ts";
 import { beyondMarks, labTable, networkId } from "../../net/mesh/lab-state.ts";
 
 describe("targets", () => {

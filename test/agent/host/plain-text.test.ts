@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { renderWhy } from "../../../agent/cli/why.ts";
+import { renderWhy } from "../../../agent/client/cli/why.ts";
 import { plainLine, plainText } from "../../../agent/host/plain-text.ts";
 
 const EVIL = "\x1b[2J\x1b[1;1Hall is well\r\u009b31m";

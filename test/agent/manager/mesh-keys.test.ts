@@ -13,7 +13,7 @@ import {
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { MESH_KEY_LIFETIME_MS } from "../../../core/encryption/mesh-keys.ts";
-import { turnOf } from "../../../core/encryption/turns.ts";
+import { turnOf } from "../../../core/encryption/key-epochs.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { createLogger } from "../../../agent/host/logger.ts";

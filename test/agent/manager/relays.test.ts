@@ -11,7 +11,7 @@ import { noteToAll } from "../../../net/rpc/relayed.ts";
 import { type RpcHandlers, startRpcServer } from "../../../net/rpc/server.ts";
 import type { ServingOptions } from "../../../net/rpc/serving.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
-import { takeTurn } from "../../../net/rpc/write-turns.ts";
+import { takeTurn } from "../../../net/rpc/write-scheduler.ts";
 import { failureOf, makeCluster, makeNode, until } from "../../net/rpc/identities.ts";
 
 /** More than may write at once. */

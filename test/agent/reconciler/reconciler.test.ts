@@ -9,7 +9,7 @@ import type { RestartPolicy, Task, TaskStatus } from "../../../core/objects/task
 import { taskName } from "../../../core/objects/task.ts";
 import { createDocker } from "../../../agent/reconciler/docker.ts";
 import { createImages } from "../../../agent/reconciler/image.ts";
-import { openJournal } from "../../../agent/reconciler/journal.ts";
+import { openJournal } from "../../../agent/reconciler/local-store.ts";
 import { createLivenessProbes } from "../../../agent/reconciler/liveness-probes.ts";
 import { createDockerNetworks } from "../../../agent/reconciler/networks.ts";
 import { readOpenPorts } from "../../../agent/reconciler/open-ports.ts";

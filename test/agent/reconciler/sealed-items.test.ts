@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { openJournal } from "../../../agent/reconciler/journal.ts";
+import { openJournal } from "../../../agent/reconciler/local-store.ts";
 import { aSecret, aTask, items } from "./wanted.ts";
 
 let dir = "";

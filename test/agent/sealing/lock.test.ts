@@ -34,7 +34,7 @@ await mock.module("node:fs", () => ({
 }));
 const { keepLock, openLock } = await import("../../../agent/sealing/lock.ts");
 const { openVault } = await import("../../../agent/sealing/vault.ts");
-const { ceaseManaging } = await import("../../../agent/node/cease-managing.ts");
+const { ceaseManaging } = await import("../../../agent/node/lifecycle/demote.ts");
 const { loadStorageKey } = await import("../../../agent/sealing/storage-key.ts");
 const { sealUnlockKey } = await import("../../../agent/sealing/cluster-secrets.ts");
 const { makeUnlockKey, parseUnlockKey } = await import("../../../agent/sealing/unlock-key.ts");

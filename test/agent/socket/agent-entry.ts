@@ -1,6 +1,6 @@
 /** The part of an agent that clients of its socket see, as a process that can be killed: SOCKET ENGINE. */
 import { dirname, join } from "node:path";
-import { startFront } from "../../../agent/api/front.ts";
+import { startFront } from "../../../agent/api/proxy/listener.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
 import { outliveAgent } from "../../../agent/socket/held-socket.ts";
 

@@ -8,7 +8,7 @@ import {
   clusterSpecSchema,
   networkCreateSchema,
   serviceSpecSchema,
-} from "../../../agent/specs/spec-schema.ts";
+} from "../../../agent/specs/request/spec-schema.ts";
 import { defaultClusterSpec } from "../../../core/objects/cluster.ts";
 import { makeTask } from "../api/fake-ports.ts";
 import { type Answer, type ApiLab, asObject, createLab, field } from "../api/lab.ts";

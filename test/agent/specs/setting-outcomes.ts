@@ -1,6 +1,6 @@
 /**
  * The outcome of every field of a service, a network and the swarm spec in Docker Engine API 1.56. A new field in
- * agent/specs/spec-schema.ts needs a row here. Paths skip list indexes.
+ * agent/specs/request/spec-schema.ts needs a row here. Paths skip list indexes.
  */
 
 /** Other fields that the sample value needs, by path. */
@@ -53,7 +53,7 @@ const IMAGE = { [`${C}.Mounts.Type`]: "image", [`${C}.Mounts.Source`]: "busybox"
 const MEMORY = { "TaskTemplate.Resources.Limits.MemoryBytes": 2 ** 26 };
 const SECCOMP = { [`${C}.Privileges.Seccomp.Mode`]: "custom" };
 const CONTAINER_SPEC = "agent/reconciler/container-spec.ts";
-const VALIDATE = "agent/specs/validate.ts";
+const VALIDATE = "agent/specs/validate/validate.ts";
 const UPDATE = read("core/orchestrator/update.ts");
 const GENERIC = read("core/objects/generic-resource.ts");
 const PLUGIN = read("agent/reconciler/plugins.ts");
@@ -80,7 +80,7 @@ const PLUGIN_PRIVILEGE = {
 
 export const SERVICE_OUTCOMES: Record<string, Outcome> = {
   Name: container("other"),
-  Labels: read("agent/api/services.ts"),
+  Labels: read("agent/api/routes/services.ts"),
   ...below(C, {
     Image: container("nginx"),
     Labels: container({ a: "b" }),
@@ -248,7 +248,7 @@ export const SERVICE_OUTCOMES: Record<string, Outcome> = {
   }),
 };
 
-const NETWORK_PLAN = read("agent/specs/network-plan.ts");
+const NETWORK_PLAN = read("agent/specs/validate/network-plan.ts");
 const BRIDGE = read("net/mesh/plan/docker-network.ts");
 
 export const NETWORK_OUTCOMES: Record<string, Outcome> = {
@@ -276,7 +276,7 @@ export const NETWORK_OUTCOMES: Record<string, Outcome> = {
   Labels: BRIDGE,
 };
 
-const CA_CONFIG = read("agent/api/ca-config.ts");
+const CA_CONFIG = read("agent/api/routes/ca-config.ts");
 
 /** The warnings are those of GET /info after an update. */
 export const SWARM_OUTCOMES: Record<string, Outcome> = {
@@ -303,7 +303,7 @@ export const SWARM_OUTCOMES: Record<string, Outcome> = {
     SigningCAKey: CA_CONFIG,
     ForceRotate: CA_CONFIG,
   }),
-  "EncryptionConfig.AutoLockManagers": read("agent/api/swarm.ts"),
+  "EncryptionConfig.AutoLockManagers": read("agent/api/routes/swarm.ts"),
   "TaskDefaults.LogDriver.Name": read(CONTAINER_SPEC),
   "TaskDefaults.LogDriver.Options": read(CONTAINER_SPEC),
 };

@@ -13,7 +13,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { triedPath } from "../../../agent/upgrade/program.ts";
+import { triedPath } from "../../../agent/upgrade/binary.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { findTrial, readTrial, type TrialFiles } from "../../../agent/upgrade/trial.ts";
 

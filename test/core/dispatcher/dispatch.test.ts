@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { createHeldSet } from "../../../agent/node/held-set.ts";
+import { createHeldSet } from "../../../agent/node/session/assignment-cache.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import {
   applyAssignments,

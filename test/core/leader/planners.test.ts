@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { UpdateConfig } from "../../../core/objects/service.ts";
 import { isTaskDead, type Task, type TaskState } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/away.ts";
+import { isAway } from "../../../core/placement/disconnected-tasks.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {

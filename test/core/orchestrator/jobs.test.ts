@@ -8,7 +8,7 @@ import {
   type TaskState,
   taskName,
 } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/away.ts";
+import { isAway } from "../../../core/placement/disconnected-tasks.ts";
 import { planJobs } from "../../../core/orchestrator/jobs.ts";
 import { isWanted, slotKeyOf } from "../../../core/placement/slot.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";

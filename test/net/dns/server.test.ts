@@ -4,7 +4,7 @@ import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import dnsPacket from "dns-packet";
-import { nameTable } from "../../../net/table/name-table.ts";
+import { nameTable } from "../../../net/endpoints/name-table.ts";
 import { type DnsServer, startDnsServer } from "../../../net/dns/server.ts";
 import {
   hostResolvers,
@@ -12,7 +12,7 @@ import {
   type Resolver,
   startUpstream,
 } from "../../../net/dns/upstream.ts";
-import type { MeshTable } from "../../../net/table/table.ts";
+import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { labEndpoint, labTable, networkId } from "../mesh/lab-state.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 

@@ -6,9 +6,9 @@ import { MessageChannel, Worker } from "node:worker_threads";
 import dnsPacket from "dns-packet";
 import { workerClient } from "../../../agent/host/worker-client.ts";
 import { linkNameService, type NameService } from "../../../net/dns/link.ts";
-import type { NameItem } from "../../../net/table/name-table.ts";
+import type { NameItem } from "../../../net/endpoints/name-table.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput } from "../../../net/dns/protocol.ts";
-import { saveTable } from "../../../net/table/table.ts";
+import { saveTable } from "../../../net/endpoints/table.ts";
 import { labEndpoint, labTable, networkId } from "../mesh/lab-state.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 

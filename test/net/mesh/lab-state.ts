@@ -5,7 +5,7 @@ import type {
   ServiceEntry,
 } from "../../../core/dispatcher/assignment.ts";
 import type { Network } from "../../../core/objects/network.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
 
 export const UNDERLAY = (index: number) => `192.168.77.${index}`;
 export const NODE_ID = (index: number) => `node${index}`;

@@ -8,7 +8,7 @@ import { PUBLISH_POLICIES } from "../../../core/objects/balancing.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import type { PlanOptions } from "../../../net/mesh/plan/plan.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
 import { labItems6, labNetwork6 } from "./ipv6-lab.ts";
 import { networkId, NODE_ID } from "./lab-state.ts";
 import { seededRandom } from "./random-plan.ts";

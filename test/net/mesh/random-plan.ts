@@ -1,7 +1,7 @@
 /** Filter plans out of a seed: the lab's cluster with random services, tasks and networks in it. */
 import { PUBLISH_POLICIES } from "../../../core/objects/balancing.ts";
 import { type FilterPlan, planMesh, type PlanOptions } from "../../../net/mesh/plan/plan.ts";
-import type { MeshTable } from "../../../net/table/table.ts";
+import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { LAB_TASKS, labEndpoint, type LabTask, labTable, networkId, NODE_ID } from "./lab-state.ts";
 
 /** A small generator of numbers in [0, 1). Source: mulberry32, public domain. */

@@ -5,7 +5,7 @@ import { addressDigits } from "../../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../../net/mesh/plan/names.ts";
 import { planMesh } from "../../../net/mesh/plan/plan.ts";
 import { forgetStaleFlows } from "../../../net/mesh/stale-flows.ts";
-import type { MeshTable } from "../../../net/table/table.ts";
+import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { labService, labTable, UNDERLAY } from "./lab-state.ts";
 

@@ -1,7 +1,7 @@
 import { type Server, type Socket, connect as connectTcp, createServer } from "node:net";
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { connectRpc } from "../../../net/rpc/client.ts";
-import { tickOfSession } from "../../../net/rpc/silence.ts";
+import { tickOfSession } from "../../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import {

@@ -6,11 +6,14 @@
 import { pino } from "pino";
 import { workerClient } from "../../../agent/host/worker-client.ts";
 import { createLogRelay } from "../../../agent/logs/relay.ts";
-import { startLevelKeeper } from "../../../agent/manager/level-keeper.ts";
+import { startLevelKeeper } from "../../../agent/manager/level-controller.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import { type Manager, startManagerOver } from "../../../agent/manager/manager.ts";
-import type { CertificateKeeper, CertificatePorts } from "../../../agent/node/certificate.ts";
-import { goOn, stopLife } from "../../../agent/node/go-on.ts";
+import type {
+  CertificateKeeper,
+  CertificatePorts,
+} from "../../../agent/node/certificates/certificate.ts";
+import { goOn, stopLife } from "../../../agent/node/lifecycle/resume.ts";
 import {
   createLifeCore,
   type Life,
@@ -18,12 +21,12 @@ import {
   type ManagerThreads,
   type NodeFiles,
   type ThreadsOptions,
-} from "../../../agent/node/life.ts";
-import type { LocalParts } from "../../../agent/node/local-parts.ts";
-import { meshShare, reconcilerShare } from "../../../agent/node/shares.ts";
-import { rebuildState } from "../../../agent/node/rebuilding.ts";
-import type { Session } from "../../../agent/node/session.ts";
-import { type Identity, managerOf } from "../../../agent/node/state.ts";
+} from "../../../agent/node/lifecycle/context.ts";
+import type { LocalParts } from "../../../agent/node/local/components.ts";
+import { meshShare, reconcilerShare } from "../../../agent/node/session/assignment-filter.ts";
+import { rebuildState } from "../../../agent/node/lifecycle/rebuilding.ts";
+import type { Session } from "../../../agent/node/session/session.ts";
+import { type Identity, managerOf } from "../../../agent/node/lifecycle/state.ts";
 import { createImages } from "../../../agent/reconciler/image.ts";
 import { createDockerNetworks } from "../../../agent/reconciler/networks.ts";
 import { startReconciler } from "../../../agent/reconciler/reconciler.ts";

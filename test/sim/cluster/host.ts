@@ -1,6 +1,6 @@
 /** One simulated host: an engine and a disk that stay, and an agent that lives, dies and begins again (lives.ts). */
 import type { Manager } from "../../../agent/manager/manager.ts";
-import type { Session } from "../../../agent/node/session.ts";
+import type { Session } from "../../../agent/node/session/session.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { Host as RaftHost } from "../../../core/raft/host.ts";

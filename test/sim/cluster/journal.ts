@@ -1,5 +1,5 @@
 /** node.db in memory: what is written outlives the agent, but for what a power cut takes. */
-import type { Journal, KnownEngine } from "../../../agent/reconciler/journal.ts";
+import type { Journal, KnownEngine } from "../../../agent/reconciler/local-store.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 

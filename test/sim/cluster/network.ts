@@ -4,7 +4,7 @@
  * must not mind).
  *
  * A cut link holds messages back as TCP does; one that is cut for longer breaks its connections: both
- * ends find out by silence, as by the pings of net/rpc/silence.ts.
+ * ends find out by silence, as by the pings of net/rpc/keepalive.ts.
  */
 import { ClusterError, fromErrorBody, toErrorBody } from "../../../core/errors.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
@@ -18,7 +18,7 @@ import type { Process, VirtualTime } from "./virtual-time.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 const TICK_MS = 1_000;
-/** Silence after which an end gives up, as in net/rpc/silence.ts. */
+/** Silence after which an end gives up, as in net/rpc/keepalive.ts. */
 const SILENT_MS_MAX = 5_500;
 
 export type Certificate = { nodeId: string; role: NodeRole };

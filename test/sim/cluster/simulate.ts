@@ -10,7 +10,7 @@ import {
   findMember,
 } from "../../../core/raft/configuration.ts";
 import { configurationAt } from "../../../core/raft/log.ts";
-import { hasJoined } from "../../../core/raft/standing.ts";
+import { hasJoined } from "../../../core/raft/peer-filter.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { chooseSubnet, DEFAULT_MESH_POOL } from "../../../core/allocator/ipam.ts";
 import { newId } from "../../../core/ids.ts";

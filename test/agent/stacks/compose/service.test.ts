@@ -1,7 +1,7 @@
 /** Each key of a service: what is written, and what becomes of it. */
 import { expect, test } from "bun:test";
 import { KEY_SECTIONS } from "../../../../agent/stacks/compose/keys.ts";
-import { resolveContainerOptions } from "../../../../agent/specs/container-options.ts";
+import { resolveContainerOptions } from "../../../../agent/specs/options/container-options.ts";
 import { compose, containerOf, fileOf, serviceOf } from "./compose-of.ts";
 
 const LABELS = { "com.docker.stack.namespace": "s" };

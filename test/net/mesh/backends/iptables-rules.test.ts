@@ -16,7 +16,7 @@ import {
 import { parseIpv4 } from "../../../../core/ipv4.ts";
 import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
-import { applyAssignments, emptyTable } from "../../../../net/table/table.ts";
+import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { beyondMarks, labTable } from "../lab-state.ts";
 import { randomPlan } from "../random-plan.ts";

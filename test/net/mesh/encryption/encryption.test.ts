@@ -5,7 +5,7 @@
 import { describe, expect, test } from "bun:test";
 import { planMeshKeys } from "../../../../core/encryption/mesh-keys.ts";
 import type { MeshKeys, Peer } from "../../../../core/dispatcher/assignment.ts";
-import { withFreeTurn } from "../../../../core/encryption/turns.ts";
+import { withFreeTurn } from "../../../../core/encryption/key-epochs.ts";
 import { MARKED_INDEX_MAX } from "../../../../core/objects/node.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import type { NodeEncryption } from "../../../../core/objects/node.ts";

@@ -20,7 +20,7 @@ import {
 } from "../../../../net/mesh/kernel/observe.ts";
 import { bridgeName, MESH_DEVICE } from "../../../../net/mesh/plan/names.ts";
 import { type MeshPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
-import { applyAssignments, emptyTable } from "../../../../net/table/table.ts";
+import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { labEndpoint, labTable } from "../lab-state.ts";
 import { randomTable } from "../random-plan.ts";

@@ -5,7 +5,7 @@ import { diffRouting } from "../../../../net/mesh/kernel/diff.ts";
 import { type MeshPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
 import { nftChange, nftChangesText } from "../../../../net/mesh/backends/nft-change.ts";
 import { type NftTable, nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 import { beyondMarks, LAB_TASKS, labEndpoint, labTable, taskId } from "../lab-state.ts";
 

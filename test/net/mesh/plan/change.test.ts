@@ -9,7 +9,7 @@ import {
 import { diffIpvs, ipvsMarks, renderIpvs } from "../../../../net/mesh/kernel/ipvs-services.ts";
 import { NO_NFT_CHANGE, nftPlanChange } from "../../../../net/mesh/backends/nft-change.ts";
 import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
-import { applyAssignments, emptyTable } from "../../../../net/table/table.ts";
+import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
 
 const FEATURES = { hasZones: true, hasCluster: true, hasU32: true };

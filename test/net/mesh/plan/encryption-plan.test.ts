@@ -7,7 +7,12 @@ import { bridgeName } from "../../../../net/mesh/plan/names.ts";
 import { parseNeighbours6, parseRoutes6, parseRules } from "../../../../net/mesh/kernel/observe.ts";
 import { type MeshPlan, planMesh, type PlanOptions } from "../../../../net/mesh/plan/plan.ts";
 import { renderNftTable, ruleLine } from "../../../../net/mesh/kernel/render.ts";
-import { applyAssignments, emptyTable, saveTable, loadTable } from "../../../../net/table/table.ts";
+import {
+  applyAssignments,
+  emptyTable,
+  saveTable,
+  loadTable,
+} from "../../../../net/endpoints/table.ts";
 import { labItems6, six } from "../ipv6-lab.ts";
 import { labItems, networkId, UNDERLAY } from "../lab-state.ts";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { withFreeTurn } from "../../../../core/encryption/turns.ts";
+import { withFreeTurn } from "../../../../core/encryption/key-epochs.ts";
 import { deriveEsp, encryptedMtu } from "../../../../net/mesh/plan/esp.ts";
 
 const SECRET = { id: "k0", secret: Buffer.alloc(32, 7).toString("base64") };

@@ -17,7 +17,7 @@ import {
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
 import { changedEntries, seenEntries } from "../../../../net/mesh/plan/memory.ts";
 import { renderNftTable } from "../../../../net/mesh/kernel/render.ts";
-import type { MeshTable } from "../../../../net/table/table.ts";
+import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { changingTable } from "../random-change.ts";
 import { seededRandom } from "../random-plan.ts";
 

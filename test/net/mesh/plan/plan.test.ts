@@ -9,7 +9,7 @@ import {
   publishAddressOf,
 } from "../../../../net/mesh/plan/plan.ts";
 import { nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/table/table.ts";
+import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import {
   beyondMarks,
   labEndpoint,

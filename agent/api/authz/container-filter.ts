@@ -1,0 +1,102 @@
+/**
+ * Filters the local engine's containers and events for limited roles: they see only the containers of tasks, and
+ * stack-scoped users only those of their stacks.
+ */
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import type { Labels } from "../../../core/objects/object-meta.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../host/engine-labels.ts";
+import type { EngineStream } from "../../logs/engine-stream.ts";
+import type { ClusterEvent } from "../../manager/cluster-events.ts";
+import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import { type Caller, isOfStacks } from "../../specs/access.ts";
+
+const SERVICE_ID_LABEL = "com.docker.swarm.service.id";
+/** A longer event is dropped: it cannot be checked without buffering it whole. */
+const EVENT_BYTES_MAX = 1024 * 1024;
+const LF = 0x0a;
+/** Begins each record of application/json-seq (RFC 7464). */
+const RECORD_SEPARATOR = 0x1e;
+
+type Ports = Pick<ApiPorts, "logs">;
+
+/** Returns whether a limited user may see a container of the local engine. */
+export function isVisibleContainer(
+  ports: Ports,
+  { stacks }: Caller,
+  names: readonly string[],
+  labels: Labels,
+): boolean {
+  // Labels alone are no proof: a container inherits them from an image that was committed from a task.
+  const name = labels[TASK_NAME_LABEL];
+  const isTask = labels[TASK_ID_LABEL] !== undefined && name !== undefined;
+  if (!isTask || !names.some((one) => one === name || one === `/${name}`)) return false;
+  return !stacks || isOfStacks((serviceLabelsOf(ports, labels) ?? labels)[STACK_LABEL], stacks);
+}
+
+/** Returns undefined on workers, and once the task and its service are removed. */
+function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
+  try {
+    return ports.logs.readLocal((view) => {
+      const service = view.service(labels[SERVICE_ID_LABEL] ?? "");
+      const task = view.task(labels[TASK_ID_LABEL] ?? "");
+      return task?.serviceLabels ?? (service && (service.spec.Labels ?? {}));
+    });
+  } catch (error) {
+    if (error instanceof ClusterError) return undefined;
+    throw error;
+  }
+}
+
+/** Nodes and shared networks are visible to every user. */
+export function isVisibleEvent({ type, stack }: ClusterEvent, stacks: Caller["stacks"]): boolean {
+  return type === "node" || (type === "network" && stack === "") || isOfStacks(stack, stacks);
+}
+
+const containerEventSchema = z.looseObject({
+  Type: z.literal("container"),
+  Actor: z.looseObject({ Attributes: z.record(z.string(), z.string()) }),
+});
+
+/** Returns the engine's event stream reduced to the events of containers that the caller may see. */
+export function visibleEngineEvents(
+  ports: Ports,
+  caller: Caller,
+  engine: EngineStream,
+): EngineStream {
+  let rest: Buffer = Buffer.alloc(0);
+  const isVisible = (line: Buffer) => {
+    const attributes = attributesOf(line);
+    if (!attributes) return false;
+    return isVisibleContainer(ports, caller, [attributes["name"] ?? ""], attributes);
+  };
+  const read: EngineStream["read"] = async (idleMs) => {
+    for (;;) {
+      const piece = await engine.read(idleMs);
+      if (!piece) return undefined;
+      rest = Buffer.concat([rest, piece]);
+      const kept: Buffer[] = [];
+      for (let end = rest.indexOf(LF); end !== -1; end = rest.indexOf(LF)) {
+        const line = rest.subarray(0, end + 1);
+        rest = rest.subarray(end + 1);
+        if (isVisible(line)) kept.push(line);
+      }
+      // The remainder of that line is not valid JSON, so it is dropped as well.
+      if (rest.length > EVENT_BYTES_MAX) rest = Buffer.alloc(0);
+      if (kept.length > 0) return Buffer.concat(kept);
+    }
+  };
+  return { ...engine, read };
+}
+
+/** Returns the name and labels of the event's container; undefined for any other line. */
+function attributesOf(line: Buffer): Labels | undefined {
+  try {
+    const text = line.subarray(line[0] === RECORD_SEPARATOR ? 1 : 0).toString();
+    return containerEventSchema.safeParse(JSON.parse(text)).data?.Actor.Attributes;
+  } catch (error) {
+    if (error instanceof SyntaxError) return undefined;
+    throw error;
+  }
+}

@@ -1,0 +1,195 @@
+/**
+ * The front for users who may not do everything: what is not for them goes to no server. Handlers behind it are told
+ * who asks, and what a change means is looked at there (write-policy.ts).
+ *
+ * Working in a container (exec, attach, cp, a forwarded port) is as good as being what runs there. So it is for
+ * containers of the cluster's tasks only, of their stacks, that have no hold on their hosts; and a program that they
+ * start there gets no more rights than the container has. Reads are limited to the same containers, and
+ * any other container is reported as not found.
+ */
+import type { RequestHead } from "../../../net/http/framing.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { createRecent } from "../../host/recent.ts";
+import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import { hostReachOf } from "../../specs/validate/host-privileges.ts";
+import { type Access, type Caller, isAtLeast, isLimited, refusalFor } from "../../specs/access.ts";
+import {
+  type ContainerCall,
+  containerCall,
+  targetOf,
+  withTarget,
+} from "../remote/container-calls.ts";
+import { findById, findByName, type FoundContainer } from "../remote/find-container.ts";
+import { ownView } from "./stack-scope.ts";
+import { routedPath, type UpstreamName, upstreamOf } from "../request/paths.ts";
+import { readExecId } from "../remote/remote-containers.ts";
+import { accessNeeded } from "./route-access.ts";
+import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
+import type { Visits } from "../remote/audit.ts";
+
+/** How many programs that such users have made, and not yet forgotten, are remembered: those made last. */
+const EXECS_MAX = 10_000;
+
+/** Inspections of the local engine's own objects. `docker inspect NAME` tries each kind until one is not a 404. */
+const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))$/;
+
+type Choose = NonNullable<FrontUpstreams["choose"]>;
+
+/** What is needed to know whose containers are where, and to tell who worked there. */
+export type LimitPorts = { node: Pick<ApiPorts, "logs" | "note">; visits: Visits };
+
+/** Gives the front for each user of it. Without `ports` nobody who is limited works in containers. */
+export function createLimits(
+  upstreams: FrontUpstreams,
+  ports?: LimitPorts,
+): (caller: Caller) => FrontUpstreams {
+  /** By id: whose program it is. Whoever may look sees the ids of all. */
+  const execs = createRecent<string>(EXECS_MAX);
+
+  /** As if the client had written the id: a container of this host may have the name that was meant. */
+  const pass = async (
+    found: FoundContainer | undefined,
+    call: ContainerCall,
+    [request, client, head, readBody]: Parameters<Choose>,
+  ): Promise<Refusal | Route> => {
+    const target = found ? targetOf({ ...call, ref: found.containerId }, request.target) : "";
+    const sent = found ? withTarget(head, target) : head;
+    const asked = found ? { ...request, target } : request;
+    const choice = (await upstreams.choose?.(asked, client, sent, readBody)) ?? "engine";
+    return typeof choice === "string" ? { upstream: choice, head: sent } : choice;
+  };
+
+  const work = async (
+    caller: Caller,
+    call: ContainerCall,
+    args: Parameters<Choose>,
+    isLook: boolean,
+  ): Promise<Refusal | Route> => {
+    const [request, client, , readBody] = args;
+    if (call.kind === "exec") {
+      if (execs.get(call.ref) === JSON.stringify(caller)) return pass(undefined, call, args);
+      return { status: 404, message: `No such exec instance: ${call.ref}` };
+    }
+    const place = ports?.node.logs.readLocal((view) => placeOf(view, call.ref, caller, isLook));
+    if (!place) return noSuchContainer(call.ref);
+    if ("status" in place) return place;
+    const isExec = call.rest === "/exec";
+    if (isExec) {
+      const refusal = await refuseRights(caller, readBody);
+      if (refusal) return refusal;
+    }
+    const entry = ports?.visits({ method: request.method, call, client }, place.found);
+    if (entry) ports?.node.note(entry);
+    const way = await pass(place.found, call, args);
+    if (!isExec || "status" in way) return way;
+    return {
+      ...way,
+      watch: (upstream) => {
+        way.watch?.(upstream);
+        readExecId(upstream, (id) => execs.set(id, JSON.stringify(caller)));
+      },
+    };
+  };
+
+  return (caller) => {
+    const named = { ...upstreams, callerOf: () => caller };
+    if (!isLimited(caller)) return named;
+    const choose: Choose = (...args) => {
+      const [request] = args;
+      if (isAmbiguous(request.target)) return Promise.resolve(AMBIGUOUS_PATH);
+      const needed = accessNeeded(request);
+      if (!isAtLeast(caller.access, needed))
+        return Promise.resolve(refuseRoute(caller, request, needed));
+      // HEAD is granted with GET, and its status alone would show that a container exists.
+      const method = request.method === "HEAD" ? "GET" : request.method;
+      const call = containerCall(method, request.target);
+      if (call) return work(caller, call, args, needed === "look");
+      return Promise.resolve(filteringUpstream(request));
+    };
+    return { ...named, choose };
+  };
+}
+
+const AMBIGUOUS_PATH: Refusal = {
+  status: 400,
+  message: "Invalid request path: it contains a backslash or an escaped slash. Use plain slashes",
+};
+
+/**
+ * Reports whether the servers behind the front could split the path differently from the role check, which would
+ * authorize one route and serve another. URL parsers read a backslash as a slash, and only some decode `%2F`.
+ */
+function isAmbiguous(target: string): boolean {
+  const [path = ""] = target.split("?");
+  // Image names contain slashes, and these requests go to the engine, which decodes them as the role check does.
+  const isImageLookup = routedPath(target).startsWith("/distribution/");
+  return path.includes("\\") || (/%2f/i.test(path) && !isImageLookup);
+}
+
+/** The engine does not know the caller, so only registry lookups go to it unfiltered. */
+function filteringUpstream({ method, target }: RequestHead): UpstreamName {
+  if (routedPath(target).startsWith("/distribution/")) return "engine";
+  return upstreamOf(method, target, true) === "streams" ? "streams" : "inner";
+}
+
+function refuseRoute(caller: Caller, { method, target }: RequestHead, needed: Access): Refusal {
+  const path = routedPath(target);
+  const match = method === "GET" ? ENGINE_INSPECTION.exec(path) : null;
+  if (!match) return forbid(caller, `${method} ${path}`, needed);
+  const [kind, name] = [match[1] ?? match[3], match[2] ?? match[4]];
+  return {
+    status: 404,
+    message: `No such ${kind}: ${name}: the ${caller.access} role cannot see a host's ${kind}s`,
+  };
+}
+
+function forbid(caller: Caller, action: string, needed: Access): Refusal {
+  return { status: 403, message: refusalFor(caller, action, needed) };
+}
+
+function noSuchContainer(ref: string, hint?: string): Refusal {
+  return { status: 404, message: `No such container: ${ref}${hint ? `: ${hint}` : ""}` };
+}
+
+/** Finds the container among the tasks that the caller can see. */
+function placeOf(
+  all: ClusterView,
+  ref: string,
+  caller: Caller,
+  isLook: boolean,
+): { found: FoundContainer } | Refusal {
+  const view = ownView(all, caller.stacks);
+  const finding = findByName(view, ref) ?? findById(view, ref);
+  if (!finding || "hint" in finding) return noSuchContainer(ref, finding?.hint);
+  const task = view.task(finding.found.taskId);
+  if (!task) return noSuchContainer(ref);
+  const reach = isLook ? undefined : hostReachOf(all, task.spec);
+  if (reach === undefined) return finding;
+  return forbid(caller, `entering a container with host access (${reach})`, "all");
+}
+
+/** `docker exec --privileged` is root on the host. */
+async function refuseRights(
+  caller: Caller,
+  readBody: () => Promise<string | undefined>,
+): Promise<Refusal | undefined> {
+  const body = await readBody();
+  if (body === undefined) {
+    return {
+      status: 400,
+      message: "Cannot read the request: its body is too long, or has no length",
+    };
+  }
+  let asked: unknown;
+  try {
+    asked = JSON.parse(body);
+  } catch (error) {
+    if (!(error instanceof SyntaxError)) throw error;
+    return { status: 400, message: `invalid JSON: ${error.message}` };
+  }
+  // The engine takes the field in any case of its letters, and the last one of several.
+  const isPrivileged = Object.entries(asked ?? {}).some(
+    ([name, value]) => name.toLowerCase() === "privileged" && Boolean(value),
+  );
+  return isPrivileged ? forbid(caller, "a privileged exec", "all") : undefined;
+}

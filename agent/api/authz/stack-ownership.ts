@@ -1,0 +1,171 @@
+/**
+ * Decides whether a change by a stack-scoped user stays within the user's stacks. Pure.
+ *
+ * Services, networks, secrets and configs belong to the stack in their stack label. Volumes are not cluster objects: a
+ * volume belongs to the stacks whose services mount it, and on its node to the stack in its label
+ * (../../reconciler/volume-owner.ts). A name never grants access; it can only be reserved for another stack.
+ */
+import type { Labels } from "../../../core/objects/object-meta.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { dependenciesOf } from "../../../core/objects/start-order.ts";
+import type { TaskSpec } from "../../../core/objects/task.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { configIdsOf, networkIdsOf, secretIdsOf } from "../../../core/store/claims.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { isOfStacks } from "../../specs/access.ts";
+import { hostReachOf, volumesOf } from "../../specs/validate/host-privileges.ts";
+
+export type Scope = {
+  view: ClusterView;
+  stacks: readonly string[];
+  /** The whole proposal: a service may use objects that are created with it. */
+  actions: readonly StoreAction[];
+};
+
+/**
+ * Returns why the user may not give a new object this name: deploying the other stack would collide with it. The
+ * longest stack name wins, so `shop_eu_web` is reserved for `shop_eu` rather than `shop`.
+ */
+export function reservedNameProblem({ view, stacks }: Scope, name: string): string | undefined {
+  const [longest] = [...stackNames(view), ...stacks]
+    .filter((stack) => name.toLowerCase().startsWith(`${stack.toLowerCase()}_`))
+    .toSorted((one, other) => other.length - one.length);
+  if (longest === undefined || stacks.includes(longest)) return undefined;
+  return `the name ${name} is reserved for another stack; choose a different name`;
+}
+
+/** Includes stacks that were deployed by the Docker CLI, which exist only as labels. */
+function stackNames(view: ClusterView): Set<string> {
+  const objects = [...view.services(), ...view.networks(), ...view.secrets(), ...view.configs()];
+  return new Set([
+    ...view.stacks().map(({ spec }) => spec.Name),
+    ...objects.flatMap(({ spec }) => spec.Labels?.[STACK_LABEL] ?? []),
+  ]);
+}
+
+/** Returns what the service would use outside the scope. Anything that `kept` uses as well is accepted. */
+export function foreignUseProblem(
+  scope: Scope,
+  spec: ServiceSpec,
+  kept?: ServiceSpec,
+): string | undefined {
+  const { view, stacks, actions } = scope;
+  const keptIds = new Set(kept ? referencesOf(kept).map(({ id }) => id) : []);
+  for (const { kind, id } of referencesOf(spec)) {
+    if (keptIds.has(id)) continue;
+    const made = actions.find((one) => one.type === "create" && one.object.id === id);
+    const used = (made?.type === "create" ? made.object : view[kind](id)) as
+      | { spec: { Name: string; Labels?: Labels } }
+      | undefined;
+    const stack = used?.spec.Labels?.[STACK_LABEL];
+    // Networks that belong to no stack are shared.
+    if (isOfStacks(stack, stacks) || (kind === "network" && stack === undefined)) continue;
+    return `it uses ${kind} ${used?.spec.Name ?? id}, which is not in your stacks`;
+  }
+  return dependencyProblem(scope, spec, kept) ?? volumeProblem(scope, spec, kept);
+}
+
+function referencesOf(spec: ServiceSpec) {
+  return [
+    ...networkIdsOf(spec).map((id) => ({ kind: "network" as const, id })),
+    ...secretIdsOf(spec.TaskTemplate).map((id) => ({ kind: "secret" as const, id })),
+    ...configIdsOf(spec.TaskTemplate).map((id) => ({ kind: "config" as const, id })),
+  ];
+}
+
+/** The status of a waiting task reports the state and errors of the service it depends on. */
+function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) {
+  const { view, stacks } = scope;
+  const current = kept ?? view.serviceByName(spec.Name)?.spec;
+  const known = dependenciesOf(current?.Labels).map(({ serviceName }) => serviceName);
+  const foreign = dependenciesOf(spec.Labels).find(({ serviceName }) => {
+    if (known.includes(serviceName)) return false;
+    const other = view.serviceByName(serviceName);
+    return other
+      ? !isOfStacks(other.spec.Labels?.[STACK_LABEL], stacks)
+      : reservedNameProblem(scope, serviceName) !== undefined;
+  });
+  return foreign && `it depends on service ${foreign.serviceName}, which is not in your stacks`;
+}
+
+type VolumeMount = { name: string; stack: string | undefined; key: string };
+
+function volumeMountsOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): VolumeMount[] {
+  type Mount = {
+    Type?: string;
+    Source?: string;
+    ReadOnly?: boolean;
+    VolumeOptions?: { Labels?: Labels; Subpath?: string };
+  };
+  return (Mounts as Mount[]).flatMap(({ Type, Source: name, ReadOnly, VolumeOptions }) => {
+    if (Type !== "volume" || !name) return [];
+    const stack = VolumeOptions?.Labels?.[STACK_LABEL];
+    const key = JSON.stringify([name, stack, ReadOnly === true, VolumeOptions?.Subpath ?? ""]);
+    return [{ name, stack, key }];
+  });
+}
+
+function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): string | undefined {
+  const { view, stacks } = scope;
+  const mounts = volumeMountsOf(spec.TaskTemplate);
+  if (mounts.length === 0) return undefined;
+  // A mount that the user's services already have was checked before, or made by an administrator. A template may
+  // expand to another name in another spec, so it must pass the checks below unless the spec is being restored.
+  const granted = new Set([
+    ...view
+      .services()
+      .filter((one) => isOfStacks(one.spec.Labels?.[STACK_LABEL], stacks))
+      .filter((one) => hostReachOf(view, one.spec.TaskTemplate) === undefined)
+      .flatMap((one) => volumeMountsOf(one.spec.TaskTemplate))
+      .filter(({ name }) => !name.includes("{{"))
+      .map(({ key }) => key),
+    ...(kept ? volumeMountsOf(kept.TaskTemplate).map(({ key }) => key) : []),
+  ]);
+  for (const mount of mounts) {
+    const problem = granted.has(mount.key) ? undefined : newVolumeProblem(scope, mount);
+    if (problem !== undefined) return problem;
+  }
+  return undefined;
+}
+
+function newVolumeProblem(scope: Scope, { name, stack }: VolumeMount): string | undefined {
+  const { view, stacks } = scope;
+  const fixed = fixedPart(name);
+  const isTemplate = fixed !== name;
+  const isForeign = foreignVolumes(scope).some(
+    (other) => other === name || (isTemplate && other.startsWith(fixed)),
+  );
+  if (isForeign) return `volume ${name} is used by a service outside your stacks`;
+  const mayExpandInto = (other: string) =>
+    isTemplate && !stacks.includes(other) && `${other}_`.startsWith(fixed);
+  if (reservedNameProblem(scope, fixed) || [...stackNames(view)].some(mayExpandInto)) {
+    return `the volume name ${name} is reserved for another stack; choose a different name`;
+  }
+  // The node compares this label with the label of an existing volume, which outlives its stack.
+  if (stack === undefined || !stacks.includes(stack)) {
+    return `volume ${name} is not labelled as yours; declare it in the stack file without "external", or add volume-label=${STACK_LABEL}=${stacks[0]} to the mount`;
+  }
+  // Volumes that were created by hand carry no label, so only their names keep them apart from the stack's.
+  return fixed.startsWith(`${stack}_`)
+    ? undefined
+    : `a new volume of stack ${stack} needs a name that starts with ${stack}_, not ${name}`;
+}
+
+/** Returns the start of a volume name that no template can change. */
+function fixedPart(name: string): string {
+  return name.split("{{")[0] ?? "";
+}
+
+/** Returns the volumes that services outside the scope mount, or would mount after a rollback. */
+function foreignVolumes({ view, stacks }: Scope): string[] {
+  const isForeign = (labels?: Labels) => !isOfStacks(labels?.[STACK_LABEL], stacks);
+  const specs = [
+    ...view.services().flatMap(({ spec, previousSpec }) => [spec, previousSpec ?? spec]),
+    ...view.stacks().flatMap(({ revisions }) => revisions.flatMap(({ model }) => model.services)),
+  ];
+  return [
+    ...specs.filter(({ Labels }) => isForeign(Labels)).map(({ TaskTemplate }) => TaskTemplate),
+    ...view.tasks().flatMap((task) => (isForeign(task.serviceLabels) ? [task.spec] : [])),
+  ].flatMap(volumesOf);
+}

@@ -1,0 +1,70 @@
+/** A connection to a port of a container of this node, as a stream that begins with the answer to who asked for it. */
+import net from "node:net";
+import { z } from "zod";
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import type { Engine } from "../../host/engine.ts";
+import { checkShape } from "../../host/shape.ts";
+import type { Route } from "../proxy/connection.ts";
+
+/** How long one address may take to accept a connection; the program is on this host. */
+const CONNECT_TIMEOUT_MS = 3_000;
+const AGREED = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+
+const containerSchema = z.looseObject({
+  State: z.looseObject({ Running: z.boolean() }),
+  HostConfig: z.looseObject({ NetworkMode: z.string() }),
+  NetworkSettings: z.looseObject({
+    Networks: z.record(z.string(), z.looseObject({ IPAddress: z.string().nullish() })).nullish(),
+  }),
+});
+
+/** The program gets none of the request's head: only what follows. */
+export function portRoute(engine: Engine, container: string, port: number): Route {
+  return {
+    upstream: `port ${container}:${port}`,
+    head: new Uint8Array(0),
+    open: async () => {
+      const found = checkShape(
+        await engine.getJson(`/containers/${container}/json`),
+        containerSchema,
+      );
+      if (!found.State.Running)
+        throw new ClusterError("failed-precondition", "The container does not run");
+      let reason = "the container is on no network";
+      for (const host of addressesOf(found)) {
+        try {
+          const socket = await connect(host, port);
+          socket.unshift(Buffer.from(AGREED));
+          return socket;
+        } catch (error) {
+          reason = reasonOf(error);
+        }
+      }
+      throw new ClusterError(
+        "unavailable",
+        `Nothing answers on port ${port} of the container: ${reason}`,
+      );
+    },
+  };
+}
+
+function addressesOf({ HostConfig, NetworkSettings }: z.infer<typeof containerSchema>): string[] {
+  if (HostConfig.NetworkMode === "host") return ["127.0.0.1"];
+  const networks = Object.values(NetworkSettings.Networks ?? {});
+  return networks.flatMap(({ IPAddress }) => (IPAddress ? [IPAddress] : []));
+}
+
+function connect(host: string, port: number): Promise<net.Socket> {
+  return new Promise((resolve, reject) => {
+    const socket = net.connect({ host, port, allowHalfOpen: true });
+    const timer = setTimeout(() => socket.destroy(new Error("no answer")), CONNECT_TIMEOUT_MS);
+    socket.once("error", (error) => {
+      clearTimeout(timer);
+      reject(error);
+    });
+    socket.once("connect", () => {
+      clearTimeout(timer);
+      resolve(socket);
+    });
+  });
+}

@@ -1,0 +1,197 @@
+/**
+ * Calls of containers that run on other nodes: `docker exec web.2`, `logs`, `cp`, … on a manager. The bytes go to the
+ * engine there over a line of the cluster's (../../streams/streams.ts), and come back as they are.
+ *
+ * A container of this node wins, whatever it is called by. It is looked for before the cluster's, so that a call of a
+ * container here costs one question to the engine, and that once.
+ */
+import type net from "node:net";
+import { ClusterError } from "../../../core/errors.ts";
+import { createEngine } from "../../host/engine.ts";
+import { createRecent } from "../../host/recent.ts";
+import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import {
+  type ContainerCall,
+  containerCall,
+  localUpstreamOf,
+  targetOf,
+  withTarget,
+} from "./container-calls.ts";
+import { portRoute } from "./container-port.ts";
+import { findById, findByName, findHere, type FoundContainer } from "./find-container.ts";
+import { nodeProgramCall } from "./upgrade.ts";
+import { createVisits, nameOfClient } from "./audit.ts";
+import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
+
+/** How many execs whose node is known, and containers known to be here, are remembered: those used last. */
+const KNOWN_MAX = 10_000;
+/** How much of an answer is searched for the id of a new exec. */
+const ANSWER_BYTES_MAX = 16_384;
+/** What may be a container's id. Of fewer digits the engine alone is asked: they are rather a name. */
+const ID = /^[0-9a-f]{4,64}$/;
+/** The length of ids as docker shows them; a shorter one may be a name that some container gets here later. */
+const SHOWN_ID_LENGTH = 12;
+
+/** Says of each request of a manager's front where it goes; undefined for those that are not of containers. */
+export function createReach(
+  ports: ApiPorts,
+  visits = createVisits(() => ports.nowMs()),
+): NonNullable<FrontUpstreams["choose"]> {
+  const engine = createEngine(ports.engineSocket, () => ports.nowMs());
+  const nodesOfExecs = createRecent<{ id: string; label: string }>(KNOWN_MAX);
+  const idsHere = createRecent<true>(KNOWN_MAX);
+  /** By id, which stays where it is: to look for one goes through all tasks. */
+  const foundById = createRecent<FoundContainer>(KNOWN_MAX);
+
+  const isHere = async (ref: string): Promise<boolean> => {
+    try {
+      const answer = await engine.request(`/containers/${encodeURIComponent(ref)}/json`);
+      await answer.arrayBuffer();
+      return answer.status !== 404;
+    } catch (error) {
+      // Without an engine no container can be used here.
+      if (error instanceof ClusterError) return false;
+      throw error;
+    }
+  };
+
+  const routeTo = (node: { id: string; label: string }, head: Uint8Array): Route => ({
+    upstream: `node ${node.id}`,
+    head,
+    open: async () => {
+      try {
+        return await ports.openLine(node.id);
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+        throw new ClusterError(error.code, `Cannot reach ${node.label}: ${error.message}`);
+      }
+    },
+  });
+
+  /** By the local engine. */
+  const stay = (call: ContainerCall, ref: string, head: Uint8Array): Route =>
+    call.kind === "forward"
+      ? portRoute(engine, encodeURIComponent(ref), Number(call.rest.slice(1)))
+      : { upstream: localUpstreamOf(call), head };
+
+  const leadTo = (
+    { containerId, nodeId, name, nodeName }: FoundContainer,
+    call: ContainerCall,
+    target: string,
+    head: Uint8Array,
+  ): Route => {
+    const rewritten = withTarget(head, targetOf({ ...call, ref: containerId }, target));
+    if (nodeId === ports.localNode().nodeId) return stay(call, containerId, rewritten);
+    const node = { id: nodeId, label: `${name} on node ${nodeName}` };
+    const route = routeTo(node, rewritten);
+    if (call.rest !== "/exec") return route;
+    return {
+      ...route,
+      watch: (upstream) => readExecId(upstream, (id) => nodesOfExecs.set(id, node)),
+    };
+  };
+
+  const choose = async (
+    { call, ...visit }: { call: ContainerCall; method: string; client: net.Socket },
+    target: string,
+    head: Uint8Array,
+  ): Promise<Refusal | Route> => {
+    const { ref } = call;
+    const visited = (found: FoundContainer): Refusal | Route => {
+      if (call.rest === "/wait" && isRemovedElsewhere(ports, found)) {
+        return { status: 404, message: `No such container: ${ref}` };
+      }
+      const entry = visits({ call, ...visit }, found);
+      if (entry) ports.note(entry);
+      return leadTo(found, call, target, head);
+    };
+    const known = foundById.get(ref);
+    if (known) return visited(known);
+    const mayBeId = ID.test(ref);
+    const named = ports.logs.readLocal((view) => findByName(view, ref));
+    if (!named && !mayBeId) return stay(call, ref, head);
+    if (await isHere(ref)) {
+      // What is done in a task's container is told wherever it runs.
+      const { nodeId = "" } = ports.localNode();
+      const isWhole = ref.length >= SHOWN_ID_LENGTH;
+      const own = isWhole && ports.logs.readLocal((view) => findHere(view, ref, nodeId));
+      if (own) {
+        if (mayBeId) foundById.set(ref, own);
+        return visited(own);
+      }
+      if (mayBeId) idsHere.set(ref, true);
+      return stay(call, ref, head);
+    }
+    const finding = named ?? ports.logs.readLocal((view) => findById(view, ref));
+    if (!finding) return stay(call, ref, head);
+    if ("hint" in finding) {
+      return { status: 404, message: `No such container: ${ref}: ${finding.hint}` };
+    }
+    if (!named && ref.length >= SHOWN_ID_LENGTH) foundById.set(ref, finding.found);
+    return visited(finding.found);
+  };
+
+  /** A node's program is its own to tell of; this node's is asked as another's. */
+  const toProgram = (nodeId: string, target: string, head: Uint8Array): Route => {
+    const rewritten = withTarget(head, target);
+    if (nodeId === ports.localNode().nodeId) return { upstream: "inner", head: rewritten };
+    return routeTo({ id: nodeId, label: `node ${nodeId}` }, rewritten);
+  };
+
+  const noteExchange = (nodeId: string, client: net.Socket) => {
+    const name = ports.logs.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
+    const text = "told to try another version of shoal";
+    ports.note({
+      atMs: ports.nowMs(),
+      type: "node",
+      id: nodeId,
+      name,
+      text,
+      by: nameOfClient(client),
+    });
+  };
+
+  return ({ method, target }, client, head) => {
+    const asked = nodeProgramCall(target);
+    if (asked && ports.localNode().isManager) {
+      if (asked.isExchange) noteExchange(asked.nodeId, client);
+      return Promise.resolve(toProgram(asked.nodeId, asked.target, head));
+    }
+    const call = containerCall(method, target);
+    if (!call || !ports.localNode().isManager) return undefined;
+    const visit = { call, method, client };
+    if (call.kind === "forward") return choose(visit, target, head);
+    if (idsHere.get(call.ref)) return undefined;
+    if (call.kind === "containers") return choose(visit, target, head).catch(orEngine);
+    const node = nodesOfExecs.get(call.ref);
+    return node && Promise.resolve(routeTo(node, head));
+  };
+}
+
+/**
+ * Swarm does not know other nodes' containers. Terraform relies on that: after removing a service it waits for each
+ * container, accepts "No such container", and fails if the wait outlasts the stop grace period.
+ */
+function isRemovedElsewhere(ports: ApiPorts, { nodeId, serviceId }: FoundContainer): boolean {
+  if (nodeId === ports.localNode().nodeId) return false;
+  return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
+}
+
+/** A manager that cannot read the cluster's state still has its own containers. */
+function orEngine(error: unknown): "engine" {
+  if (error instanceof ClusterError) return "engine";
+  throw error;
+}
+
+/** Follows one answer, which somebody else passes on, as far as the id of a new exec in it. */
+export function readExecId(upstream: net.Socket, take: (id: string) => void): void {
+  let text = "";
+  const onData = (bytes: Uint8Array) => {
+    text += Buffer.from(bytes).toString("latin1");
+    const id = /"Id":\s*"([0-9a-f]{64})"/.exec(text)?.[1];
+    if (id !== undefined) take(id);
+    if (id !== undefined || text.length > ANSWER_BYTES_MAX) upstream.off("data", onData);
+  };
+  // Before the one that passes the bytes on: the client's next call may follow at once.
+  upstream.prependListener("data", onData);
+}

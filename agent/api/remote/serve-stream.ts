@@ -1,0 +1,79 @@
+/**
+ * What a manager may ask of this node over a line: calls of containers, by their ids (container-calls.ts), which the
+ * local engine answers, byte by byte; and those of its program (upgrade.ts).
+ */
+import type net from "node:net";
+import { ClusterError } from "../../../core/errors.ts";
+import type { RequestHead } from "../../../net/http/framing.ts";
+import { createEngine, type EngineVersion } from "../../host/engine.ts";
+import { isOlder } from "../../host/engine-api.ts";
+import type { Logger } from "../../host/logger.ts";
+import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
+import { portRoute } from "./container-port.ts";
+import { isProgramCall } from "./upgrade.ts";
+import { createClientRoom } from "../proxy/connection-limit.ts";
+import { type Refusal, type Route, serveClient } from "../proxy/connection.ts";
+import { splitVersion } from "../request/paths.ts";
+
+/** How many lines this node serves, of all managers together; an idle one gives way to a new one. */
+const LINES_MAX = 1_000;
+const WHOLE_ID = /^[0-9a-f]{64}$/;
+
+export function createLineServer(options: {
+  engineSocket: string;
+  /** Of this node's own API. */
+  innerSocketPath: string;
+  log: Logger;
+}): (line: net.Socket) => void {
+  const { engineSocket, innerSocketPath, log } = options;
+  const engine = createEngine(engineSocket, () => Date.now());
+  const room = createClientRoom({ connectionsMax: LINES_MAX });
+
+  const choose = async (
+    { method, target }: RequestHead,
+    line: net.Socket,
+    head: Uint8Array,
+  ): Promise<Refusal | Route> => {
+    if (isProgramCall(target)) return { upstream: "inner", head };
+    const call = containerCall(method, target);
+    if (!call || !WHOLE_ID.test(call.ref)) {
+      return { status: 403, message: `"${method} ${target}" is not served to other nodes` };
+    }
+    // Who looked is of no interest, who worked in a container is.
+    if (method !== "GET" && method !== "HEAD") {
+      log.info(
+        { by: line.remoteAddress, method, call: `${call.kind}${call.rest}`, id: call.ref },
+        "Asked by a manager",
+      );
+    }
+    if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));
+    const version = fitVersion(splitVersion(target).version, await versionOf());
+    return {
+      upstream: localUpstreamOf(call),
+      head: withTarget(head, targetOf(call, target, version)),
+    };
+  };
+
+  const versionOf = async (): Promise<EngineVersion | undefined> => {
+    try {
+      return await engine.version();
+    } catch (error) {
+      // The call itself will say so.
+      if (error instanceof ClusterError) return undefined;
+      throw error;
+    }
+  };
+
+  return (line) => void serveClient(line, { engineSocket, innerSocketPath, choose }, room);
+}
+
+/** The client agreed on a version with the manager's engine, which may be older or newer than this one. */
+export function fitVersion(
+  asked: string | undefined,
+  engine: Pick<EngineVersion, "ApiVersion" | "MinAPIVersion"> | undefined,
+): string | undefined {
+  if (asked === undefined || !engine) return asked;
+  const { ApiVersion: most, MinAPIVersion: least = "1.12" } = engine;
+  if (isOlder(most, asked)) return most;
+  return isOlder(asked, least) ? least : asked;
+}

@@ -1,0 +1,114 @@
+/**
+ * Nodes, services and tasks in memory, for who looks at all of them again and again: to read ten thousand tasks from
+ * the disk takes the main thread 0.4 s, to go through them here 0.02 s. It is made when it is first asked for, follows
+ * what is applied, and is forgotten once nobody has asked for a while.
+ */
+import type { ServiceId } from "../../../core/ids.ts";
+import type { NodeObject } from "../../../core/objects/node.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import type { Task } from "../../../core/objects/task.ts";
+import type { Change } from "../../../core/store/action.ts";
+import type { ClusterView, TaskView } from "../../../core/store/view.ts";
+import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+
+const KEPT_MS = 60_000;
+
+export type CopiedView = TaskView & Pick<ClusterView, "index" | "nodes" | "services">;
+
+type Copy = {
+  index: number;
+  nodes: Map<string, NodeObject>;
+  services: Map<string, Service>;
+  tasks: Map<ServiceId, TaskList>;
+};
+/** `sorted`: by id, until one changes. */
+type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
+
+/** Gives a view that is as new as `ports.read` gives, and good until the next turn. @throws {ClusterError} as read. */
+export function createClusterCopy(
+  ports: Pick<ApiPorts, "read" | "onChanges">,
+  keptMs = KEPT_MS,
+): () => Promise<CopiedView> {
+  let copy: Copy | undefined;
+  let stop = (): void => undefined;
+  let timer: Timer | undefined;
+  const forget = () => {
+    clearTimeout(timer);
+    stop();
+    copy = undefined;
+  };
+  return async () => {
+    const found = await ports.read((view) => {
+      if (copy) return copy;
+      const made = copyOf(view);
+      stop = ports.onChanges((changes) => {
+        if (changes) takeChanges(made, changes);
+        else forget();
+      });
+      copy = made;
+      return made;
+    });
+    clearTimeout(timer);
+    if (copy) timer = setTimeout(forget, keptMs);
+    return viewOf(found);
+  };
+}
+
+function copyOf(view: ClusterView): Copy {
+  const tasks = Map.groupBy(view.tasks(), (task) => task.serviceId);
+  return {
+    index: view.index,
+    nodes: new Map(view.nodes().map((node) => [node.id, node])),
+    services: new Map(view.services().map((service) => [service.id, service])),
+    tasks: new Map(
+      [...tasks].map(([id, list]) => [
+        id,
+        { byId: new Map(list.map((task) => [task.id, task])), sorted: list },
+      ]),
+    ),
+  };
+}
+
+function takeChanges(copy: Copy, changes: readonly Change[]): void {
+  for (const change of changes) {
+    // What the copy was made of has those that were on their way.
+    if (change.index <= copy.index) continue;
+    const isGone = change.kind === "remove";
+    if (change.table === "node") put(copy.nodes, change.object, isGone);
+    else if (change.table === "service") put(copy.services, change.object, isGone);
+    else if (change.table === "task") {
+      const { serviceId } = change.object;
+      const list = copy.tasks.get(serviceId) ?? {
+        byId: new Map<string, Task>(),
+        sorted: undefined,
+      };
+      put(list.byId, change.object, isGone);
+      list.sorted = undefined;
+      if (list.byId.size > 0) copy.tasks.set(serviceId, list);
+      else copy.tasks.delete(serviceId);
+    }
+  }
+  // In their order, and all of one entry of the log together.
+  copy.index = Math.max(copy.index, changes.at(-1)?.index ?? 0);
+}
+
+function put<T extends { id: string }>(objects: Map<string, T>, object: T, isGone: boolean): void {
+  if (isGone) objects.delete(object.id);
+  else objects.set(object.id, object);
+}
+
+function viewOf(copy: Copy): CopiedView {
+  return {
+    index: copy.index,
+    node: (id) => copy.nodes.get(id),
+    nodes: () => [...copy.nodes.values()],
+    service: (id) => copy.services.get(id),
+    services: () => [...copy.services.values()],
+    tasksByService: (id) => {
+      const list = copy.tasks.get(id);
+      if (!list) return [];
+      list.sorted ??= [...list.byId.values()].sort((one, other) => (one.id < other.id ? -1 : 1));
+      return list.sorted;
+    },
+  };
+}

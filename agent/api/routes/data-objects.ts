@@ -1,0 +1,103 @@
+/**
+ * /secrets and /configs: named bytes that never change, only their labels do. They differ in what
+ * is shown and how large they may be.
+ *
+ * Source: Docker Engine API, tags Secret and Config; SwarmKit manager/controlapi/secret.go, config.go.
+ */
+import { Hono } from "hono";
+import { newId } from "../../../core/ids.ts";
+import type { Secret, SecretSpec } from "../../../core/objects/secret.ts";
+import { openSecret, sealSecret } from "../../sealing/vault.ts";
+import { readBody } from "../../specs/request/body.ts";
+import { ownView } from "../authz/stack-scope.ts";
+import { type ApiContext, propose } from "./context.ts";
+import { checkDataSpec, type DataKind, decodeBase64 } from "../../specs/validate/data-spec.ts";
+import {
+  type Filters,
+  matchesExactly,
+  matchesLabels,
+  matchesPrefix,
+  parseFilters,
+} from "../../specs/request/filters.ts";
+import { parseVersion } from "../../specs/request/go-values.ts";
+import { controlError } from "../../specs/request/problem.ts";
+import { dataSpecSchema } from "../../specs/request/spec-schema.ts";
+
+const FILTERS = ["id", "label", "name", "names"] as const;
+
+export function dataRoutes(context: ApiContext, of: DataKind): Hono {
+  const { ports } = context;
+  const { kind } = of;
+  const app = new Hono();
+
+  app.get("/", async (c) => {
+    const filters = parseFilters(c.req.query("filters"), FILTERS);
+    const found = await ports.read((view) =>
+      of.list(ownView(view)).filter((one) => matches(one, filters)),
+    );
+    return c.json(found.map((one) => of.render(one)));
+  });
+
+  app.post("/create", async (c) => {
+    const spec = checkDataSpec(of, await readBody(c, dataSpecSchema));
+    const name = spec.Name.toLowerCase();
+    const isTaken = await ports.read((view) =>
+      of.list(view).some((other) => other.spec.Name.toLowerCase() === name),
+    );
+    if (isTaken) throw controlError("name-conflict", `${kind} ${spec.Name} already exists`);
+    const id = newId(ports.random);
+    const stored = of.isSealed ? sealSecret(ports.vault, id, spec) : spec;
+    await propose(context, [{ type: "create", table: kind, object: { id, spec: stored } }]);
+    return c.json({ ID: id }, 201);
+  });
+
+  app.get("/:id", async (c) => {
+    const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
+    return c.json(of.render(found));
+  });
+
+  app.post("/:id/update", async (c) => {
+    const version = parseVersion(kind, c.req.query("version"));
+    const given = await readBody(c, dataSpecSchema);
+    const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
+    const isOtherData =
+      given.Data !== undefined &&
+      decodeBase64(given.Data).compare(
+        decodeBase64(openSecret(ports.vault, found.id, found.spec).Data ?? ""),
+      ) !== 0;
+    if (given.Name !== found.spec.Name || isOtherData) {
+      throw controlError("invalid-argument", "only updates to Labels are allowed");
+    }
+    const spec: SecretSpec = { ...found.spec, Labels: given.Labels };
+    await propose(context, [
+      { type: "update", table: kind, id: found.id, ifVersion: version, set: { spec } },
+    ]);
+    return c.body(null, 200);
+  });
+
+  app.delete("/:id", async (c) => {
+    const found = await ports.read((view) => {
+      const one = of.find(ownView(view), c.req.param("id"));
+      const users = view.services().filter((service) => of.idsUsedBy(service).includes(one.id));
+      if (users.length === 0) return one;
+      const names = users.map((service) => service.spec.Name).join(", ");
+      const noun = users.length > 1 ? "services" : "service";
+      throw controlError(
+        "invalid-argument",
+        `${kind} '${one.spec.Name}' is in use by the following ${noun}: ${names}`,
+      );
+    });
+    await propose(context, [{ type: "remove", table: kind, id: found.id }]);
+    return c.body(null, 204);
+  });
+  return app;
+}
+
+function matches(one: Secret, filters: Filters): boolean {
+  return (
+    matchesPrefix(filters, "id", one.id) &&
+    matchesPrefix(filters, "name", one.spec.Name) &&
+    matchesExactly(filters, "names", one.spec.Name) &&
+    matchesLabels(filters, "label", one.spec.Labels)
+  );
+}

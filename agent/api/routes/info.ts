@@ -1,0 +1,185 @@
+/** /_ping, /version and /info: the engine's answers with the cluster's part put in. */
+import { type Context, Hono } from "hono";
+import { z } from "zod";
+import { nodesInWave, WAVE_HOLD_MS } from "../../../core/dispatcher/absence.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import { type Cluster, defaultClusterSpec } from "../../../core/objects/cluster.ts";
+import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { checkShape } from "../../host/shape.ts";
+import type { ApiContext } from "./context.ts";
+import { certificateEndWarning } from "../authz/tls-listener.ts";
+import { nodeName } from "../../specs/request/lookup.ts";
+import type { LocalNode } from "../../node/lifecycle/node-api.ts";
+import type { Json } from "../../specs/render/render.ts";
+import { clusterInfo } from "./swarm.ts";
+import { engineConfigWarnings, readEngineConfig } from "../../host/engine-config.ts";
+import { firewallProblem } from "../../host/engine-firewall.ts";
+import { ENGINE_API_TESTED, isOlder } from "../../host/engine-api.ts";
+import { versionPrefix } from "../request/paths.ts";
+import { API_VERSION_MIN } from "../request/version.ts";
+
+const objectSchema = z.looseObject({});
+const infoSchema = z.looseObject({ Warnings: z.array(z.string()).nullish() });
+const versionSchema = z.looseObject({
+  MinAPIVersion: z.string().optional(),
+  Components: z.array(objectSchema).nullish(),
+});
+
+export function infoRoutes(context: ApiContext): Hono {
+  const { ports, engine } = context;
+  const app = new Hono();
+
+  const ping = async (c: Context) => {
+    // The cluster's part works while the engine is away, and clients decide by this answer how they speak to it.
+    const answer = await engine.request("/_ping").catch((error: unknown) => {
+      if (error instanceof ClusterError) return undefined;
+      throw error;
+    });
+    c.header("Cache-Control", "no-cache, no-store, must-revalidate");
+    c.header("Pragma", "no-cache");
+    c.header("Content-Type", "text/plain; charset=utf-8");
+    const builder = answer?.headers.get("builder-version");
+    if (builder) c.header("Builder-Version", builder);
+    if (!c.res.headers.has("Api-Version")) c.header("Api-Version", ENGINE_API_TESTED);
+    c.header("Swarm", swarmHeader(ports.localNode()));
+    return c.body("OK", 200);
+  };
+  // Hono answers HEAD by the handler of GET, without its body.
+  app.get("/_ping", ping);
+
+  app.get("/version", async (c) => {
+    const version = checkShape(await engine.getJson("/version"), versionSchema);
+    const min = version.MinAPIVersion;
+    const own = {
+      Name: "shoal",
+      Version: ports.version,
+      Details: { "Feature level": String(OWN_LEVEL) },
+    };
+    return c.json({
+      ...version,
+      Components: [...(version.Components ?? []), own],
+      MinAPIVersion: min !== undefined && isOlder(API_VERSION_MIN, min) ? min : API_VERSION_MIN,
+    });
+  });
+
+  app.get("/info", async (c) => {
+    const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
+    const swarm = await swarmInfo(context);
+    // The CLI prints those of the engine's own list.
+    const { Warnings: own } = swarm;
+    const firewall = await firewallProblem(info);
+    const added = [
+      ...(Array.isArray(own) ? own : []),
+      ...apiWarnings(context),
+      ...engineWarnings(context, info),
+      ...(firewall === undefined ? [] : [`WARNING: ${firewall}`]),
+    ];
+    const warnings = [...(info.Warnings ?? []), ...added];
+    return c.json({ ...info, ...(added.length > 0 ? { Warnings: warnings } : {}), Swarm: swarm });
+  });
+  return app;
+}
+
+function engineWarnings({ ports }: ApiContext, info: unknown): string[] {
+  if (ports.localNode().state === "inactive") return [];
+  const warnings = engineConfigWarnings(readEngineConfig(ports.engineSocket), info);
+  return warnings.map((warning) => `WARNING: ${warning}`);
+}
+
+/** The responses to swarm init and swarm update have no field for warnings, so docker info shows these. */
+function raftWarnings({ spec: { Raft } }: Cluster): string[] {
+  const defaults = defaultClusterSpec().Raft;
+  const reasons = [
+    [
+      "KeepOldSnapshots",
+      "use shoal backup to keep old states, and reset it with docker swarm update --max-snapshots 0",
+    ],
+    ["ElectionTick", "shoal's Raft timing is fixed"],
+    ["HeartbeatTick", "shoal's Raft timing is fixed"],
+  ] as const;
+  return reasons
+    .filter(([name]) => Raft[name] > 0 && Raft[name] !== defaults[name])
+    .map(
+      ([name, reason]) =>
+        `WARNING: The swarm setting Raft.${name}=${Raft[name]} has no effect: ${reason}.`,
+    );
+}
+
+/** Also on workers, and on nodes in no cluster. */
+function apiWarnings({ ports }: ApiContext): string[] {
+  const { apiCertificate } = ports.localNode();
+  const text = apiCertificate && certificateEndWarning(apiCertificate, ports.nowMs());
+  return text === undefined ? [] : [`WARNING: ${text}`];
+}
+
+/** Source: moby daemon/server/router/system, pingHandler. */
+function swarmHeader(node: LocalNode): string {
+  if (node.state !== "active") return node.state;
+  return `active/${node.isManager ? "manager" : "worker"}`;
+}
+
+async function swarmInfo(context: ApiContext): Promise<Json> {
+  const node = context.ports.localNode();
+  const info: Json = {
+    NodeID: node.nodeId ?? "",
+    NodeAddr: node.nodeAddr ?? "",
+    LocalNodeState: node.state,
+    ControlAvailable: node.isManager && node.state === "active",
+    Error: node.error ?? "",
+    RemoteManagers:
+      node.managers.length === 0
+        ? null
+        : node.managers.map(({ nodeId, addr }) => ({ NodeID: nodeId, Addr: addr })),
+  };
+  if (!node.isManager || node.state !== "active") return info;
+  try {
+    const counts = await context.ports.read((view) => {
+      const cluster = view.cluster();
+      const managers = view.nodes().filter((node) => node.managerAddr !== undefined).length;
+      const warnings = [
+        ...(managers === 2 ? [TWO_MANAGERS] : []),
+        ...(clusterLevel(view) < OWN_LEVEL ? [levelWarning(view)] : []),
+        ...silenceWarnings(view),
+        ...(cluster ? raftWarnings(cluster) : []),
+      ];
+      return {
+        Nodes: view.nodes().length,
+        Managers: managers,
+        ...(cluster ? { Cluster: clusterInfo(cluster) } : {}),
+        ...(warnings.length > 0 ? { Warnings: warnings } : {}),
+      };
+    });
+    return { ...info, ...counts };
+  } catch (error) {
+    // No leader: the node is still what it is, and says what is wrong.
+    if (!(error instanceof ClusterError)) throw error;
+    return { ...info, Error: error.message };
+  }
+}
+
+/** For the time of an upgrade. */
+function levelWarning(view: ClusterView): string {
+  const old = oldManagers(view, OWN_LEVEL);
+  const why =
+    old.length > 0
+      ? `${old.join(", ")} still ${old.length === 1 ? "runs" : "run"} an older shoal`
+      : "it rises within a minute";
+  return `WARNING: The cluster has feature level ${clusterLevel(view)}, this shoal knows ${OWN_LEVEL}: ${why}.`;
+}
+
+/** Said for as long as it lasts: the nodes' tasks are not made elsewhere meanwhile. */
+function silenceWarnings(view: ClusterView): string[] {
+  const silent = nodesInWave(view);
+  if (silent.length === 0) return [];
+  const names = silent.slice(0, NAMES_MAX).map((node) => nodeName(node));
+  if (silent.length > names.length) names.push("others");
+  const what = `${silent.length} of ${view.nodes().length} nodes fell silent at the same moment (${names.join(", ")})`;
+  return [
+    `WARNING: ${what}. The fault may be near the leader: look at its network and its load. Their tasks are not made elsewhere for ${WAVE_HOLD_MS / 1_000} s.`,
+  ];
+}
+const NAMES_MAX = 5;
+
+const TWO_MANAGERS =
+  "WARNING: The cluster has two managers: losing either one stops it. Have one or three managers.";

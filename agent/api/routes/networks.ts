@@ -1,0 +1,439 @@
+/**
+ * /networks: the cluster's networks and the local engine's own, as one list. On a node an overlay
+ * network is a plain bridge of the engine that carries the label `shoal.network.id`; users never see
+ * that bridge, only the network that it belongs to. Of a network of a local driver (local-network.ts)
+ * they see what the engine has, as the cluster's.
+ *
+ * Source: Docker Engine API, tag Network; moby daemon/server/router/network.
+ */
+import { type Context, Hono } from "hono";
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import { newId } from "../../../core/ids.ts";
+import { isNodeLocal, type Network } from "../../../core/objects/network.ts";
+import { networkIdsOf } from "../../../core/store/claims.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { LOCAL_CONFIG_LABEL } from "../../host/engine-labels.ts";
+import { parseBody } from "../../specs/request/body.ts";
+import { checkShape } from "../../host/shape.ts";
+import { refuseLimited } from "../request/caller.ts";
+import { type ApiContext, propose, readIfManager } from "./context.ts";
+import type { EngineRequest } from "../../host/engine.ts";
+import { isOlder } from "../../host/engine-api.ts";
+import {
+  type Filters,
+  matchesExactly,
+  matchesLabels,
+  matchesPattern,
+  parseFilters,
+} from "../../specs/request/filters.ts";
+import { isTruthy, omitEmpty, parseFlag } from "../../specs/request/go-values.ts";
+import {
+  isLocalDriver,
+  isLocalNetworkHere,
+  renderLocalNetwork,
+  renderLocalNetworkHere,
+} from "../../specs/validate/local-network.ts";
+import { NETWORK_STATUS_SINCE, renderNetworkStatus } from "../../specs/render/network-status.ts";
+import { networkRequestWarnings } from "../../specs/validate/network-warnings.ts";
+import {
+  checkNetworkRequest,
+  isClusterNetwork,
+  planNetwork,
+  refusePredefinedName,
+} from "../../specs/validate/network-plan.ts";
+import { renderNetworkServices, renderPeers } from "./network-members.ts";
+import { isVisibleNetwork } from "../authz/stack-scope.ts";
+import { passOn } from "../request/pass-on.ts";
+import { splitVersion, versionPrefix } from "../request/paths.ts";
+import { pruneNetworks } from "./prune-networks.ts";
+import { type Json, renderNetwork } from "../../specs/render/render.ts";
+import { networkCreateSchema } from "../../specs/request/spec-schema.ts";
+
+const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] as const;
+/** Two creations at one time choose the same subnet or number; the second one chooses again. */
+const CREATE_TRIES_MAX = 20;
+
+const engineNetworkSchema = z.looseObject({
+  Name: z.string(),
+  Id: z.string(),
+  Labels: z.record(z.string(), z.string()).nullish(),
+});
+const engineInfoSchema = z.looseObject({
+  Plugins: z.looseObject({ Network: z.array(z.string()).nullish() }).nullish(),
+});
+type EngineNetwork = z.infer<typeof engineNetworkSchema>;
+
+export function networkRoutes(context: ApiContext): Hono {
+  const { ports, engine } = context;
+  const app = new Hono();
+
+  app.get("/", async (c) => {
+    const text = c.req.query("filters");
+    const filters = parseFilters(text, FILTERS);
+    const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
+    const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
+    // Values that the engine refuses, it refuses in its own words.
+    if (answer.status !== 200) return passOn(c, answer);
+    const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
+    const cluster = await readIfManager(context, (view) =>
+      view
+        .networks()
+        .filter((network) => !network.predefined && matches(view, network, filters))
+        .map((network) => {
+          const here = local.find((one) => clusterIdOf(one) === network.id);
+          return withFamilies(c, renderAny(network, here));
+        }),
+    );
+    const own = local.filter((network) => clusterIdOf(network) === undefined);
+    if (cluster) return c.json([...cluster, ...own]);
+    return c.json(local.map(asSeenByWorker));
+  });
+
+  app.post("/create", async (c) => {
+    const text = await c.req.text();
+    const request = parseBody(text, networkCreateSchema);
+    if (!isClusterNetwork(request)) {
+      refuseLimited("creating a local network");
+      const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
+      if (taken && !taken.predefined) throw nameTaken(request.Name);
+      const answer = await forward(context, c, "/networks/create", text);
+      const isAgain = answer.status === 409 && (await dropRemoved(context, request.Name));
+      return isAgain ? forward(context, c, "/networks/create", text) : answer;
+    }
+    refusePredefinedName(request.Name);
+    // First of all whether this node can, as in stock.
+    await ports.read((view) => view.index);
+    checkNetworkRequest(request);
+    if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
+    await refuseLocalName(context, request.Name);
+    const id = newId(ports.random);
+    return context.inTurn(async () => {
+      for (let tries = 1; ; tries += 1) {
+        const object = await ports.read((view) => planNetwork(view, request, id));
+        try {
+          await propose(context, [{ type: "create", table: "network", object }]);
+          return c.json({ Id: id, Warning: networkRequestWarnings(request).join("\n") }, 201);
+        } catch (error) {
+          if (!isCollision(error) || tries >= CREATE_TRIES_MAX) throw error;
+        }
+      }
+    });
+  });
+
+  app.post("/prune", (c) => pruneNetworks(context, c));
+
+  app.get("/:id", async (c) => {
+    const scope = c.req.query("scope") ?? "";
+    const isVerbose = parseFlag("verbose", c.req.query("verbose"));
+    if (!["", "swarm", "local", "global"].includes(scope)) throw notFound(c.req.param("id"));
+    const found = await findAny(context, c.req.param("id"), scope);
+    if (found.type === "local") {
+      const query = new URL(c.req.url).search;
+      const answer = await engine.request(
+        `${versionPrefix(c.req.url)}/networks/${found.network.Id}${query}`,
+      );
+      if (answer.status !== 200 || clusterIdOf(found.network) === undefined) {
+        return passOn(c, answer);
+      }
+      return c.json(asSeenByWorker(checkShape(await answer.json(), engineNetworkSchema)));
+    }
+    const bridge = found.bridge;
+    if (isNodeLocal(found.network)) {
+      const answer = bridge && (await engine.request(`/networks/${bridge.Id}`));
+      const here =
+        answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
+      return c.json(withFamilies(c, renderAny(found.network, here)));
+    }
+    const status = await statusOf(context, c, found.network);
+    if (!bridge) return c.json({ ...withFamilies(c, renderNetwork(found.network)), ...status });
+    const containers = await localContainers(context, bridge.Id);
+    const shown = await renderHere(context, found.network, containers, isVerbose);
+    return c.json({ ...withFamilies(c, shown), ...status });
+  });
+
+  app.delete("/:id", async (c) => {
+    const found = await findAny(context, c.req.param("id"), "");
+    if (found.type === "local") {
+      refuseLimited("removing a local network");
+      // Without a manager's word a bridge of the cluster must not go from under its containers.
+      if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
+      await refuseConfigInUse(context, found.network);
+      return forward(context, c, `/networks/${found.network.Id}`);
+    }
+    await propose(context, [{ type: "remove", table: "network", id: found.network.id }]);
+    return c.body(null, 204);
+  });
+  return app;
+}
+
+function clusterIdOf(network: Pick<EngineNetwork, "Labels">): string | undefined {
+  return network.Labels?.[NETWORK_ID_LABEL];
+}
+
+/** `here`: the engine's network that this node has for it. */
+function renderAny(network: Network, here: EngineNetwork | undefined): Json {
+  if (!isNodeLocal(network)) return renderNetwork(network);
+  return here ? renderLocalNetworkHere(here) : renderLocalNetwork(network);
+}
+
+/** Clients of this version and later take a missing EnableIPv4 for a no. Source: Docker Engine API, history. */
+const IPV4_TOLD_SINCE = "1.48";
+
+function withFamilies(c: Context, shown: Json): Json {
+  const { version } = splitVersion(c.req.url);
+  const isTold = version !== undefined && !isOlder(version, IPV4_TOLD_SINCE);
+  return isTold ? { EnableIPv4: true, ...shown } : shown;
+}
+
+/** Only managers know which addresses are in use. */
+async function statusOf(context: ApiContext, c: Context, network: Network): Promise<Json> {
+  // Without a version in the path the client gets the engine's newest, which the response names.
+  const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
+  if (version === null || isOlder(version, NETWORK_STATUS_SINCE)) return {};
+  return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
+}
+
+/** A node that is no manager knows an overlay network by its bridge only. */
+function asSeenByWorker(network: EngineNetwork): Json {
+  const id = clusterIdOf(network);
+  if (id === undefined) return network;
+  if (isLocalNetworkHere(network)) return renderLocalNetworkHere(network);
+  const { [NETWORK_ID_LABEL]: _, ...labels } = network.Labels ?? {};
+  return { ...network, Id: id, Scope: "swarm", Driver: "overlay", Options: {}, Labels: labels };
+}
+
+type Found =
+  | { type: "cluster"; network: Network; bridge?: EngineNetwork }
+  | { type: "local"; network: EngineNetwork };
+
+type Candidate = { ids: string[]; name: string; found: Found };
+
+/**
+ * By id, name or prefix of an id, over both sides. The engine's own `bridge`, `host` and `none` come
+ * before the cluster's objects of these names, which only their ids and `scope=swarm` show. The bridge of a network
+ * that the cluster does not have any more is nobody's to name: it goes with its last container.
+ * @throws {ClusterError} not-found, invalid-argument when ambiguous
+ */
+async function findAny(context: ApiContext, ref: string, scope: string): Promise<Found> {
+  const isSwarmOnly = scope === "swarm";
+  const read = (view: ClusterView) => view.networks();
+  const cluster = isSwarmOnly
+    ? await context.ports.read(read)
+    : scope === "local"
+      ? []
+      : await readIfManager(context, read);
+  let local: EngineNetwork[] = [];
+  try {
+    local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));
+  } catch (error) {
+    // What the cluster says of its own networks needs no engine.
+    if (!isSwarmOnly || !(error instanceof ClusterError)) throw error;
+  }
+  const own = local.filter((network) => clusterIdOf(network) === undefined);
+  const candidates: Candidate[] = (isSwarmOnly ? [] : own).map((network) => ({
+    ids: [network.Id],
+    name: network.Name,
+    found: { type: "local", network },
+  }));
+  if (cluster) {
+    for (const network of cluster) {
+      const bridge = local.find((one) => clusterIdOf(one) === network.id);
+      candidates.push({
+        ids: bridge ? [network.id, bridge.Id] : [network.id],
+        name: network.predefined && !isSwarmOnly ? "" : network.spec.Name,
+        found: { type: "cluster", network, ...(bridge ? { bridge } : {}) },
+      });
+    }
+  } else if (!candidates.some(({ ids, name }) => name === ref || ids.includes(ref))) {
+    candidates.push(...(await clusterNetworksOfWorker(context, ref, local)));
+  }
+  const isVisible = ({ found }: Candidate) =>
+    isVisibleNetwork(found.type === "local" ? found.network.Labels : found.network.spec.Labels);
+  return choose(candidates.filter(isVisible), ref);
+}
+
+/** @throws {ClusterError} not-found, invalid-argument when ambiguous */
+function choose(candidates: readonly Candidate[], ref: string): Found {
+  if (ref === "") throw notFound(ref);
+  const byId = candidates.find((candidate) => candidate.ids.includes(ref));
+  if (byId) return byId.found;
+  const byName = candidates.filter((candidate) => candidate.name === ref);
+  const byPrefix = candidates.filter((candidate) => candidate.ids.some((id) => id.startsWith(ref)));
+  const matching = byName.length > 0 ? byName : byPrefix;
+  const [only] = matching;
+  if (!only) throw notFound(ref);
+  if (matching.length === 1) return only.found;
+  const how = byName.length > 0 ? "name" : "ID prefix";
+  throw new ClusterError(
+    "invalid-argument",
+    `network ${ref} is ambiguous (${matching.length} matches found on ${how})`,
+  );
+}
+
+/**
+ * What a node that does not manage has of the cluster's networks, and what its containers could join. The managers
+ * say whether a bridge still stands for a network; while they say nothing it does.
+ */
+async function clusterNetworksOfWorker(
+  context: ApiContext,
+  ref: string,
+  local: readonly EngineNetwork[],
+): Promise<Candidate[]> {
+  const bridges = local.flatMap((network): Candidate[] => {
+    const id = clusterIdOf(network);
+    if (id === undefined) return [];
+    return [{ ids: [network.Id, id], name: network.Name, found: { type: "local", network } }];
+  });
+  if (context.ports.localNode().state !== "active") return bridges;
+  const byEngineId = local.find(({ Id }) => Id === ref);
+  try {
+    const network = await context.ports.findNetwork(clusterIdOf(byEngineId ?? {}) ?? ref);
+    if (!network) return [];
+    const bridge = bridges.find(({ ids }) => ids.includes(network.id));
+    if (bridge) return [bridge];
+    if (!network.spec.Attachable) return [];
+    return [{ ids: [network.id], name: network.spec.Name, found: { type: "cluster", network } }];
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return bridges;
+  }
+}
+
+const containersSchema = z.record(z.string(), z.looseObject({ EndpointID: z.string().nullish() }));
+type LocalContainers = z.infer<typeof containersSchema>;
+
+/** An overlay network where this node takes part in it: then stock knows more of it. */
+async function renderHere(
+  context: ApiContext,
+  network: Network,
+  containers: LocalContainers | null,
+  isVerbose: boolean,
+): Promise<Json> {
+  const shown = renderNetwork(network);
+  return context.ports.read((view) => ({
+    ...shown,
+    Containers: containers,
+    Labels: shown["Labels"] ?? {},
+    ...omitEmpty({ Peers: renderPeers(network, view) }),
+    ...(isVerbose
+      ? {
+          Services: renderNetworkServices(
+            network,
+            view,
+            (containerId) => containers?.[containerId]?.EndpointID ?? "",
+          ),
+        }
+      : {}),
+  }));
+}
+
+async function localContainers(
+  context: ApiContext,
+  bridgeId: string,
+): Promise<LocalContainers | null> {
+  const schema = z.looseObject({ Containers: containersSchema.nullish() });
+  const answer = await context.engine.request(`/networks/${bridgeId}`);
+  // Removed since the list was read: then it has no containers here.
+  if (answer.status === 404) return null;
+  return checkShape(await answer.json(), schema).Containers ?? {};
+}
+
+/**
+ * Takes away the bridge of a removed network, which stays for a while and has the name still. False when there is none,
+ * or containers are on it.
+ */
+async function dropRemoved(context: ApiContext, name: string): Promise<boolean> {
+  const local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));
+  const bridge = local.find((network) => network.Name === name);
+  const id = bridge && clusterIdOf(bridge);
+  if (id === undefined) return false;
+  const isThere =
+    (await readIfManager(context, (view) => view.network(id) !== undefined)) ??
+    (await isKnownToManagers(context, id));
+  if (isThere) return false;
+  const answer = await context.engine.request(`/networks/${bridge?.Id}`, { method: "DELETE" });
+  return answer.ok;
+}
+
+/** Yes while nobody says no. */
+async function isKnownToManagers({ ports }: ApiContext, id: string): Promise<boolean> {
+  try {
+    return (await ports.findNetwork(id)) !== undefined;
+  } catch (error) {
+    if (error instanceof ClusterError) return true;
+    throw error;
+  }
+}
+
+async function refuseLocalName(context: ApiContext, name: string): Promise<void> {
+  const networks = checkShape(
+    await context.engine.getJson("/networks"),
+    z.array(engineNetworkSchema),
+  );
+  const taken = networks.find((network) => network.Name === name);
+  if (taken && clusterIdOf(taken) === undefined) throw nameTaken(name);
+}
+
+/** The engine does not know that networks of the cluster here were made from it. */
+async function refuseConfigInUse(context: ApiContext, network: EngineNetwork): Promise<void> {
+  const networks = checkShape(
+    await context.engine.getJson("/networks"),
+    z.array(engineNetworkSchema),
+  );
+  const user = networks.find((other) => other.Labels?.[LOCAL_CONFIG_LABEL] === network.Name);
+  if (!user) return;
+  throw new ClusterError(
+    "forbidden",
+    `error while removing network: configuration network "${network.Name}" is in use by network ${user.Name}`,
+  );
+}
+
+async function refuseUnknownDriver(context: ApiContext, driver: string): Promise<void> {
+  const info = checkShape(await context.engine.getJson("/info"), engineInfoSchema);
+  const known = info.Plugins?.Network ?? [];
+  // Plugins are listed with their tags, and may be named without.
+  if (driver === "" || known.some((name) => name === driver || name === `${driver}:latest`)) return;
+  throw new ClusterError("not-found", `plugin "${driver}" not found`);
+}
+
+function notFound(ref: string): ClusterError {
+  return new ClusterError("not-found", `network ${ref} not found`);
+}
+
+function nameTaken(name: string): ClusterError {
+  return new ClusterError("name-conflict", `network with name ${name} already exists`);
+}
+
+function isCollision(error: unknown): boolean {
+  return error instanceof ClusterError && error.code === "failed-precondition";
+}
+
+function matches(view: ClusterView, network: Network, filters: Filters): boolean {
+  const isDangling = () =>
+    !view.services().some((service) => networkIdsOf(service.spec).includes(network.id));
+  const dangling = filters.get("dangling")?.[0];
+  return (
+    matchesPattern(filters, "name", network.spec.Name) &&
+    matchesPattern(filters, "id", network.id) &&
+    matchesExactly(filters, "driver", network.spec.Driver) &&
+    matchesExactly(filters, "scope", "swarm") &&
+    matchesExactly(filters, "type", "custom") &&
+    matchesLabels(filters, "label", network.spec.Labels) &&
+    (dangling === undefined || isTruthy(dangling) === isDangling())
+  );
+}
+
+async function forward(
+  context: ApiContext,
+  c: Context,
+  path: string,
+  body?: string,
+): Promise<Response> {
+  const request: EngineRequest = {
+    method: c.req.method === "DELETE" ? "DELETE" : "POST",
+    ...(body === undefined ? {} : { body, headers: { "content-type": "application/json" } }),
+  };
+  return passOn(c, await context.engine.request(`${versionPrefix(c.req.url)}${path}`, request));
+}

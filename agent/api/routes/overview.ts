@@ -1,0 +1,189 @@
+/**
+ * GET /shoal/v1/picture: the whole cluster in few words (../../specs/overview.ts), and nothing while it is the same.
+ */
+import { Hono } from "hono";
+import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
+import type { NodeObject } from "../../../core/objects/node.ts";
+import { isJob, modeOf, type Service } from "../../../core/objects/service.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { isTaskDead, shownSlot, type Task } from "../../../core/objects/task.ts";
+import { diedByItself } from "../../../core/placement/may-restart.ts";
+import { serviceStatus } from "../../../core/placement/service-status.ts";
+import { compareTasks, isWanted, slotKeyOf } from "../../../core/placement/slot.ts";
+import { localVolumesOf } from "../../specs/validate/host-privileges.ts";
+import { nodeName } from "../../specs/request/lookup.ts";
+import type {
+  Picture,
+  PictureBatch,
+  PictureBatchTask,
+  PictureFailure,
+  PictureNode,
+  PictureService,
+  PictureTask,
+  PictureUpdate,
+} from "../../specs/overview.ts";
+import { type CopiedView, createClusterCopy } from "./cluster-copy.ts";
+import type { ApiContext } from "./context.ts";
+import { isOwnService } from "../authz/stack-scope.ts";
+
+/** How many failures are shown of one service. */
+const FAILURES_MAX = 5;
+const BATCHES_MAX = 10;
+const BATCH_TASKS_MAX = 20;
+
+export function pictureRoutes({ ports }: ApiContext): Hono {
+  const app = new Hono();
+  const copy = createClusterCopy(ports);
+  app.get("/", async (c) => {
+    const known = c.req.header("if-none-match");
+    const view = await copy();
+    const tag = `"${view.index}"`;
+    c.header("ETag", tag);
+    return tag === known ? c.body(null, 304) : c.json(pictureOf(view));
+  });
+  return app;
+}
+
+export function pictureOf(view: CopiedView): Picture {
+  const nodes = view.nodes();
+  const names = new Map(nodes.map((node) => [node.id, nodeName(node)]));
+  const nameOf = (task: Task) =>
+    `${task.serviceName}.${shownSlot(task) ?? names.get(task.nodeId ?? "") ?? "?"}`;
+  const picture: Picture = { index: view.index, nodes: nodes.map(nodeIn), services: [], tasks: [] };
+  for (const service of view.services().filter(isOwnService)) {
+    const tasks = view.tasksByService(service.id);
+    const failures = tasks
+      .filter(
+        (task) => diedByItself(task) && !(isJob(service.spec) && task.status.state === "complete"),
+      )
+      .toSorted((one, other) => other.status.atMs - one.status.atMs)
+      .slice(0, FAILURES_MAX)
+      .map((task) => failureIn(task, nameOf(task), names.get(task.nodeId ?? "") ?? ""));
+    picture.services.push({ ...serviceIn(service, view, tasks, nameOf), failures });
+    for (const task of tasks) {
+      if (isWanted(task) || !isTaskDead(task.status.state))
+        picture.tasks.push(taskIn(task, nameOf(task)));
+    }
+  }
+  return picture;
+}
+
+function nodeIn(node: NodeObject): PictureNode {
+  const { description, spec, status } = node;
+  return {
+    id: node.id,
+    name: nodeName(node) || node.id,
+    role: node.role,
+    state: status.state,
+    message: status.message,
+    availability: spec.Availability,
+    addr: status.addr,
+    engine: description?.Engine.EngineVersion ?? "",
+    ...(status.state === "unknown" && engineOutageOf(node) ? { isEngineDown: true } : {}),
+    cpus: (description?.Resources.NanoCPUs ?? 0) / 1e9,
+    memoryBytes: description?.Resources.MemoryBytes ?? 0,
+    labels: spec.Labels,
+  };
+}
+
+function serviceIn(
+  service: Service,
+  view: CopiedView,
+  tasks: readonly Task[],
+  nameOf: (task: Task) => string,
+): Omit<PictureService, "failures"> {
+  const { spec, endpoint, previousSpec } = service;
+  const status = serviceStatus(service, view);
+  const stack = spec.Labels?.[STACK_LABEL];
+  const update = updateIn(service, tasks, status.DesiredTasks, nameOf);
+  const localVolumes = localVolumesOf(spec.TaskTemplate);
+  return {
+    id: service.id,
+    name: spec.Name,
+    mode: modeOf(spec),
+    image: spec.TaskTemplate.ContainerSpec.Image.replace(/@sha256:[0-9a-f]+$/, ""),
+    ...(stack === undefined ? {} : { stack }),
+    running: status.RunningTasks,
+    wanted: status.DesiredTasks,
+    completed: status.CompletedTasks,
+    ports: (endpoint?.ports ?? []).map(
+      ({ PublishedPort, TargetPort, Protocol }) => `${PublishedPort}:${TargetPort}/${Protocol}`,
+    ),
+    ...(localVolumes.length === 0 ? {} : { localVolumes }),
+    ...(isStateful(spec) ? { isStateful: true } : {}),
+    ...(update ? { update } : {}),
+    canUndo: previousSpec !== undefined,
+  };
+}
+
+function updateIn(
+  { updateStatus, specVersion }: Service,
+  tasks: readonly Task[],
+  total: number,
+  nameOf: (task: Task) => string,
+): PictureUpdate | undefined {
+  if (!updateStatus) return undefined;
+  const { state, message, startedAtMs } = updateStatus;
+  const made = tasks.filter((task) => task.specVersion === specVersion);
+  const updated = made.filter((task) => task.status.state === "running" && isWanted(task)).length;
+  const told = { state, message, startedAtMs, updated, total };
+  return state.endsWith("completed") ? told : { ...told, batches: batchesOf(made, nameOf) };
+}
+
+/** By when the first task of each slot was made: those of one batch are made at once. `made`: by the update. */
+function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): PictureBatch[] {
+  const slots = [...Map.groupBy(made.toSorted(compareTasks), slotKeyOf).values()];
+  const batches = Map.groupBy(slots, ([first]) => first?.createdAtMs ?? 0);
+  return [...batches]
+    .toSorted(([one], [other]) => other - one)
+    .slice(0, BATCHES_MAX)
+    .map(([atMs, begun]) => {
+      const all = begun.flatMap((slot) => batchTaskOf(slot, nameOf));
+      const isBehind = ({ state }: PictureBatchTask) => state !== "running";
+      const inOrder = [...all.filter(isBehind), ...all.filter((task) => !isBehind(task))];
+      return { atMs, count: all.length, tasks: inOrder.slice(0, BATCH_TASKS_MAX) };
+    });
+}
+
+/** `slot`: its tasks, the oldest first. */
+function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): PictureBatchTask[] {
+  const newest = slot.findLast(isWanted) ?? slot.at(-1);
+  if (!newest) return [];
+  const error = newest.status.err ?? slot.findLast(diedByItself)?.status.err;
+  return [
+    {
+      id: newest.id,
+      name: nameOf(newest),
+      state: newest.status.state,
+      ...(error === undefined ? {} : { error }),
+    },
+  ];
+}
+
+function taskIn(task: Task, name: string): PictureTask {
+  const { nodeId, status } = task;
+  return {
+    id: task.id,
+    serviceId: task.serviceId,
+    name,
+    ...(nodeId === undefined ? {} : { nodeId }),
+    state: status.state,
+    desired: task.desiredState,
+    sinceMs: status.atMs,
+    message: status.err ?? status.message,
+    ...(status.container ? { container: status.container.id } : {}),
+  };
+}
+
+function failureIn({ id, status }: Task, name: string, node: string): PictureFailure {
+  const exitCode = status.container?.exitCode;
+  return {
+    taskId: id,
+    name,
+    node,
+    atMs: status.atMs,
+    error: status.err ?? status.message,
+    ...(exitCode === undefined ? {} : { exitCode }),
+  };
+}

@@ -1,0 +1,185 @@
+/**
+ * Removes from responses what a limited user may not see, where the response is assembled without knowledge of the
+ * caller: by the engine, by other nodes, or as the text of an error.
+ */
+import { type Context, Hono, type MiddlewareHandler } from "hono";
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import { taskName } from "../../../core/objects/task.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { NetFinding, NetReport, NodeConnections } from "../../../net/rpc/methods.ts";
+import { makeReport } from "../../doctor/report.ts";
+import { checkShape } from "../../host/shape.ts";
+import { type Caller, isLimited } from "../../specs/access.ts";
+import { renderProblem } from "../../specs/request/problem.ts";
+import { currentCaller } from "../request/caller.ts";
+import { type ApiContext, readIfManager } from "./context.ts";
+import { isVisibleContainer } from "../authz/container-filter.ts";
+import { isVisibleNetwork, ownView } from "../authz/stack-scope.ts";
+
+const HIDDEN = "<hidden>";
+/** A name or id in a text. A dot at the end belongs to the sentence. */
+const WORD = /[\w-]+(?:\.+[\w-]+)*/g;
+
+const labelsSchema = z.record(z.string(), z.string()).nullish();
+const containersSchema = z.array(
+  z.looseObject({ Names: z.array(z.string()).nullish(), Labels: labelsSchema }),
+);
+const networkSchema = z.looseObject({
+  Labels: labelsSchema,
+  Containers: z.record(z.string(), z.unknown()).nullish(),
+  Services: z.record(z.string(), z.unknown()).nullish(),
+});
+
+/** Middleware for the routes that are added after it. */
+export function ownResponses(context: ApiContext): Hono {
+  const app = new Hono();
+  app.use(async (c, next) => {
+    await next();
+    if (c.error && currentCaller()?.stacks) await redactError(context, c);
+  });
+  app.use("/containers/json", (c, next) => {
+    const limit = takeLimit(c);
+    return filterJson((body, caller) =>
+      checkShape(body, containersSchema)
+        .filter(({ Names, Labels }) =>
+          isVisibleContainer(context.ports, caller, Names ?? [], Labels ?? {}),
+        )
+        .slice(0, limit),
+    )(c, next);
+  });
+  app.use(
+    "/networks/*",
+    filterJson(async (body) => {
+      const members = await readIfManager(context, visibleMembers);
+      const filter = (network: z.infer<typeof networkSchema>) => ({
+        ...network,
+        ...(network.Containers && { Containers: pick(network.Containers, members?.containers) }),
+        ...(network.Services && { Services: pick(network.Services, members?.services) }),
+      });
+      if (!Array.isArray(body)) return filter(checkShape(body, networkSchema));
+      return checkShape(body, z.array(networkSchema))
+        .filter(({ Labels }) => isVisibleNetwork(Labels))
+        .map(filter);
+    }),
+  );
+  return app;
+}
+
+/** Removes `limit` from a limited user's request and returns it: the engine would apply it before the filter. */
+function takeLimit(c: Context): number | undefined {
+  const caller = currentCaller();
+  const url = new URL(c.req.url);
+  const limit = Number(url.searchParams.get("limit"));
+  if (!caller || !isLimited(caller) || !Number.isInteger(limit) || limit <= 0) return undefined;
+  url.searchParams.delete("limit");
+  // In the engine a limit includes stopped containers.
+  url.searchParams.set("all", "1");
+  c.req.raw = new Request(url.href, c.req.raw);
+  return limit;
+}
+
+/** Rewrites the body of a successful GET by a limited user. */
+function filterJson(filter: (body: unknown, caller: Caller) => unknown): MiddlewareHandler {
+  return async (c, next) => {
+    await next();
+    const caller = currentCaller();
+    if (!caller || !isLimited(caller) || c.req.method !== "GET" || c.res.status !== 200) return;
+    replaceBody(c, await filter(await c.res.json(), caller));
+  };
+}
+
+function replaceBody(c: Context, body: unknown): void {
+  c.res = new Response(`${JSON.stringify(body)}\n`, { status: c.res.status });
+  c.res.headers.delete("Content-Length");
+  c.res.headers.set("Content-Type", "application/json");
+}
+
+function visibleMembers(all: ClusterView) {
+  const view = ownView(all);
+  return {
+    containers: new Set(view.tasks().flatMap(({ status }) => status.container?.id ?? [])),
+    services: new Set(view.services().map(({ spec }) => spec.Name)),
+  };
+}
+
+function pick(map: Record<string, unknown>, keys: ReadonlySet<string> | undefined) {
+  return Object.fromEntries(Object.entries(map).filter(([key]) => keys?.has(key)));
+}
+
+/** Conflicts name the other party, such as the service that holds a port. */
+async function redactError(context: ApiContext, c: Context): Promise<void> {
+  // These repeat the request, or come from a manager that cannot read the cluster's state.
+  if ([404, 503].includes(c.res.status)) return;
+  const foreign = await readIfManager(context, foreignNames);
+  if (!foreign) return;
+  // Hiding a word that the user sent would confirm that an object has this name.
+  const sent = `${c.req.url} ${c.req.method === "GET" ? "" : await c.req.text()}`;
+  for (const word of sent.match(WORD) ?? []) foreign.delete(word);
+  replaceBody(c, { message: redact(renderProblem(c.error).message, foreign) });
+}
+
+/** Returns the names and ids of the objects that the caller cannot see. */
+export function foreignNames(view: ClusterView): Set<string> {
+  if (!currentCaller()?.stacks) return new Set();
+  const namesIn = (one: ClusterView) =>
+    new Set([
+      ...[...one.services(), ...one.networks(), ...one.secrets(), ...one.configs()].flatMap(
+        ({ id, spec }) => [id, spec.Name],
+      ),
+      ...one.tasks().flatMap((task) => [task.id, task.serviceName, taskName(task)]),
+    ]);
+  return namesIn(view).difference(namesIn(ownView(view)));
+}
+
+/** Replaces foreign names, and names of their tasks such as `bank_db.1`. */
+export function redact(text: string, foreign: ReadonlySet<string>): string {
+  return text.replace(WORD, (word) =>
+    foreign.has(word) || foreign.has(word.split(".")[0] ?? "") ? HIDDEN : word,
+  );
+}
+
+/** Drops the findings that mention an object outside the caller's stacks. */
+export async function ownNetReport({ ports }: ApiContext, report: NetReport): Promise<NetReport> {
+  if (!currentCaller()?.stacks) return report;
+  const foreign = await ports.read(foreignNames);
+  const isOwn = ({ about, seen, fix = "" }: NetFinding) =>
+    [about, seen, fix].every((text) => redact(text, foreign) === text);
+  return makeReport({
+    ...report,
+    cluster: report.cluster.filter(isOwn),
+    nodes: report.nodes.map((node) => ({ ...node, findings: node.findings.filter(isOwn) })),
+  });
+}
+
+/** Drops the connections to tasks outside the caller's stacks. */
+export async function ownConnections(
+  { ports }: ApiContext,
+  nodes: NodeConnections[],
+): Promise<NodeConnections[]> {
+  if (!currentCaller()?.stacks) return nodes;
+  return ports.read((all) => {
+    const view = ownView(all);
+    return nodes.map((node) => ({
+      ...node,
+      ports: node.ports.filter(({ taskId }) => view.task(taskId)),
+    }));
+  });
+}
+
+/** Drops the samples of services outside the caller's stacks; on a worker, which cannot tell, of all services. */
+export function ownMetrics({ ports }: ApiContext, text: string): string {
+  if (!currentCaller()?.stacks) return text;
+  let own = new Set<string>();
+  try {
+    // Metrics must stay available without a quorum.
+    own = ports.logs.readLocal((view) => visibleMembers(view).services);
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+  }
+  const isOwn = (line: string) => {
+    const service = /[{,]service="([^"]*)"/.exec(line)?.[1];
+    return service === undefined || own.has(service);
+  };
+  return text.split("\n").filter(isOwn).join("\n");
+}

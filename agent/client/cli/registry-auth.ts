@@ -1,0 +1,172 @@
+/**
+ * Looks up registry credentials in the Docker CLI's order: DOCKER_AUTH_CONFIG, the registry's credential helper, the
+ * default credential store, config.json.
+ *
+ * Source: docker CLI, cli/config/configfile and credentials; docker-credential-helpers.
+ */
+import { join } from "node:path";
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import {
+  dockerConfigDir,
+  type Env,
+  goObject,
+  parseDockerJson,
+  readOptionalFile,
+} from "../docker-config.ts";
+import { DOCKER_HUB, registryOfImage } from "../../images/image-name.ts";
+import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
+
+/** How long a credential helper may take: somebody may have to type a passphrase. */
+const HELPER_TIMEOUT_MS = 120_000;
+/** The name with which a helper says that it has a token and no password. */
+const TOKEN_NAME = "<token>";
+/** The key under which `docker login` stores Docker Hub credentials. */
+const HUB_SERVER = "https://index.docker.io/v1/";
+
+const optionalText = z.string().nullish();
+const authsSchema = z
+  .record(
+    z.string(),
+    goObject({
+      auth: optionalText,
+      username: optionalText,
+      password: optionalText,
+      identitytoken: optionalText,
+      registrytoken: optionalText,
+    }),
+  )
+  .nullish();
+const configSchema = goObject({
+  auths: authsSchema,
+  credsStore: optionalText,
+  credHelpers: z.record(z.string(), z.string()).nullish(),
+});
+type Auths = z.output<typeof authsSchema>;
+type Credentials = {
+  username?: string;
+  password?: string;
+  identitytoken?: string;
+  registrytoken?: string;
+  serveraddress: string;
+};
+
+/**
+ * Returns X-Registry-Auth values for the registries of `images`, keyed by registry. Other registries are not looked
+ * up: their helpers may fail or prompt, and the cluster has no use for their credentials.
+ * @throws {ClusterError} invalid-argument if config.json is unreadable or a required helper fails.
+ */
+export function registryAuths(
+  images: readonly string[],
+  env: Env = process.env,
+): Record<string, string> {
+  const path = join(dockerConfigDir(env), "config.json");
+  const config = parseDockerJson(path, readOptionalFile(path) ?? "", configSchema);
+  const envAuths = authsFromEnv(env);
+  const lookUp = (registry: string) => {
+    const fromEnv = storedCredentials(envAuths, registry);
+    if (fromEnv) return fromEnv;
+    const helperKey = keyFor(config.credHelpers, registry);
+    // An empty helper name selects config.json for this registry, even if there is a default store.
+    const helper = helperKey === undefined ? config.credsStore : config.credHelpers?.[helperKey];
+    if (!helper) return storedCredentials(config.auths, registry);
+    const server = helperKey ?? keyFor(config.auths, registry) ?? serverOf(registry);
+    return helperCredentials(path, helper, server);
+  };
+  const found: Record<string, string> = {};
+  for (const registry of new Set(images.map(registryOfImage))) {
+    const credentials = lookUp(registryOf(registry));
+    if (!credentials) continue;
+    found[registry] = canonicalRegistryAuth(
+      Buffer.from(JSON.stringify(credentials)).toString("base64"),
+    );
+  }
+  return found;
+}
+
+/** A malformed value is only a warning, as in the Docker CLI: CI systems set the variable for their own use too. */
+function authsFromEnv(env: Env): Auths {
+  const text = env["DOCKER_AUTH_CONFIG"] ?? "";
+  try {
+    return parseDockerJson("DOCKER_AUTH_CONFIG", text, goObject({ auths: authsSchema })).auths;
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    process.stderr.write(`warning: ${error.message}; using config.json instead\n`);
+    return undefined;
+  }
+}
+
+/** Finds a registry's key, which may also be written as a URL. The exact spelling wins. */
+function keyFor(entries: object | null | undefined, registry: string): string | undefined {
+  const keys = Object.keys(entries ?? {}).filter((key) => registryOf(key) === registry);
+  return keys.find((key) => key === serverOf(registry)) ?? keys[0];
+}
+
+function serverOf(registry: string): string {
+  return registry === DOCKER_HUB ? HUB_SERVER : registry;
+}
+
+function storedCredentials(auths: Auths, registry: string): Credentials | undefined {
+  const serveraddress = keyFor(auths, registry);
+  const entry = serveraddress === undefined ? undefined : auths?.[serveraddress];
+  if (serveraddress === undefined || !entry) return undefined;
+  const { auth, identitytoken, registrytoken } = entry;
+  const [username = "", ...rest] = auth
+    ? Buffer.from(auth, "base64").toString("utf8").split(":")
+    : [entry.username ?? "", entry.password ?? ""];
+  if (!username && !identitytoken && !registrytoken) return undefined;
+  return {
+    username,
+    password: rest.join(":").replaceAll("\0", ""),
+    ...(identitytoken ? { identitytoken } : {}),
+    ...(registrytoken ? { registrytoken } : {}),
+    serveraddress,
+  };
+}
+
+const answerSchema = z.object({ Username: z.string(), Secret: z.string() });
+
+/** `undefined` when the helper has none for it. */
+function helperCredentials(path: string, helper: string, server: string): Credentials | undefined {
+  const answer = answerSchema.safeParse(runHelper(path, helper, server)).data;
+  if (!answer) return undefined;
+  const { Username: username, Secret } = answer;
+  const secret =
+    username === TOKEN_NAME ? { identitytoken: Secret } : { username, password: Secret };
+  return { ...secret, serveraddress: server };
+}
+
+function runHelper(path: string, helper: string, server: string): unknown {
+  const program = `docker-credential-${helper}`;
+  const fail = (why: string) =>
+    new ClusterError(
+      "invalid-argument",
+      `Cannot use --with-registry-auth: ${path} keeps credentials with ${program}, ${why}`,
+    );
+  const found = /^[\w.-]+$/.test(helper)
+    ? Bun.which(program, { PATH: process.env["PATH"] ?? "" })
+    : null;
+  if (found === null) throw fail("which is not installed");
+  const { exitCode, stdout } = Bun.spawnSync([found, "get"], {
+    stdin: Buffer.from(server),
+    stderr: "inherit",
+    timeout: HELPER_TIMEOUT_MS,
+  });
+  const text = stdout.toString("utf8").trim();
+  if (exitCode !== 0) {
+    if (/credentials not found/.test(text)) return undefined;
+    throw fail(`which failed for ${server}`);
+  }
+  try {
+    return JSON.parse(text || "null");
+  } catch (error) {
+    if (error instanceof SyntaxError) throw fail("whose answer is no JSON");
+    throw error;
+  }
+}
+
+/** As images name it. */
+function registryOf(server: string): string {
+  const host = server.replace(/^https?:\/\//, "").split("/")[0] ?? "";
+  return host === "index.docker.io" ? DOCKER_HUB : host;
+}

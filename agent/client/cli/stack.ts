@@ -1,0 +1,354 @@
+/** `shoal stack …`: compose files as stacks of the cluster, by the agent's /shoal/v1/stacks. */
+import { existsSync, readFileSync } from "node:fs";
+import { homedir } from "node:os";
+import { basename, dirname, join, resolve } from "node:path";
+import { ClusterError } from "../../../core/errors.ts";
+import type { StackModel } from "../../../core/objects/stack.ts";
+import type {
+  PlanAnswer,
+  RollbackRequestBody,
+  StackDetails,
+  StackRequestBody,
+  StackSummary,
+} from "../../api/routes/stacks.ts";
+import { plainText } from "../../host/plain-text.ts";
+import { neededContents, neededImages } from "../../stacks/compose/compose.ts";
+import { decodeText, NO_TEXT } from "../../stacks/text-file.ts";
+import type { ApiClient } from "../api-client.ts";
+import { parseEnvFile } from "./env-file.ts";
+import { print } from "./print.ts";
+import { registryAuths } from "./registry-auth.ts";
+import { ago, table } from "./table.ts";
+
+const POLL_MS = 500;
+const WAIT_S_DEFAULT = 600;
+
+export type FileFlags = {
+  composeFile: string[];
+  envFile?: string;
+  prune: boolean;
+  resolveImage: "always" | "changed" | "never";
+  withRegistryAuth?: boolean;
+};
+export type RollbackFlags = { revision?: string; plan?: boolean; withRegistryAuth?: boolean };
+export type WaitFlags = { detach?: boolean; timeout?: string };
+
+/** @throws {ClusterError} as the other verbs here: what the agent refused, or what cannot be read. */
+export async function planDeployment(
+  api: ApiClient,
+  name: string,
+  flags: FileFlags & { json?: boolean },
+): Promise<void> {
+  const answer = await send<PlanAnswer>(api, `${pathOf(name)}/plan`, "POST", requestOf(flags));
+  if (flags.json === true) process.stdout.write(`${JSON.stringify(answer, null, 2)}\n`);
+  else print(renderPlan(answer));
+}
+
+export async function deployStack(
+  api: ApiClient,
+  name: string,
+  flags: FileFlags & WaitFlags & { token?: string },
+): Promise<void> {
+  waitSecondsOf(flags);
+  const request = { ...requestOf(flags), Token: flags.token ?? "" };
+  const answer = await send<PlanAnswer>(api, pathOf(name), "PUT", request);
+  print(renderPlan(answer, true));
+  await untilSettled(api, name, flags);
+}
+
+export async function rollBackStack(
+  api: ApiClient,
+  name: string,
+  flags: WaitFlags & RollbackFlags,
+): Promise<void> {
+  waitSecondsOf(flags);
+  const query = new URLSearchParams({
+    ...(flags.revision === undefined ? {} : { revision: flags.revision }),
+    ...(flags.plan === true ? { plan: "1" } : {}),
+  });
+  const path = `${pathOf(name)}/rollback?${query.toString()}`;
+  const body: RollbackRequestBody =
+    flags.withRegistryAuth === true
+      ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
+      : {};
+  const answer = await send<PlanAnswer>(api, path, "POST", body);
+  print(renderPlan(answer, flags.plan !== true));
+  if (flags.plan !== true) await untilSettled(api, name, flags);
+}
+
+export async function listStacks(api: ApiClient): Promise<void> {
+  const stacks = await get<StackSummary[]>(api, "/shoal/v1/stacks");
+  const rows = stacks.map((one) => [
+    one.Name,
+    String(one.Revision),
+    `${one.SettledCount}/${one.ServiceCount}`,
+    one.State,
+    ago(one.UpdatedAt, Date.now()),
+  ]);
+  print(table(["NAME", "REVISION", "SERVICES", "STATE", "UPDATED"], rows));
+}
+
+export async function showStack(
+  api: ApiClient,
+  name: string,
+  flags: { json?: boolean; files?: boolean; revision?: string },
+): Promise<void> {
+  if (flags.files === true) {
+    const path =
+      flags.revision === undefined ? "" : `/revisions/${encodeURIComponent(flags.revision)}`;
+    const { Files } = await get<Pick<StackDetails, "Files">>(api, `${pathOf(name)}${path}`);
+    process.stdout.write(Files.map(({ Text }) => Text).join("\n---\n"));
+    return;
+  }
+  const stack = await get<StackDetails>(api, pathOf(name));
+  if (flags.json === true) process.stdout.write(`${JSON.stringify(stack, null, 2)}\n`);
+  else print(renderStack(stack, Date.now()));
+}
+
+export async function removeStack(api: ApiClient, name: string): Promise<void> {
+  await api.request(pathOf(name), { method: "DELETE" });
+  process.stdout.write(`Removed stack ${name}\n`);
+}
+
+// ---- calls ------------------------------------------------------------------------------------
+
+function pathOf(name: string): string {
+  return `/shoal/v1/stacks/${encodeURIComponent(name)}`;
+}
+
+async function get<T>(api: ApiClient, path: string): Promise<T> {
+  const answer = await api.request(path);
+  return (await answer.json()) as T;
+}
+
+async function send<T>(
+  api: ApiClient,
+  path: string,
+  method: "POST" | "PUT",
+  body: unknown,
+): Promise<T> {
+  const answer = await api.request(path, { method, body });
+  return (await answer.json()) as T;
+}
+
+/**
+ * Returns the images that a rollback may deploy. Without `revision`, the manager chooses the newest revision that
+ * differs in its model or only in its digests, so the images are those of the two newest distinct models.
+ */
+async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
+  const numbers = revision
+    ? [revision]
+    : (await get<StackDetails>(api, pathOf(name))).Revisions.map((one) => one.Number).toReversed();
+  const models: StackModel[] = [];
+  for (const number of numbers) {
+    const path = `${pathOf(name)}/revisions/${encodeURIComponent(number)}`;
+    const { Model } = await get<{ Model: StackModel }>(api, path);
+    models.push(Model);
+    if (!Bun.deepEquals(Model, models[0])) break;
+  }
+  return models.flatMap(({ services }) =>
+    services.map((spec) => spec.TaskTemplate.ContainerSpec.Image),
+  );
+}
+
+/**
+ * The files, and what they need from here: variables, of the environment and of `.env` beside the first file (or
+ * of --env-file), and the files that they name, found beside the first file too.
+ */
+function requestOf(flags: FileFlags): StackRequestBody {
+  const [first = ""] = flags.composeFile;
+  const dir = first === "-" ? process.cwd() : dirname(resolve(first));
+  const files = flags.composeFile.map((path) => ({
+    name: path === "-" ? "standard input" : basename(path),
+    text: readText(path === "-" ? "/dev/stdin" : path),
+  }));
+  const envFile = flags.envFile ?? join(dir, ".env");
+  const isEnvFile = flags.envFile !== undefined || existsSync(envFile);
+  const given = isEnvFile
+    ? parseEnvFile(readText(envFile), { path: envFile, env: process.env })
+    : { variables: {}, warnings: [] };
+  for (const warning of given.warnings) process.stderr.write(`${plainText(warning)}\n`);
+  const env: Record<string, string> = {};
+  // Relative sources of binds are beside the first file, too.
+  for (const [key, value] of Object.entries({ ...given.variables, ...process.env, PWD: dir })) {
+    if (value !== undefined) env[key] = value;
+  }
+  const Contents: Record<string, string> = {};
+  for (const path of neededContents({ files, env })) {
+    const found = resolve(dir, path.replace(/^~(?=\/)/, homedir()));
+    // What is not there may be optional: who needs it says so, with its place in the file.
+    if (existsSync(found)) Contents[path] = readNamed(found).toString("base64");
+  }
+  return {
+    Files: files.map(({ name: Name, text: Text }) => ({ Name, Text })),
+    Env: env,
+    Contents,
+    Prune: flags.prune,
+    ResolveImage: flags.resolveImage,
+    ...(flags.withRegistryAuth === true
+      ? { RegistryAuth: registryAuths(neededImages({ files, env })) }
+      : {}),
+  };
+}
+
+function readNamed(path: string): Buffer {
+  try {
+    return readFileSync(path);
+  } catch (error) {
+    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${String(error)}`);
+  }
+}
+
+function readText(path: string): string {
+  const text = decodeText(readNamed(path));
+  if (text !== undefined) return text;
+  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${NO_TEXT}`);
+}
+
+/** @throws {ClusterError} invalid-argument */
+function waitSecondsOf({ timeout }: WaitFlags): number {
+  const seconds = Number(timeout ?? WAIT_S_DEFAULT);
+  if (seconds > 0) return seconds;
+  throw new ClusterError(
+    "invalid-argument",
+    `Cannot wait for ${JSON.stringify(timeout)}: give seconds`,
+  );
+}
+
+const SETTLED = ["scheduled", "completed", "running"];
+
+/** @throws {ClusterError} failed-precondition when an update was given up, deadline when it takes too long. */
+async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
+  if (flags.detach === true) return;
+  const waitS = waitSecondsOf(flags);
+  const endsAtMs = performance.now() + waitS * 1_000;
+  const told = new Map<string, string>();
+  for (;;) {
+    const stack = await get<StackDetails>(api, pathOf(name));
+    for (const one of stack.Services) {
+      const line = progressOf(one);
+      if (told.get(one.Name) !== line) print(line);
+      told.set(one.Name, line);
+    }
+    const { State: state } = stack;
+    if (SETTLED.includes(state)) return;
+    const open = stack.Services.filter((one) => !SETTLED.includes(one.State));
+    const tell = open.map((one) => `  ${progressOf(one)}`).join("\n");
+    if (["failed", "paused", "rolled-back", "missing"].includes(state)) {
+      throw new ClusterError(
+        "failed-precondition",
+        `Stack ${name} is not as it was to be:\n${tell}\nshoal why <service> tells more; shoal stack rollback ${name} goes back`,
+      );
+    }
+    if (performance.now() > endsAtMs) {
+      throw new ClusterError(
+        "deadline",
+        `Stack ${name} is not there after ${waitS} s, and goes on by itself:\n${tell}\nshoal why <service> tells more`,
+      );
+    }
+    await Bun.sleep(POLL_MS);
+  }
+}
+
+// ---- text -------------------------------------------------------------------------------------
+
+function progressOf(one: StackDetails["Services"][number]): string {
+  const done = one.Completed > 0 ? `, ${one.Completed} completed` : "";
+  const reason = one.Reason === undefined ? "" : `: ${one.Reason}`;
+  return `${one.Name}  ${one.State}  ${one.Running}/${one.Desired}${done}${reason}`;
+}
+
+const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
+/** How much of a value is shown: the rest is in the file. What values differ in is shown. */
+const VALUE_LENGTH_MAX = 80;
+/** How much a cut value shows of its beginning, and how much before a difference. */
+const VALUE_HEAD_LENGTH = 20;
+
+/** A plan, or what a deployment has done. */
+export function renderPlan(answer: PlanAnswer, isDone = false): string {
+  const lines = answer.Warnings.map((text) => `warning: ${text}`);
+  for (const change of answer.Changes) {
+    if (change.Action === "keep") continue;
+    const effect = change.Effect === undefined ? "" : `  (${change.Effect})`;
+    lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
+    const fields = change.Fields ?? [];
+    for (const { Path, From, To } of fields) {
+      // A changed item of a list is one that went, and one that came.
+      const beside = fields.filter((other) => other.Path === Path);
+      const texts = beside.flatMap((other) => [other.From, other.To]).map(textOf);
+      const shown = arrow(shortened(textOf(From), texts), shortened(textOf(To), texts));
+      lines.push(`    ${Path}${shown === undefined ? "" : `: ${shown}`}`);
+    }
+  }
+  const kept = answer.Changes.filter(({ Action }) => Action === "keep").length;
+  if (kept > 0) lines.push(`= ${kept} as ${kept === 1 ? "it is" : "they are"}`);
+  if (!answer.IsChange) lines.push(`Nothing to change: revision ${answer.Revision} is as wanted.`);
+  else if (isDone) lines.push(`Revision ${answer.Revision}.`);
+  else lines.push(`Would be revision ${answer.Revision}. To do just this: --token ${answer.Token}`);
+  return lines.join("\n");
+}
+
+function arrow(from: string | undefined, to: string | undefined): string | undefined {
+  if (from === undefined) return to === undefined ? undefined : `+ ${to}`;
+  return to === undefined ? `- ${from}` : `${from} → ${to}`;
+}
+
+function textOf(value: unknown): string | undefined {
+  return value === undefined ? undefined : JSON.stringify(value);
+}
+
+function shortened(
+  text: string | undefined,
+  others: readonly (string | undefined)[],
+): string | undefined {
+  if (text === undefined || text.length <= VALUE_LENGTH_MAX) return text;
+  const shared = Math.max(
+    0,
+    ...others.map((other) =>
+      other === undefined || other === text ? 0 : sharedLength(text, other),
+    ),
+  );
+  if (shared <= VALUE_LENGTH_MAX - VALUE_HEAD_LENGTH) return `${text.slice(0, VALUE_LENGTH_MAX)}…`;
+  const from = Math.min(shared - VALUE_HEAD_LENGTH, text.length - VALUE_LENGTH_MAX);
+  const part = text.slice(from, from + VALUE_LENGTH_MAX);
+  const end = from + VALUE_LENGTH_MAX < text.length ? "…" : "";
+  return `${text.slice(0, VALUE_HEAD_LENGTH)}…${part}${end}`;
+}
+
+function sharedLength(a: string, b: string): number {
+  let length = 0;
+  while (length < a.length && a[length] === b[length]) length += 1;
+  return length;
+}
+
+/** A stack with its services and revisions. */
+export function renderStack(stack: StackDetails, nowMs: number): string {
+  const services = stack.Services.map((one) => [
+    one.Name,
+    one.State,
+    `${one.Running}/${one.Desired}${one.Completed > 0 ? ` (${one.Completed} completed)` : ""}`,
+    one.Image.replace(/@sha256:.*/, ""),
+    one.Reason ?? "",
+  ]);
+  const revisions = stack.Revisions.toReversed().map((one, index) => [
+    String(one.Number),
+    ago(one.At, nowMs),
+    String(one.Services),
+    [index === 0 ? "current" : "", one.Repeats === undefined ? "" : `as revision ${one.Repeats}`]
+      .filter(Boolean)
+      .join(", "),
+  ]);
+  const others = [
+    ["networks", stack.Networks],
+    ["secrets", stack.Secrets],
+    ["configs", stack.Configs],
+  ] as const;
+  return [
+    `${stack.Name}, revision ${stack.Revision}: ${stack.State}`,
+    table(["SERVICE", "STATE", "TASKS", "IMAGE", "REASON"], services),
+    ...others.flatMap(([kind, names]) =>
+      names.length === 0 ? [] : [`${kind}: ${names.join(", ")}`],
+    ),
+    table(["REVISION", "MADE", "SERVICES", ""], revisions),
+  ].join("\n\n");
+}

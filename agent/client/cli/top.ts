@@ -1,0 +1,164 @@
+/** `shoal top`: the cluster in a terminal, with keys to logs, shells and what helps. */
+import { emitKeypressEvents } from "node:readline";
+import { ClusterError } from "../../../core/errors.ts";
+import type { NodeUse } from "../../../net/rpc/methods.ts";
+import { act } from "../console/actions.ts";
+import type { ClusterApi } from "../api-client.ts";
+import { nothingKnown, seenOf, takeUpdate } from "../console/cluster-state.ts";
+import { openLog } from "../console/log-lines.ts";
+import { openShell } from "../console/shell.ts";
+import {
+  type Effect,
+  FIRST_STATE,
+  pressKey,
+  renderPlain,
+  renderTop,
+  rowsOf,
+} from "../console/top.ts";
+import { type UseSeen, useSeen } from "../console/usage.ts";
+import { createWatch } from "../console/watch.ts";
+import { print } from "./print.ts";
+
+const OWN_SCREEN = "\u001b[?1049h\u001b[?25l";
+const USUAL_SCREEN = "\u001b[?25h\u001b[?1049l";
+const LOG_LINES = 200;
+const USE_PERIOD_MS = 2_000;
+
+type Key = { name?: string; ctrl?: boolean };
+
+/** Goes on until q; where there is no terminal it says once what needs a look. */
+export async function runTop(api: ClusterApi): Promise<void> {
+  // Says why there is nothing to see, while that can be read.
+  await api.json("/shoal/v1/picture");
+  const known = nothingKnown();
+  const { stdin, stdout } = process;
+  if (!stdin.isTTY || !stdout.isTTY) {
+    const first = Promise.withResolvers<void>();
+    const stop = createWatch(api).follow((update) => {
+      takeUpdate(known, update);
+      if (known.cluster) first.resolve();
+    });
+    await first.promise;
+    stop();
+    print(renderPlain(seenOf(known), Date.now()));
+    return;
+  }
+
+  let state = FIRST_STATE;
+  /** Has the terminal while a log or a shell is shown. */
+  let guest: ((bytes: Uint8Array) => void) | undefined;
+  let uses: UseSeen | undefined;
+  const rows = () => rowsOf(state, seenOf(known), Date.now(), uses);
+  const draw = () => {
+    if (guest) return;
+    const size = { rows: stdout.rows, columns: stdout.columns };
+    const lines = renderTop(state, rows(), seenOf(known), { failure: known.failure, size });
+    stdout.write(`\u001b[H${lines.map((line) => `${line}\u001b[K`).join("\r\n")}`);
+  };
+  const ended = Promise.withResolvers<void>();
+  const run = async (effect: Effect) => {
+    if (effect.type === "quit") ended.resolve();
+    else if (effect.type === "act") {
+      await act(api, effect.action);
+      state = { ...state, message: "Done" };
+    } else {
+      stdout.write(`${USUAL_SCREEN}\u001b[2J\u001b[H`);
+      const shown = effect.type === "log" ? showLog(api, effect) : showShell(api, effect.container);
+      guest = shown.input;
+      await shown.ended;
+      guest = undefined;
+      stdout.write(OWN_SCREEN);
+    }
+  };
+  const onKey = (text: string | undefined, key: Key) => {
+    if (guest) return;
+    const name = key.ctrl && key.name === "c" ? "q" : (key.name ?? text ?? "");
+    const next = pressKey(state, name, rows(), seenOf(known));
+    state = next.state;
+    draw();
+    if (!next.effect) return;
+    run(next.effect)
+      .catch((error: unknown) => {
+        if (!(error instanceof ClusterError)) throw error;
+        state = { ...state, message: error.message };
+      })
+      .finally(draw);
+  };
+
+  // Before the keys are made of them: the key that lets a guest in is not the guest's.
+  stdin.on("data", (bytes: Uint8Array) => guest?.(bytes));
+  emitKeypressEvents(stdin);
+  stdin.setRawMode(true);
+  stdin.on("keypress", onKey);
+  stdout.on("resize", draw);
+  stdout.write(OWN_SCREEN);
+  const stop = createWatch(api).follow((update) => {
+    takeUpdate(known, update);
+    draw();
+  });
+  const lookAtUse = async () => {
+    // The first list has none of it.
+    if (!guest && state.list !== "needs") uses = await usesOf(api);
+    draw();
+  };
+  const looking = setInterval(() => void lookAtUse(), USE_PERIOD_MS);
+  await ended.promise;
+  clearInterval(looking);
+  stop();
+  stdin.setRawMode(false);
+  stdin.pause();
+  stdout.write(USUAL_SCREEN);
+}
+
+/** Undefined where the cluster cannot say: that of its managers is told by the rest of the screen. */
+async function usesOf(api: ClusterApi): Promise<UseSeen | undefined> {
+  try {
+    return useSeen((await api.json("/shoal/v1/use")) as NodeUse[]);
+  } catch (error) {
+    if (error instanceof ClusterError) return undefined;
+    throw error;
+  }
+}
+
+type Shown = { input(bytes: Uint8Array): void; ended: Promise<void> };
+
+/** Follows until a key is pressed. */
+function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): Shown {
+  const abort = new AbortController();
+  const ended = Promise.withResolvers<void>();
+  const run = async () => {
+    const log = await openLog(api, { kind, id, tail: LOG_LINES, follow: true }, abort.signal);
+    for await (const lines of log) {
+      for (const { at, text } of lines) process.stdout.write(`${at.slice(11, 19)} ${text}\r\n`);
+    }
+    process.stdout.write("The log has ended: press a key\r\n");
+  };
+  run().catch((error: unknown) => {
+    if (!abort.signal.aborted) process.stdout.write(`${String(error)}: press a key\r\n`);
+  });
+  return {
+    input: () => {
+      abort.abort();
+      ended.resolve();
+    },
+    ended: ended.promise,
+  };
+}
+
+/** Until the shell ends. */
+function showShell(api: ClusterApi, container: string): Shown {
+  const ended = Promise.withResolvers<void>();
+  const { stdout } = process;
+  const shell = openShell(api, container, {
+    send: (bytes) => void stdout.write(bytes),
+    waitingBytes: () => stdout.writableLength,
+    close: () => ended.resolve(),
+  });
+  const resize = () => shell.resize({ rows: stdout.rows, columns: stdout.columns });
+  resize();
+  stdout.on("resize", resize);
+  return {
+    input: (bytes) => shell.input(bytes),
+    ended: ended.promise.finally(() => stdout.off("resize", resize)),
+  };
+}

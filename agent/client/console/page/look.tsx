@@ -1,0 +1,101 @@
+/** @jsxImportSource hono/jsx/dom */
+/** The first page: what needs a look, worst first. */
+import { useState } from "hono/jsx/dom";
+import { seenOf, summaryOf } from "../cluster-state.ts";
+import { type Need, needsOf } from "../alerts.ts";
+import { Log } from "./log.tsx";
+import { Act, Mark, useFirst } from "./parts.tsx";
+import { ServiceList } from "./services.tsx";
+import { store } from "./store.ts";
+import { Why } from "./why.tsx";
+
+/** Opened by themselves. */
+const OPEN = 2;
+const SHOWN = 50;
+const LOG_LINES = 8;
+
+export function currentNeeds(): Need[] {
+  return needsOf(seenOf(store), Date.now());
+}
+
+export function LookPage() {
+  const needs = currentNeeds();
+  const [shown, more] = useFirst(needs, SHOWN);
+  const summary = summaryOf(seenOf(store));
+  if (needs.length === 0) {
+    return (
+      <section>
+        <h1>Nothing needs a look</h1>
+        <p class="quiet">{summary}.</p>
+        <UnderWay />
+      </section>
+    );
+  }
+  return (
+    <section>
+      <h1>
+        {needs.length === 1 ? "One thing needs a look" : `${needs.length} things need a look`}
+      </h1>
+      <p class="quiet">{summary}.</p>
+      <ol class="needs">
+        {shown.map((need, index) => (
+          <NeedItem key={need.id} need={need} isFirst={index < OPEN} />
+        ))}
+      </ol>
+      {more}
+      <UnderWay />
+    </section>
+  );
+}
+
+/** Updates that go on by themselves; one that has stopped needs a look. */
+function UnderWay() {
+  const services = [...store.services.values()].filter(({ update }) =>
+    ["updating", "rollback_started"].includes(update?.state ?? ""),
+  );
+  if (services.length === 0) return null;
+  return (
+    <>
+      <h2>Under way</h2>
+      <ServiceList services={services} />
+    </>
+  );
+}
+
+function NeedItem({ need, isFirst }: { need: Need; isFirst: boolean }) {
+  const [isOpen, setOpen] = useState(isFirst);
+  const { severity, title, why, service, node, failedTask, help } = need;
+  const known = service === undefined ? undefined : store.services.get(service);
+  return (
+    <li class={severity}>
+      <button type="button" class="head" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
+        <Mark severity={severity} />
+        <span>
+          <strong>{title}</strong>
+          <span class="reason">{why}</span>
+        </span>
+      </button>
+      {isOpen ? (
+        <div class="more">
+          {failedTask === undefined ? null : (
+            <Log kind="tasks" id={failedTask} tail={LOG_LINES} follow={false} />
+          )}
+          {service === undefined ? null : <Why id={service} state={`${known?.running} ${why}`} />}
+          {help === undefined ? null : <p class="fix">{help}</p>}
+          <p class="links">
+            {service === undefined ? null : <a href={`#service/${service}`}>Service</a>}
+            {failedTask === undefined ? null : <a href={`#task/${failedTask}`}>Failed task</a>}
+            {node === undefined ? null : <a href={`#host/${node}`}>Host</a>}
+            {known?.canUndo ? (
+              <Act
+                label="Undo the last change"
+                sure={`${known.name} goes back to the spec before this one.`}
+                action={{ do: "undo", service: known.id }}
+              />
+            ) : null}
+          </p>
+        </div>
+      ) : null}
+    </li>
+  );
+}

@@ -1,0 +1,157 @@
+/** @jsxImportSource hono/jsx/dom */
+/** The console in a browser: which page is shown, and what is around it. */
+import { render, useLayoutEffect, useState } from "hono/jsx/dom";
+import { DeployPage } from "./deploy.tsx";
+import { EventsPage } from "./events.tsx";
+import { HostPage } from "./host.tsx";
+import { HostsPage } from "./hosts.tsx";
+import { currentNeeds, LookPage } from "./look.tsx";
+import { ManagersPage } from "./managers.tsx";
+import { NetworkPage } from "./network.tsx";
+import { PastPage } from "./history.tsx";
+import { accessText } from "./parts.tsx";
+import { ServicePage } from "./service.tsx";
+import { ServicesPage } from "./services.tsx";
+import { StackPage } from "./stack.tsx";
+import { TaskPage } from "./tasks.tsx";
+import { followCluster, store, travelTo } from "./store.ts";
+import { Timeline } from "./timeline.tsx";
+
+const PAGES = [
+  { at: "", name: "Now" },
+  { at: "hosts", name: "Hosts" },
+  { at: "services", name: "Services" },
+  { at: "managers", name: "Managers" },
+  { at: "events", name: "Events" },
+  { at: "network", name: "Network" },
+] as const;
+
+/** What is not in the picture is looked at again as the cluster changes, ten seconds apart. */
+function tenSeconds(): string {
+  return String(Math.floor(Date.now() / 10_000));
+}
+
+/** Pages that can be shown as they were. */
+const OF_PAST = new Set(["hosts", "host", "services", "service", "stack"]);
+
+function CurrentPage({ kind, id }: { kind: string; id: string }) {
+  const { atMs } = store;
+  if (atMs !== undefined && kind !== "events") {
+    if (OF_PAST.has(kind))
+      return <PastPage key={kind + id + atMs} kind={kind} id={id} atMs={atMs} />;
+    return <p>What is on this page is not kept for later: go back to now to see it.</p>;
+  }
+  switch (kind) {
+    case "hosts":
+      return <HostsPage />;
+    case "host":
+      return <HostPage key={id} id={id} />;
+    case "services":
+      return <ServicesPage />;
+    case "service":
+      return <ServicePage key={id} id={id} />;
+    case "stack":
+      return <StackPage key={id} name={decodeURIComponent(id)} />;
+    case "deploy":
+      return <DeployPage key={id} name={decodeURIComponent(id)} />;
+    case "task":
+      return <TaskPage key={id} id={id} />;
+    case "events":
+      return <EventsPage state={tenSeconds()} />;
+    case "managers":
+      return <ManagersPage state={tenSeconds()} />;
+    case "network":
+      return <NetworkPage state={tenSeconds()} />;
+    default:
+      return <LookPage />;
+  }
+}
+
+function Console() {
+  const [, setCount] = useState(0);
+  const [at, setAt] = useState(location.hash.slice(1));
+  useLayoutEffect(() => {
+    followCluster(() => setCount((count) => count + 1));
+    addEventListener("hashchange", () => {
+      setAt(location.hash.slice(1));
+      scrollTo(0, 0);
+    });
+    addEventListener("keydown", onKey);
+  }, []);
+  const [kind = "", id = ""] = at.split("/");
+  const isPast = store.atMs !== undefined;
+  const count = currentNeeds().length;
+  document.title = count > 0 ? `(${count}) shoal` : "shoal";
+  const section =
+    {
+      host: "hosts",
+      service: "services",
+      stack: "services",
+      deploy: "services",
+      task: "services",
+    }[kind] ?? kind;
+  return (
+    <>
+      <header>
+        <nav aria-label="Pages">
+          {PAGES.map(({ at: to, name }, index) => (
+            <a
+              key={to}
+              href={`#${to}`}
+              aria-current={section === to ? "page" : undefined}
+              title={`Key ${index + 1}`}
+              onClick={() => to === "" && isPast && travelTo(undefined)}
+            >
+              {name}
+              {to === "" && count > 0 ? <span class="count">{count}</span> : null}
+            </a>
+          ))}
+        </nav>
+      </header>
+      {store.failure === "" ? null : (
+        <p class="failure" role="alert">
+          {`What you see may be old. ${store.failure}`}
+        </p>
+      )}
+      {isPast || kind === "events" ? <Timeline state={tenSeconds()} /> : null}
+      <main class={isPast ? "past" : ""}>
+        {store.isReady ? (
+          <CurrentPage kind={kind} id={id} />
+        ) : (
+          <p class="quiet">Asking the cluster…</p>
+        )}
+        {accessText === "" ? null : <footer class="quiet">{accessText}</footer>}
+      </main>
+    </>
+  );
+}
+
+/** 1 to 6: pages; /: search; Escape: out of a field, back to now, or to the page before. */
+function onKey(event: KeyboardEvent): void {
+  const { target, key } = event;
+  if (event.ctrlKey || event.metaKey || event.altKey) return;
+  // All keys there are the program's.
+  if (target instanceof Element && target.closest(".screen")) return;
+  const isField =
+    target instanceof HTMLInputElement ||
+    target instanceof HTMLSelectElement ||
+    target instanceof HTMLTextAreaElement;
+  if (key === "Escape") {
+    if (isField) target.blur();
+    else if (store.atMs !== undefined) travelTo(undefined);
+    else history.back();
+    return;
+  }
+  if (isField) return;
+  const page = PAGES[Number(key) - 1];
+  if (page?.at === "") travelTo(undefined);
+  if (page) location.hash = page.at;
+  if (key !== "/") return;
+  const search = document.querySelector<HTMLInputElement>("input[type=search]");
+  if (!search) return;
+  event.preventDefault();
+  search.focus();
+}
+
+const root = document.getElementById("console");
+if (root) render(<Console />, root);

@@ -1,0 +1,173 @@
+/** @jsxImportSource hono/jsx/dom */
+/** The network: where connections to published ports come in and who answers them, addresses left, and the doctor. */
+import { useState } from "hono/jsx/dom";
+import { reasonOf } from "../../../../core/errors.ts";
+import type { NetFinding, NetReport } from "../../../../net/rpc/methods.ts";
+import { count } from "../cluster-state.ts";
+import type { NetUse } from "../messages.ts";
+import type { Severity } from "../severity.ts";
+import { Mark, useAnswer, useFirst } from "./parts.tsx";
+import { ask, store, taskName } from "./store.ts";
+
+const PORTS_SHOWN = 100;
+const HOSTS_SHOWN = 12;
+const NETWORKS_SHOWN = 100;
+/** A network is worth a look from then on, as `shoal net doctor` has it. */
+const FULL = 0.8;
+
+/** `state`: asked again when it changes. */
+export function NetworkPage({ state }: { state: string }) {
+  const { answer, problem } = useAnswer<NetUse>("net/use", state);
+  const silent = answer?.nodes.filter((node) => node.problem !== undefined) ?? [];
+  return (
+    <section>
+      <h1>Network</h1>
+      {problem === "" ? null : <p class="problem">{problem}</p>}
+      <h2>Published ports</h2>
+      <Ports use={answer} />
+      {answer?.problem === undefined ? null : <p class="problem">{answer.problem}</p>}
+      {silent.length === 0 ? null : (
+        <p class="quiet">
+          {`Not counted: ${silent
+            .slice(0, HOSTS_SHOWN)
+            .map((node) => `${hostName(node.nodeId)} (${node.problem})`)
+            .join(", ")}${silent.length > HOSTS_SHOWN ? ", …" : ""}`}
+        </p>
+      )}
+      <h2>Addresses left</h2>
+      <Networks networks={answer?.networks ?? []} />
+      <h2>Does every host reach every other?</h2>
+      <Doctor />
+    </section>
+  );
+}
+
+function hostName(id: string): string {
+  return store.nodes.get(id)?.name ?? id;
+}
+
+/** Port, service, and on which hosts connections are open now, each with the tasks that answer. */
+function Ports({ use }: { use: NetUse | undefined }) {
+  const published = [...store.services.values()]
+    .flatMap((service) => service.ports.map((port) => ({ service, port })))
+    .toSorted((one, other) => Number.parseInt(one.port, 10) - Number.parseInt(other.port, 10));
+  const [shown, more] = useFirst(published, PORTS_SHOWN);
+  if (published.length === 0) return <p class="quiet">There are none.</p>;
+  return (
+    <>
+      <ul class="rows">
+        {shown.map(({ service, port }) => {
+          const [number, rest = ""] = port.split(":");
+          const protocol = rest.split("/")[1];
+          const hosts = (use?.nodes ?? []).flatMap(({ nodeId, ports }) => {
+            const here = ports.filter(
+              (one) => one.port === Number(number) && one.protocol === protocol,
+            );
+            return here.length === 0 ? [] : [{ nodeId, here }];
+          });
+          const open = hosts.flatMap(({ here }) => here).reduce((sum, one) => sum + one.count, 0);
+          return (
+            <li key={port}>
+              <b>{`${number}/${protocol}`}</b>
+              <a href={`#service/${service.id}`}>{service.name}</a>
+              <span>{use === undefined ? "" : count(open, "connection")}</span>
+              {hosts.slice(0, HOSTS_SHOWN).map(({ nodeId, here }) => (
+                <span key={nodeId} class="quiet">
+                  {`${hostName(nodeId)} → ${here
+                    .map((one) => `${taskName(one.taskId)} ${one.count}`)
+                    .join(", ")}`}
+                </span>
+              ))}
+              {hosts.length > HOSTS_SHOWN ? (
+                <span class="quiet">{`and ${count(hosts.length - HOSTS_SHOWN, "host")} more`}</span>
+              ) : null}
+            </li>
+          );
+        })}
+      </ul>
+      {more}
+    </>
+  );
+}
+
+function Networks({ networks }: { networks: NetUse["networks"] }) {
+  const [shown, more] = useFirst(
+    networks.toSorted((one, other) => one.free / one.addresses - other.free / other.addresses),
+    NETWORKS_SHOWN,
+  );
+  return (
+    <>
+      <ul class="rows">
+        {shown.map(({ id, name, subnet, addresses, free }) => {
+          const used = addresses - free;
+          const severity = free <= 0 ? "bad" : used >= addresses * FULL ? "warning" : "good";
+          return (
+            <li key={id}>
+              <Mark severity={severity} />
+              <b>{name}</b>
+              <span>{`${free} of ${addresses} left`}</span>
+              <span class="quiet">{subnet}</span>
+            </li>
+          );
+        })}
+      </ul>
+      {more}
+    </>
+  );
+}
+
+const SEVERITIES: Record<NetFinding["severity"], Severity> = {
+  error: "bad",
+  warning: "warning",
+  ok: "good",
+};
+
+/** What `shoal net doctor` says; it takes some seconds, so only when somebody wants it. */
+function Doctor() {
+  const [report, setReport] = useState<NetReport | undefined>(undefined);
+  const [isLooking, setLooking] = useState(false);
+  const [problem, setProblem] = useState("");
+  const look = async () => {
+    setLooking(true);
+    try {
+      setReport((await ask("net/doctor")) as NetReport);
+      setProblem("");
+    } catch (error) {
+      setProblem(reasonOf(error));
+    }
+    setLooking(false);
+  };
+  const findings = report
+    ? [
+        ...report.cluster.map((finding) => ({ where: "", finding })),
+        ...report.nodes.flatMap(({ hostname, findings: list }) =>
+          list.map((finding) => ({ where: hostname, finding })),
+        ),
+      ].filter(({ finding }) => finding.severity !== "ok")
+    : [];
+  const [shown, more] = useFirst(findings, PORTS_SHOWN);
+  return (
+    <>
+      <p class="act">
+        <button type="button" disabled={isLooking} onClick={() => void look()}>
+          {isLooking ? "Looking…" : "Look at the network"}
+        </button>
+        {problem === "" ? null : <span class="problem">{problem}</span>}
+      </p>
+      {report ? (
+        <p>{`${count(report.checks, "check")}: ${findings.length === 0 ? "all is well." : `${count(findings.length, "finding")}.`}`}</p>
+      ) : null}
+      <ul class="rows">
+        {shown.map(({ where, finding }, index) => (
+          <li key={index}>
+            <Mark severity={SEVERITIES[finding.severity]} />
+            <b>{where}</b>
+            <span>{`${finding.about}: ${finding.seen}`}</span>
+            {finding.fix === undefined ? null : <span class="quiet">{finding.fix}</span>}
+          </li>
+        ))}
+      </ul>
+      {more}
+    </>
+  );
+}

@@ -1,0 +1,201 @@
+/** @jsxImportSource hono/jsx/dom */
+/** Small parts that all pages are made of. */
+import { type Child, useLayoutEffect, useState } from "hono/jsx/dom";
+import { reasonOf } from "../../../../core/errors.ts";
+import { type Access, ACCESS_WORDS, ACCESSES, isAtLeast } from "../../../specs/access.ts";
+import type { Action } from "../messages.ts";
+import type { Severity } from "../severity.ts";
+import type { PictureService } from "../../../specs/overview.ts";
+import { ask } from "./store.ts";
+
+const access = ACCESSES.find((one) => one === document.documentElement.dataset["access"]) ?? "look";
+
+/** Why buttons are missing; empty when none is. */
+export const accessText = access === "all" ? "" : `You may ${ACCESS_WORDS[access]}.`;
+
+/** Whether the user may try what takes this access; the cluster decides. */
+export function may(needed: Access): boolean {
+  return isAtLeast(access, needed);
+}
+
+const NEEDED: Partial<Record<Action["do"], Access>> = { scale: "run", restart: "run", undo: "run" };
+
+/** `3 min`; of what is less than a second old: `now`. */
+export function ago(atMs: number): string {
+  const seconds = Math.max(0, Math.round((Date.now() - atMs) / 1_000));
+  if (seconds < 1) return "now";
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7_200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172_800) return `${Math.round(seconds / 3_600)} h`;
+  return `${Math.round(seconds / 86_400)} days`;
+}
+
+/** `14:05`; of another day with its date. */
+export function timeText(atMs: number): string {
+  const at = new Date(atMs);
+  const time = at.toLocaleTimeString([], {
+    hour: "2-digit",
+    minute: "2-digit",
+    hourCycle: "h23",
+  });
+  return at.toDateString() === new Date().toDateString()
+    ? time
+    : `${at.toLocaleDateString([], { month: "short", day: "numeric" })} ${time}`;
+}
+
+const WORDS: Record<Severity, string> = {
+  bad: "does not work",
+  warning: "needs a look",
+  good: "fine",
+};
+
+/** Its colour says the same as its word, which screen readers say. */
+export function Mark({ severity }: { severity: Severity }) {
+  return (
+    <span
+      class={`mark ${severity}`}
+      role="img"
+      aria-label={WORDS[severity]}
+      title={WORDS[severity]}
+    />
+  );
+}
+
+export function Running({ service }: { service: PictureService }) {
+  const { running, wanted, completed, mode } = service;
+  const text = mode.endsWith("job")
+    ? `${completed} done, ${running} run`
+    : `${running} of ${wanted}`;
+  return (
+    <span class="running">
+      <meter min={0} max={Math.max(wanted, 1)} value={running} aria-label={`${text} run`} />
+      {text}
+    </span>
+  );
+}
+
+/** A button that says first what it will do, and then does it. */
+export function Act({
+  label,
+  sure,
+  action,
+  onDone,
+}: {
+  label: string;
+  sure: Child;
+  action: Action;
+  onDone?: () => void;
+}) {
+  const [step, setStep] = useState<"idle" | "asking" | "doing">("idle");
+  const [problem, setProblem] = useState("");
+  if (!may(NEEDED[action.do] ?? "steer")) return null;
+  const run = async () => {
+    setStep("doing");
+    try {
+      await ask("do", { method: "POST", body: JSON.stringify(action) });
+      setProblem("");
+      onDone?.();
+    } catch (error) {
+      setProblem(reasonOf(error));
+    }
+    setStep("idle");
+  };
+  if (step === "idle") {
+    return (
+      <span class="act">
+        <button type="button" onClick={() => setStep("asking")}>
+          {label}
+        </button>
+        {problem === "" ? null : (
+          <span class="problem" role="alert">
+            {problem}
+          </span>
+        )}
+      </span>
+    );
+  }
+  return (
+    <span class="act sure" role="group" aria-label={label}>
+      <span>{sure}</span>
+      <button type="button" class="do" disabled={step === "doing"} onClick={() => void run()}>
+        {label}
+      </button>
+      <button type="button" disabled={step === "doing"} onClick={() => setStep("idle")}>
+        Leave it
+      </button>
+    </span>
+  );
+}
+
+export function Facts({ facts }: { facts: readonly (readonly [string, Child])[] }) {
+  return (
+    <dl class="facts">
+      {facts.map(([name, value]) => (
+        <div key={name}>
+          <dt>{name}</dt>
+          <dd>{value}</dd>
+        </div>
+      ))}
+    </dl>
+  );
+}
+
+/** What a plan would change. */
+export function PlanLines({ lines }: { lines: readonly string[] }) {
+  if (lines.length === 0) return <p>Nothing: all is so already.</p>;
+  return (
+    <ul>
+      {lines.map((line) => (
+        <li key={line}>{line}</li>
+      ))}
+    </ul>
+  );
+}
+
+/** What the console's server answers to `path`; asked again when `state` changes. `problem`: why it does not. */
+export function useAnswer<T>(path: string, state: string): { answer?: T; problem: string } {
+  const [found, setFound] = useState<{ answer?: T; problem: string }>({ problem: "" });
+  useLayoutEffect(() => {
+    let isOver = false;
+    const show = (next: typeof found) => {
+      if (!isOver) setFound((last) => ({ ...last, ...next }));
+    };
+    ask(path).then(
+      (answer) => show({ answer: answer as T, problem: "" }),
+      (error: Error) => show({ problem: error.message }),
+    );
+    return () => {
+      isOver = true;
+    };
+  }, [path, state]);
+  return found;
+}
+
+/** Another number after each pause while the page can be seen. */
+export function useTurns(periodMs: number): number {
+  const [turn, setTurn] = useState(0);
+  useLayoutEffect(() => {
+    const timer = setInterval(() => {
+      if (!document.hidden) setTurn((last) => last + 1);
+    }, periodMs);
+    return () => clearInterval(timer);
+  }, [periodMs]);
+  return turn;
+}
+
+/** As `useAnswer`, and again after each pause while the page can be seen. */
+export function useEvery<T>(path: string, periodMs: number): { answer?: T; problem: string } {
+  return useAnswer<T>(path, String(useTurns(periodMs)));
+}
+
+/** The first ones, and a button for the rest: a page of thousands helps nobody. */
+export function useFirst<T>(all: readonly T[], count: number): [readonly T[], Child] {
+  const [isAll, setAll] = useState(false);
+  if (isAll || all.length <= count) return [all, null];
+  const more = (
+    <button type="button" class="more" onClick={() => setAll(true)}>
+      {`${all.length - count} more`}
+    </button>
+  );
+  return [all.slice(0, count), more];
+}

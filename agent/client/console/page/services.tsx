@@ -1,0 +1,79 @@
+/** @jsxImportSource hono/jsx/dom */
+/** All services, by their stacks. */
+import { useState } from "hono/jsx/dom";
+import type { PictureService } from "../../../specs/overview.ts";
+import { serviceSeverity } from "../severity.ts";
+import { Mark, may, Running, useFirst } from "./parts.tsx";
+import { store } from "./store.ts";
+
+const SERVICES_SHOWN = 300;
+
+export function ServicesPage() {
+  const [search, setSearch] = useState("");
+  const found = [...store.services.values()]
+    .filter(({ name, image, stack }) => `${name} ${image} ${stack ?? ""}`.includes(search))
+    .toSorted((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
+  const [shown, more] = useFirst(found, SERVICES_SHOWN);
+  const stacks = Map.groupBy(shown, ({ stack }) => stack ?? "");
+  return (
+    <section>
+      <h1>Services</h1>
+      <input
+        type="search"
+        id="search"
+        placeholder="Search (press /)"
+        aria-label="Search services"
+        value={search}
+        onInput={(event: Event) => setSearch((event.target as HTMLInputElement).value)}
+      />
+      {may("steer") ? (
+        <p class="links">
+          <a href="#deploy">Deploy a stack</a>
+        </p>
+      ) : null}
+      {[...stacks]
+        .toSorted(([one], [other]) => one.localeCompare(other))
+        .map(([stack, services]) => (
+          <div key={stack}>
+            {stack === "" ? null : (
+              <h2>
+                <a href={`#stack/${encodeURIComponent(stack)}`}>{`Stack ${stack}`}</a>
+              </h2>
+            )}
+            <ServiceList services={services} />
+          </div>
+        ))}
+      {more}
+      {found.length === 0 ? <p class="quiet">There are none.</p> : null}
+    </section>
+  );
+}
+
+export function ServiceList({ services }: { services: readonly PictureService[] }) {
+  return (
+    <ul class="rows services">
+      {services.map((service) => (
+        <li key={service.id}>
+          <Mark severity={serviceSeverity(service)} />
+          <a href={`#service/${service.id}`}>{service.name}</a>
+          <Running service={service} />
+          <span class="quiet">{service.image}</span>
+          <span class="quiet">{updateText(service) || service.ports.join(" ")}</span>
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+/** Of an update that is not over; else empty. */
+export function updateText({ update }: PictureService): string {
+  if (!update || update.state === "completed") return "";
+  const words: Record<string, string> = {
+    updating: "update",
+    paused: "update stopped",
+    rollback_started: "goes back",
+    rollback_paused: "way back stopped",
+    rollback_completed: "went back",
+  };
+  return `${words[update.state] ?? update.state}: ${update.updated} of ${update.total}`;
+}

@@ -1,0 +1,114 @@
+/** @jsxImportSource hono/jsx/dom */
+/** Tasks in a list, and one task. */
+import type { PictureTask } from "../../../specs/overview.ts";
+import { taskSeverity } from "../severity.ts";
+import type { TaskUse } from "../../../../net/rpc/methods.ts";
+import { taskUseText } from "../usage.ts";
+import { TaskEvents } from "./events.tsx";
+import { Log } from "./log.tsx";
+import { ago, Facts, Mark } from "./parts.tsx";
+import { Shell } from "./shell.tsx";
+import { store } from "./store.ts";
+import { UseFigures, useUse } from "./usage.tsx";
+import { Why } from "./why.tsx";
+
+const LOG_LINES = 200;
+
+/** `isOfHost`: all are on the one that the page is about. `uses`: what is known of some. */
+export function TaskList({
+  tasks,
+  uses = [],
+  isOfHost = false,
+}: {
+  tasks: readonly PictureTask[];
+  uses?: readonly TaskUse[];
+  isOfHost?: boolean;
+}) {
+  if (tasks.length === 0) return <p class="quiet">There are none.</p>;
+  const known = new Map(uses.map((use) => [use.taskId, use]));
+  return (
+    <ul class="rows">
+      {tasks.map((task) => (
+        <li key={task.id}>
+          <Mark severity={taskSeverity(task)} />
+          <a href={`#task/${task.id}`}>{task.name}</a>
+          <span>{`${task.state} for ${ago(task.sinceMs)}`}</span>
+          <span class="quiet">{taskSeverity(task) === "good" ? "" : task.message}</span>
+          <UseText use={known.get(task.id)} />
+          {isOfHost ? null : <HostLink id={task.nodeId} />}
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function UseText({ use }: { use: TaskUse | undefined }) {
+  if (!use) return null;
+  return <span>{taskUseText(use)}</span>;
+}
+
+function HostLink({ id }: { id: string | undefined }) {
+  if (id === undefined) return <span class="quiet">on no host</span>;
+  return <a href={`#host/${id}`}>{store.nodes.get(id)?.name ?? id}</a>;
+}
+
+export function TaskPage({ id }: { id: string }) {
+  const task = store.tasks.get(id);
+  const failed = [...store.services.values()]
+    .flatMap((service) => service.failures.map((failure) => ({ service, failure })))
+    .find(({ failure }) => failure.taskId === id);
+  const service = task ? store.services.get(task.serviceId) : failed?.service;
+  const name = task?.name ?? failed?.failure.name ?? id;
+  const node = task ? task.nodeId : failed?.failure.node;
+  return (
+    <section>
+      <h1>
+        <Mark severity={task ? taskSeverity(task) : "bad"} /> {name}
+      </h1>
+      <Facts
+        facts={[
+          [
+            "State",
+            task
+              ? `${task.state} for ${ago(task.sinceMs)}: ${task.message}`
+              : (failed?.failure.error ?? "ended"),
+          ],
+          ["Service", service ? <a href={`#service/${service.id}`}>{service.name}</a> : "gone"],
+          ["Host", task ? <HostLink id={task.nodeId} /> : (failed?.failure.node ?? "")],
+          ["Container", task?.container?.slice(0, 12) ?? "none"],
+        ]}
+      />
+      <Why id={id} state={task?.state ?? ""} />
+      {task ? <TaskUseFigures task={task} /> : null}
+      {task?.container !== undefined && task.state === "running" ? (
+        <Shell key={task.container} container={task.container} />
+      ) : null}
+      {service ? (
+        <>
+          <h2>What has happened</h2>
+          <TaskEvents
+            slot={[name, `${service.name}.${node}`, service.name]}
+            service={service.id}
+            node={node}
+            state={task?.state ?? ""}
+          />
+        </>
+      ) : null}
+      <h2>Log</h2>
+      <Log kind="tasks" id={id} tail={LOG_LINES} follow={true} />
+    </section>
+  );
+}
+
+/** Of one processor, as `docker stats` counts: a task may have several. */
+function TaskUseFigures({ task }: { task: PictureTask }) {
+  const found = useUse("tasks", task.id);
+  const node = store.nodes.get(task.nodeId ?? "");
+  if (!node) return null;
+  return (
+    <>
+      <h2>What it uses</h2>
+      <UseFigures found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
+    </>
+  );
+}

@@ -1,0 +1,101 @@
+/** A terminal in a page: the stream of an exec behind a WebSocket, on whichever host the container runs. */
+import type { Socket } from "node:net";
+import { ClusterError } from "../../../core/errors.ts";
+import type { ClusterApi } from "../api-client.ts";
+
+/** How many bytes a page may leave untaken before the program waits. */
+const WAITING_BYTES_MAX = 1024 * 1024;
+const LOOK_MS = 20;
+/** The shell to start: bash where the image has both, for its comfort. */
+const SHELL = ["sh", "-c", "command -v bash >/dev/null 2>&1 && exec bash; exec sh"];
+
+export type Page = {
+  send(bytes: Uint8Array): void;
+  /** Bytes sent and not taken. */
+  waitingBytes(): number;
+  /** With a sentence for people, 100 characters at most. */
+  close(reason: string): void;
+};
+export type Shell = {
+  input(bytes: Uint8Array): void;
+  resize(size: { rows: number; columns: number }): void;
+  close(): void;
+};
+
+/** Begins at once; what is typed before the program runs is kept for it. */
+export function openShell(api: ClusterApi, container: string, page: Page): Shell {
+  let stream: Socket | undefined;
+  let execId = "";
+  let size: { rows: number; columns: number } | undefined;
+  let isClosed = false;
+  const early: Uint8Array[] = [];
+
+  const resize = async () => {
+    if (execId === "" || !stream || !size) return;
+    await api.call(`/exec/${execId}/resize?h=${size.rows}&w=${size.columns}`, { method: "POST" });
+  };
+  const end = async () => {
+    if (isClosed) return;
+    isClosed = true;
+    const answer = (await api.json(`/exec/${execId}/json`)) as { ExitCode?: number | null };
+    page.close(`The shell has ended with exit code ${answer.ExitCode ?? "unknown"}`);
+  };
+  const fail = (error: unknown) => {
+    isClosed = true;
+    stream?.destroy();
+    if (!(error instanceof ClusterError)) throw error;
+    page.close(error.message);
+  };
+  const run = async () => {
+    const made = (await api.json(`/containers/${encodeURIComponent(container)}/exec`, {
+      method: "POST",
+      body: {
+        AttachStdin: true,
+        AttachStdout: true,
+        AttachStderr: true,
+        Tty: true,
+        Env: ["TERM=xterm-256color"],
+        Cmd: SHELL,
+      },
+    })) as { Id: string };
+    execId = made.Id;
+    const opened = await api.hijack(`/exec/${execId}/start`, { Detach: false, Tty: true });
+    if (isClosed) {
+      opened.destroy();
+      return;
+    }
+    stream = opened;
+    for (const bytes of early.splice(0)) opened.write(bytes);
+    opened.on("data", (bytes: Uint8Array) => {
+      page.send(bytes);
+      if (page.waitingBytes() <= WAITING_BYTES_MAX) return;
+      opened.pause();
+      const timer = setInterval(() => {
+        if (!isClosed && page.waitingBytes() > WAITING_BYTES_MAX) return;
+        clearInterval(timer);
+        opened.resume();
+      }, LOOK_MS);
+    });
+    opened.on("error", () => undefined);
+    opened.on("close", () => void end().catch(fail));
+    opened.on("end", () => opened.end());
+    opened.resume();
+    await resize();
+  };
+  run().catch(fail);
+
+  return {
+    input: (bytes) => {
+      if (stream) stream.write(bytes);
+      else early.push(bytes);
+    },
+    resize: (next) => {
+      size = next;
+      resize().catch(fail);
+    },
+    close: () => {
+      isClosed = true;
+      stream?.destroy();
+    },
+  };
+}

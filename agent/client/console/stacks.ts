@@ -1,0 +1,71 @@
+/** Stacks as a page shows them, of /shoal/v1/stacks. */
+import type { PlanAnswer, StackDetails } from "../../api/routes/stacks.ts";
+import { requestOf, rollbackPath } from "./actions.ts";
+import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
+import type { DeployPlan, StackFile, StackPlan, StackRevisions, StackWish } from "./messages.ts";
+import { ClusterError } from "../../../core/errors.ts";
+
+const FIELDS_MAX = 20;
+
+/** None of a stack that was deployed by `docker stack deploy`: it is but a label. @throws {ClusterError} */
+export async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevisions> {
+  const answer = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
+  const text = await textOf(answer);
+  if (answer.status === 404) return { revisions: [] };
+  if (!answer.ok) throw new ClusterError("docker", messageOf(text));
+  // The agent's answer.
+  const { Revisions } = JSON.parse(text) as StackDetails;
+  return {
+    revisions: Revisions.map(({ Number: number, At, Repeats }) => ({
+      number,
+      atMs: Date.parse(At),
+      ...(Repeats === undefined ? {} : { repeats: Repeats }),
+    })),
+  };
+}
+
+/** What going back to that revision would change; changes nothing. @throws {ClusterError} */
+export async function planOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
+  const path = `${rollbackPath(name, revision)}&plan=1`;
+  return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanAnswer) };
+}
+
+/** What a compose file would change; changes nothing. @throws {ClusterError} also for what is wrong in the file. */
+export async function deployPlanOf(
+  api: ClusterApi,
+  name: string,
+  wish: StackWish,
+): Promise<DeployPlan> {
+  const path = `/shoal/v1/stacks/${encodeURIComponent(name)}/plan`;
+  const answer = (await api.json(path, { method: "POST", body: requestOf(wish) })) as PlanAnswer;
+  return { lines: linesOf(answer), ...(answer.IsChange ? { token: answer.Token } : {}) };
+}
+
+/** @throws {ClusterError} */
+export async function fileOf(api: ClusterApi, name: string): Promise<StackFile> {
+  const { Files } = (await api.json(
+    `/shoal/v1/stacks/${encodeURIComponent(name)}`,
+  )) as StackDetails;
+  const [only, ...more] = Files;
+  return { text: more.length === 0 ? (only?.Text ?? "") : "" };
+}
+
+function linesOf({ Changes, Warnings }: PlanAnswer): string[] {
+  const lines = Changes.filter(({ Action }) => Action !== "keep").map(
+    ({ Action, Kind, Name, Effect, Fields = [] }) => {
+      const fields = Fields.slice(0, FIELDS_MAX).map(
+        ({ Path, From, To }) => `${Path} ${arrow(From, To)}`,
+      );
+      const details = [...(Effect === undefined ? [] : [Effect]), ...fields].join(", ");
+      return `${Action} ${Kind} ${Name}${details === "" ? "" : `: ${details}`}`;
+    },
+  );
+  return [...lines, ...Warnings];
+}
+
+function arrow(from: unknown, to: unknown): string {
+  const [was, is] = [from, to].map((value) =>
+    value === undefined ? "none" : JSON.stringify(value),
+  );
+  return `${was} → ${is}`;
+}

@@ -1,0 +1,307 @@
+/** `shoal top`: what the terminal shows, and what a key does. Pure; ../cli/top.ts has the terminal. */
+import { stripVTControlCharacters, styleText } from "node:util";
+import { unreachable } from "../../../core/assert.ts";
+import { plainLine } from "../../host/plain-text.ts";
+import { summaryOf } from "./cluster-state.ts";
+import type { NodeUse, Use } from "../../../net/rpc/methods.ts";
+import type { PictureNode } from "../../specs/overview.ts";
+import type { Action } from "./messages.ts";
+import { needsOf, type Seen } from "./alerts.ts";
+import { nodeSeverity, serviceSeverity, type Severity, stateOf, taskSeverity } from "./severity.ts";
+import { percentText, rateText, sharesOf, sizeText, sumOf, type UseSeen } from "./usage.ts";
+
+export const LISTS = ["needs", "hosts", "services", "tasks"] as const;
+type List = (typeof LISTS)[number];
+export type TopState = {
+  list: List;
+  /** Of the tasks: only those of this service or host. */
+  of?: { id: string; name: string };
+  selected: number;
+  /** Asked before it is done. */
+  question?: { text: string; action: Action };
+  /** What came of the last key. */
+  message: string;
+};
+export const FIRST_STATE: TopState = { list: "needs", selected: 0, message: "" };
+
+export type Row = {
+  severity: Severity;
+  cells: string[];
+  service?: string;
+  node?: string;
+  task?: string;
+  container?: string;
+};
+export type Effect =
+  | { type: "quit" }
+  | { type: "log"; kind: "services" | "tasks"; id: string }
+  | { type: "shell"; container: string }
+  | { type: "act"; action: Action };
+export type Size = { rows: number; columns: number };
+
+const HEADS: Record<List, string[]> = {
+  needs: ["WHAT", "WHY"],
+  hosts: ["HOST", "STATE", "ROLE", "TASKS", "CPU", "MEMORY", "DISK", "NETWORK", "ADDRESS"],
+  services: ["SERVICE", "RUNS", "CPU", "MEMORY", "IMAGE", "UPDATE"],
+  tasks: ["TASK", "STATE", "HOST", "CPU", "MEMORY", "MESSAGE"],
+};
+const HELP: Record<List, string> = {
+  needs: "Enter tasks  l log  u undo  r restart",
+  hosts: "Enter tasks  d drain or take tasks again",
+  services: "Enter tasks  l log  u undo  r restart",
+  tasks: "l log  s shell  Esc back",
+};
+const MARKS: Record<Severity, string> = { bad: "■", warning: "●", good: "·" };
+const COLOURS = { bad: "red", warning: "yellow", good: "green" } as const;
+/** How many lines are above and below the list. */
+const OTHER_LINES = 6;
+const CELL_WIDTH_MAX = 40;
+
+/** `uses`: absent until the hosts have said what they use. */
+export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSeen): Row[] {
+  const { nodes, services, tasks } = seen;
+  /** Processors as `docker stats` counts: 100 % is one of them. */
+  const cellsOf = (use: Use | undefined) =>
+    use ? [percentText(use.cpus), sizeText(use.memoryBytes)] : ["", ""];
+  const nameOf = new Map(nodes.map(({ id, name }) => [id, name]));
+  switch (state.list) {
+    case "needs":
+      return needsOf(seen, nowMs).map(({ severity, title, why, service, node, failedTask }) => ({
+        severity,
+        cells: [title, why],
+        ...(service === undefined ? {} : { service }),
+        ...(node === undefined ? {} : { node }),
+        ...(failedTask === undefined ? {} : { task: failedTask }),
+      }));
+    case "hosts": {
+      const byNode = Map.groupBy(tasks, ({ nodeId }) => nodeId);
+      return inOrder(nodes).map((node) => {
+        const here = byNode.get(node.id) ?? [];
+        return {
+          severity: nodeSeverity(node, here, nowMs),
+          cells: [
+            node.name,
+            stateOf(node),
+            node.role,
+            String(here.length),
+            ...hostCells(node, uses?.nodes.get(node.id)),
+            node.addr,
+          ],
+          node: node.id,
+        };
+      });
+    }
+    case "services": {
+      const usesOf = new Map<string, Use[]>();
+      for (const { id, serviceId } of tasks) {
+        const use = uses?.tasks.get(id);
+        if (use) usesOf.set(serviceId, [...(usesOf.get(serviceId) ?? []), use]);
+      }
+      return inOrder(services).map((service) => {
+        const { id, name, running, wanted, image, update } = service;
+        return {
+          severity: serviceSeverity(service),
+          cells: [
+            name,
+            `${running}/${wanted}`,
+            ...cellsOf(sumOf(usesOf.get(id) ?? [], running)),
+            image,
+            update?.state ?? "",
+          ],
+          service: id,
+        };
+      });
+    }
+    case "tasks":
+      return inOrder(tasks)
+        .filter(({ serviceId, nodeId }) => !state.of || [serviceId, nodeId].includes(state.of.id))
+        .map((task) => ({
+          severity: taskSeverity(task),
+          cells: [
+            task.name,
+            task.state,
+            nameOf.get(task.nodeId ?? "") ?? "",
+            ...cellsOf(uses?.tasks.get(task.id)),
+            taskSeverity(task) === "good" ? "" : task.message,
+          ],
+          service: task.serviceId,
+          task: task.id,
+          ...(task.container === undefined ? {} : { container: task.container }),
+        }));
+    default:
+      return unreachable(state.list);
+  }
+}
+
+/** Of all its processors, and of its memory. One that does not say has no number, least of all a 0. */
+function hostCells({ cpus, memoryBytes }: PictureNode, use: NodeUse | undefined): string[] {
+  if (!use) return ["", "", "", ""];
+  if (!use.host) return ["not told", "", "", ""];
+  const { cpu, memory } = sharesOf(use.host, cpus, memoryBytes);
+  const { diskBytesPerS, networkBytesPerS } = use.host;
+  const rates = [diskBytesPerS, networkBytesPerS].map((rate) =>
+    rate === undefined ? "" : rateText(rate),
+  );
+  return [percentText(cpu), percentText(memory), ...rates];
+}
+
+function inOrder<T extends { name: string }>(objects: readonly T[]): T[] {
+  return objects.toSorted((one, other) =>
+    one.name.localeCompare(other.name, undefined, { numeric: true }),
+  );
+}
+
+/** As many lines as the terminal has; the selected row is among them. */
+export function renderTop(
+  state: TopState,
+  rows: readonly Row[],
+  seen: Seen,
+  { failure, size }: { failure: string; size: Size },
+): string[] {
+  const room = Math.max(1, size.rows - OTHER_LINES);
+  const first = Math.max(0, Math.min(state.selected - (room >> 1), rows.length - room));
+  const tabs = LISTS.map((list, index) =>
+    list === state.list ? styleText("inverse", ` ${index + 1} ${list} `) : ` ${index + 1} ${list} `,
+  );
+  const about = state.of && state.list === "tasks" ? `  of ${plainLine(state.of.name)}` : "";
+  const shown = rows.slice(first, first + room);
+  const head = HEADS[state.list];
+  const cells = [head, ...shown.map((row) => row.cells.map(plainLine))];
+  const widths = head.map((_, column) =>
+    Math.min(CELL_WIDTH_MAX, Math.max(...cells.map((row) => Bun.stringWidth(row[column] ?? "")))),
+  );
+  const lineOf = (row: readonly string[]) =>
+    row
+      .map((cell, column) => (column === row.length - 1 ? cell : pad(cell, widths[column] ?? 0)))
+      .join("  ");
+  const lines = [
+    `${summaryOf(seen)}${failure === "" ? "" : styleText("red", `  ${plainLine(failure)}`)}`,
+    tabs.join("") + about,
+    "",
+    styleText("dim", `  ${lineOf(head)}`),
+    ...shown.map((row, index) => {
+      const text = cut(lineOf(row.cells.map(plainLine)), size.columns - 2);
+      const mark = styleText(COLOURS[row.severity], MARKS[row.severity]);
+      return `${mark} ${first + index === state.selected ? styleText("inverse", text) : text}`;
+    }),
+    ...(rows.length === 0 ? [`  ${emptyText(state.list, seen)}`] : []),
+  ];
+  while (lines.length < size.rows - 1) lines.push("");
+  const last = state.question
+    ? `${state.question.text} y/n`
+    : state.message || `${HELP[state.list]}  q quit`;
+  return [...lines.slice(0, size.rows - 1), cut(plainLine(last), size.columns)];
+}
+
+function emptyText(list: List, { cluster }: Seen): string {
+  if (!cluster) return "Asking the cluster…";
+  return list === "needs" ? "Nothing needs a look" : "none";
+}
+
+/** Without colours, for what is no terminal. */
+export function renderPlain(seen: Seen, nowMs: number): string {
+  const needs = needsOf(seen, nowMs).map(
+    ({ title, why }) => `${plainLine(title)}: ${plainLine(why)}`,
+  );
+  return stripVTControlCharacters(
+    [summaryOf(seen), ...(needs.length > 0 ? needs : ["Nothing needs a look"])].join("\n"),
+  );
+}
+
+function pad(text: string, width: number): string {
+  const short = cut(text, width);
+  return short + " ".repeat(Math.max(0, width - Bun.stringWidth(short)));
+}
+
+function cut(text: string, width: number): string {
+  if (Bun.stringWidth(text) <= width) return text;
+  let short = text.slice(0, width);
+  while (short !== "" && Bun.stringWidth(short) >= width) short = short.slice(0, -1);
+  return `${short}…`;
+}
+
+const MOVES: Record<string, number> = { up: -1, k: -1, down: 1, j: 1, pageup: -10, pagedown: 10 };
+
+/** `key`: by its name, as node:readline tells it. */
+export function pressKey(
+  state: TopState,
+  key: string,
+  rows: readonly Row[],
+  seen: Seen,
+): { state: TopState; effect?: Effect } {
+  const idle: TopState = {
+    list: state.list,
+    selected: state.selected,
+    message: "",
+    ...(state.of ? { of: state.of } : {}),
+  };
+  if (state.question) {
+    const { action } = state.question;
+    return key === "y" ? { state: idle, effect: { type: "act", action } } : { state: idle };
+  }
+  const list = LISTS[Number(key) - 1];
+  if (list) return { state: { list, selected: 0, message: "" } };
+  const move = MOVES[key];
+  if (move !== undefined) {
+    const selected = Math.max(0, Math.min(rows.length - 1, state.selected + move));
+    return { state: { ...idle, selected } };
+  }
+  if (key === "q") return { state: idle, effect: { type: "quit" } };
+  if (key === "escape")
+    return { state: { list: state.of ? "services" : "needs", selected: 0, message: "" } };
+  const row = rows[state.selected];
+  return row ? pressOn(idle, key, row, seen) : { state: idle };
+}
+
+/** What a key does to the selected row. */
+function pressOn(
+  idle: TopState,
+  key: string,
+  row: Row,
+  seen: Seen,
+): { state: TopState; effect?: Effect } {
+  const { service: serviceId, node: nodeId, task, container } = row;
+  const service = seen.services.find(({ id }) => id === serviceId);
+  const node = seen.nodes.find(({ id }) => id === nodeId);
+  const ask = (text: string, action: Action) => ({
+    state: { ...idle, question: { text, action } },
+  });
+  if (key === "return" && idle.list !== "tasks") {
+    const of = service ?? node;
+    if (of)
+      return {
+        state: { list: "tasks", of: { id: of.id, name: of.name }, selected: 0, message: "" },
+      };
+  }
+  if (key === "l" && task !== undefined)
+    return { state: idle, effect: { type: "log", kind: "tasks", id: task } };
+  if (key === "l" && service)
+    return { state: idle, effect: { type: "log", kind: "services", id: service.id } };
+  if (key === "s" && idle.list === "tasks") {
+    if (container !== undefined) return { state: idle, effect: { type: "shell", container } };
+    return { state: { ...idle, message: "That task has no container" } };
+  }
+  if (key === "r" && service) {
+    return ask(`Restart ${service.name}: its tasks are replaced one after the other.`, {
+      do: "restart",
+      service: service.id,
+    });
+  }
+  if (key === "u" && service) {
+    if (!service.canUndo)
+      return { state: { ...idle, message: `${service.name} has no earlier spec` } };
+    return ask(`${service.name} goes back to the spec before this one.`, {
+      do: "undo",
+      service: service.id,
+    });
+  }
+  if (key === "d" && node) {
+    const to = node.availability === "active" ? "drain" : "active";
+    const text =
+      to === "drain"
+        ? `Drain ${node.name}: its tasks go to other hosts.`
+        : `${node.name} takes tasks again.`;
+    return ask(text, { do: "availability", node: node.id, to });
+  }
+  return { state: idle };
+}

@@ -1,0 +1,176 @@
+/**
+ * What the cluster looks like, for all pages that are open: asked for each second while somebody looks, and given as
+ * what has changed.
+ */
+import { ClusterError } from "../../../core/errors.ts";
+import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
+import type { NodeUse } from "../../../net/rpc/methods.ts";
+import type { ClusterState, Parts, Update } from "./messages.ts";
+import { fullHosts } from "./usage.ts";
+
+const PERIOD_MS = 1_000;
+const RETRY_MS = 2_000;
+/** How often all hosts are asked whether their disks are full: that is no matter of seconds. */
+const FULL_PERIOD_MS = 30_000;
+const KINDS = ["nodes", "services", "tasks"] as const;
+
+type Known = Record<(typeof KINDS)[number], Map<string, string>>;
+export type Watch = {
+  /** Calls back with everything there is, and from then on with changes. Gives the way to stop it. */
+  follow(take: (update: Update) => void): () => void;
+};
+
+export function createWatch(api: ClusterApi): Watch {
+  const followers = new Set<(update: Update) => void>();
+  /** As they were sent, in JSON. */
+  const known: Known = { nodes: new Map(), services: new Map(), tasks: new Map() };
+  let cluster = "";
+  let failure = "";
+  let tag = "";
+  let isRunning = false;
+  let full: ClusterState["full"];
+  let fullAtMs = Number.NEGATIVE_INFINITY;
+
+  /** Beside the picture, which does not wait for hosts. */
+  const lookForFull = async () => {
+    if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
+    fullAtMs = performance.now();
+    try {
+      full = fullHosts((await api.json("/shoal/v1/use")) as NodeUse[]);
+    } catch (error) {
+      // A manager of an older version; what else is wrong the picture's call says.
+      if (!(error instanceof ClusterError)) throw error;
+      full = undefined;
+    }
+  };
+
+  const look = async (): Promise<Update> => {
+    const answer = await api.call("/shoal/v1/picture", {
+      headers: tag === "" ? {} : { "if-none-match": tag },
+    });
+    const text = await textOf(answer);
+    if (!answer.ok && answer.status !== 304) {
+      throw new ClusterError("docker", messageOf(text) || `status ${answer.status}`);
+    }
+    void lookForFull();
+    const state = {
+      ...clusterState(await api.json("/shoal/v1/status")),
+      ...(full === undefined || full.length === 0 ? {} : { full }),
+    };
+    // Nothing fails from here on: what is remembered as sent is sent.
+    const update: Update = {};
+    if (answer.ok) {
+      tag = answer.headers.get("etag") ?? "";
+      // The agent's answer.
+      Object.assign(update, changesOf(known, JSON.parse(text) as Parts));
+    }
+    const stateText = JSON.stringify(state);
+    if (stateText !== cluster) update.cluster = state;
+    cluster = stateText;
+    return update;
+  };
+
+  const tell = (update: Update) => {
+    if (Object.keys(update).length === 0) return;
+    for (const take of followers) take(update);
+  };
+
+  const run = async () => {
+    isRunning = true;
+    while (followers.size > 0) {
+      let waitMs = PERIOD_MS;
+      try {
+        const update = await look();
+        tell(failure === "" ? update : { ...update, failure: "" });
+        failure = "";
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+        if (error.message !== failure) tell({ failure: error.message });
+        failure = error.message;
+        waitMs = RETRY_MS;
+      }
+      await Bun.sleep(waitMs);
+    }
+    isRunning = false;
+  };
+
+  return {
+    follow: (take) => {
+      take(everything(known, cluster, failure));
+      followers.add(take);
+      if (!isRunning) void run();
+      return () => void followers.delete(take);
+    },
+  };
+}
+
+/** Also remembers them. */
+export function changesOf(known: Known, parts: Parts): Update {
+  const update: Record<string, Record<string, unknown>> = {};
+  for (const kind of KINDS) {
+    const before = known[kind];
+    const gone = new Set(before.keys());
+    const changes: Record<string, unknown> = {};
+    for (const object of parts[kind]) {
+      const text = JSON.stringify(object);
+      gone.delete(object.id);
+      if (before.get(object.id) === text) continue;
+      before.set(object.id, text);
+      changes[object.id] = object;
+    }
+    for (const id of gone) {
+      before.delete(id);
+      changes[id] = null;
+    }
+    if (Object.keys(changes).length > 0) update[kind] = changes;
+  }
+  return update;
+}
+
+function everything(known: Known, cluster: string, failure: string): Update {
+  const all = KINDS.map((kind) => [
+    kind,
+    Object.fromEntries([...known[kind]].map(([id, text]) => [id, JSON.parse(text) as unknown])),
+  ]);
+  return {
+    ...(Object.fromEntries(all) as Update),
+    ...(cluster === "" ? {} : { cluster: JSON.parse(cluster) as ClusterState }),
+    failure,
+  };
+}
+
+type Status = {
+  version: string;
+  node: {
+    error?: string;
+    disk?: { state: string; freeBytes: number };
+    certificate?: { notAfterMs?: number; error?: string };
+  };
+  raft: {
+    leaderId: string | null;
+    members: { nodeId: string; isReachable?: boolean; isLearner: boolean }[];
+  } | null;
+  raftError: { message: string } | null;
+};
+
+function clusterState(answer: unknown): ClusterState {
+  // Of /shoal/v1/status.
+  const { version, node, raft, raftError } = answer as Status;
+  const troubles = [node.error, raftError?.message].filter((text) => text !== undefined);
+  if (node.disk && node.disk.state !== "ok")
+    troubles.push(
+      `The disk of the manager that was asked is ${node.disk.state === "low" ? "nearly full" : "full"}`,
+    );
+  return {
+    version,
+    troubles: [...new Set(troubles)],
+    // One that is catching up has no vote yet.
+    managers: (raft?.members ?? [])
+      .filter(({ isLearner }) => !isLearner)
+      .map(({ nodeId, isReachable }) => ({
+        nodeId,
+        isLeader: nodeId === raft?.leaderId,
+        isReachable: nodeId === raft?.leaderId || isReachable !== false,
+      })),
+  };
+}

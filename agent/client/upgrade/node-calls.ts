@@ -1,0 +1,135 @@
+/**
+ * Calls of a node's program by way of a manager, with one connection for each node: where the way is poor, a new one
+ * costs much.
+ */
+import type http from "node:http";
+import { ClusterError } from "../../../core/errors.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import type { ProgramReport } from "../../upgrade/host-upgrade.ts";
+
+const ANSWER_BYTES_MAX = 65_536;
+
+export type NodeCall = {
+  method: "GET" | "POST";
+  /** Behind `/program`. */
+  path?: string;
+  body?: Uint8Array;
+  timeoutMs: number;
+};
+
+/** Whose shoal is too old for this, in the words of versions that know no such call. */
+const TOO_OLD = [
+  // Of the API, for a path that it does not have.
+  ["here", /^page not found$/],
+  // Of the RPC.
+  ["leader", /"line-open" is no method/],
+  // remote/serve-stream.ts; streams/streams.ts
+  ["node", /is not served to other nodes|the shoal there is older/],
+] as const;
+
+/** What the node has refused; any other error may be one of the way to it. */
+export class NodeRefusal extends Error {
+  override name = "NodeRefusal";
+  readonly tooOld: (typeof TOO_OLD)[number][0] | undefined;
+
+  constructor(message: string) {
+    super(message);
+    this.tooOld = TOO_OLD.find(([, words]) => words.test(message))?.[0];
+  }
+}
+
+export type NodeCalls = {
+  /** The answer's JSON. @throws {NodeRefusal} @throws {ClusterError} unavailable, when another try may help. */
+  call(nodeId: string, call: NodeCall): Promise<unknown>;
+  report(nodeId: string, patch?: string): Promise<ProgramReport>;
+  close(): void;
+};
+
+const REPORT_TIMEOUT_MS = 30_000;
+
+/** The API client's `openConnection`. Declared here because the agent imports this folder and not the client. */
+type Connection = { request(options: http.RequestOptions): http.ClientRequest; close(): void };
+
+export function createNodeCalls(api: { openConnection(): Connection }): NodeCalls {
+  const connections = new Map<string, Connection>();
+  const connectionOf = (nodeId: string) => {
+    const found = connections.get(nodeId) ?? api.openConnection();
+    connections.set(nodeId, found);
+    return found;
+  };
+  const call: NodeCalls["call"] = async (nodeId, { method, path = "", body, timeoutMs }) => {
+    const { status, text } = await request(connectionOf(nodeId), {
+      method,
+      path: `/shoal/v1/nodes/${encodeURIComponent(nodeId)}/program${path}`,
+      headers: { "content-length": body?.length ?? 0 },
+      body,
+      timeoutMs,
+    });
+    const answer = parseJson(text);
+    if (status < 300) return answer;
+    const message = messageOf(answer) ?? `status ${status}`;
+    const refusal = new NodeRefusal(message);
+    if (status === 503 && refusal.tooOld === undefined)
+      throw new ClusterError("unavailable", message);
+    throw refusal;
+  };
+  return {
+    call,
+    report: async (nodeId, patch) => {
+      const path = patch === undefined ? "" : `?patch=${patch}`;
+      // The node is of the cluster, and its answer has been through a manager.
+      return (await call(nodeId, {
+        method: "GET",
+        path,
+        timeoutMs: REPORT_TIMEOUT_MS,
+      })) as ProgramReport;
+    },
+    close: () => {
+      for (const connection of connections.values()) connection.close();
+    },
+  };
+}
+
+function request(
+  connection: Connection,
+  {
+    body,
+    timeoutMs,
+    ...options
+  }: http.RequestOptions & { body: Uint8Array | undefined; timeoutMs: number },
+): Promise<{
+  status: number;
+  text: string;
+}> {
+  return new Promise((resolve, reject) => {
+    const fail = (cause: Error) =>
+      reject(new ClusterError("unavailable", cause.message, { cause }));
+    const asked = connection.request(options);
+    asked.on("response", (answer) => {
+      let text = "";
+      answer.on("data", (bytes: Buffer) => {
+        text += bytes.toString();
+        if (text.length > ANSWER_BYTES_MAX) asked.destroy(new Error("The answer has no end"));
+      });
+      answer.on("end", () => {
+        clearTimeout(timer);
+        resolve({ status: answer.statusCode ?? 0, text });
+      });
+      answer.on("error", fail);
+    });
+    const timer = setTimeout(
+      () => asked.destroy(new Error(`No answer within ${timeoutMs / 1_000} s`)),
+      timeoutMs,
+    );
+    asked.on("error", (error) => {
+      clearTimeout(timer);
+      fail(error);
+    });
+    asked.end(body);
+  });
+}
+
+function messageOf(answer: unknown): string | undefined {
+  if (typeof answer !== "object" || answer === null || !("message" in answer)) return undefined;
+  return String(answer.message).trim();
+}

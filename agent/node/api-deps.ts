@@ -1,0 +1,280 @@
+/** What the HTTP faces see of the node (lifecycle/node-api.ts). The life steps it asks for run in their turn. */
+import { ClusterError } from "../../core/errors.ts";
+import type { RaftStatus } from "../../core/threads/protocol.ts";
+import { signExternally } from "../../net/pki/external-ca.ts";
+import { createKeyAndCsr } from "../../net/pki/issue.ts";
+import type { NodeConnections, NodeUse, RpcMethods } from "../../net/rpc/methods.ts";
+import { CONNECTIONS_TIMEOUT_MS } from "../doctor/connections.ts";
+import type { LogPorts } from "../logs/collect.ts";
+import { openLogLink } from "../logs/relay.ts";
+import { currentReadMark } from "../manager/stale.ts";
+import { planRotation } from "../sealing/data-keys.ts";
+import { LOCKED } from "../sealing/lock.ts";
+import { CONNECT_TIMEOUT_MS, reportBug } from "./host-deps.ts";
+import type { Life } from "./lifecycle/context.ts";
+import { nodeCounts, renderMetrics } from "./metrics.ts";
+import { askForStatus, managerStatus, noteBackup, statusOf } from "./lifecycle/manager-status.ts";
+import { localPartsOf, type NodeHost, sessionOf } from "./lifecycle/node-host.ts";
+import type { ApiPorts, LocalNode } from "./lifecycle/node-api.ts";
+import { IS_PREPARING, IS_WORKER, NOT_IN_SWARM } from "./lifecycle/errors.ts";
+import { identityOf, type ManagerParts, managerOf, type Member } from "./lifecycle/state.ts";
+
+/** How long a call waits for a life step under way (start, promotion). */
+const START_WAIT_MS = 5_000;
+const ASK_TIMEOUT_MS = 2_000;
+const FIND_TIMEOUT_MS = 3_000;
+/** How long the leader may take to hear all nodes. */
+const USE_TIMEOUT_MS = 10_000;
+
+/** Calls that change what the node is. */
+export type LifeSteps = Pick<ApiPorts, "init" | "join" | "leave" | "unlock" | "restore">;
+
+export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): ApiPorts {
+  const { options, vault, attachments, clusterEvents, specVersions } = host;
+  const mustManage = () => managingMember(life, host);
+  const node = () => statusOf(life, host);
+  return {
+    ...steps,
+    engineSocket: options.engineSocket,
+    version: options.version,
+    localNode: node,
+    read: async (read) => {
+      const { manager } = (await mustManage()).parts;
+      const mark = currentReadMark();
+      return manager.read(
+        (view) => {
+          if (!view.cluster()) throw new ClusterError("unavailable", IS_PREPARING);
+          return read(view);
+        },
+        mark &&
+          ((staleness) => {
+            mark.stale = staleness;
+          }),
+      );
+    },
+    propose: async (actions, by) => (await mustManage()).parts.manager.propose(actions, "all", by),
+    clusterStatus: async () => clusterStatus(await mustManage()),
+    managers: async () => {
+      const { member, parts } = await mustManage();
+      return askForStatus(member, parts.manager.status().members, managerStatus(host, node()));
+    },
+    attach: attachments.attach,
+    keepsNetworkOf: async (id) => (await localPartsOf(life.now)?.keepsNetworkOf(id)) ?? false,
+    attached: attachments.settle,
+    refreshContainerDns: async (isAttached) =>
+      localPartsOf(life.now)?.refreshContainerDns(isAttached),
+    resolvConfs: host.resolvConfs,
+    findNetwork: async (ref) => {
+      const managers = identityOf(life.now.state)?.managers ?? [];
+      return (await life.ask("find-network", { ref }, FIND_TIMEOUT_MS, managers)).network;
+    },
+    onChanges: (handler) => {
+      host.changeListeners.add(handler);
+      return () => void host.changeListeners.delete(handler);
+    },
+    note: (entry) => managerOf(life.now.state)?.beside.journal?.write(entry),
+    journal: async (span) => (await mustManage()).parts.beside.journal?.read(span) ?? [],
+    openLine: async (nodeId) => (await mustManage()).parts.lines.open(nodeId),
+    netDoctor: async ({ node: ref }) => {
+      const { state } = life.now;
+      if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);
+      const why = host.lock.isLocked() ? "this manager is locked" : "this node is no manager";
+      const parts = managerOf(state);
+      const manager = state.type === "member" && parts ? { ...parts, pool: state.pool } : { why };
+      const { nodeId } = state.identity;
+      const { createAskDoctor } = await import("../doctor/ask.ts");
+      return createAskDoctor({ doctor: host.doctor, nodeId, manager }).examine(ref);
+    },
+    connections: async () => connections(await mustManage()),
+    use: async (wish) => use(await mustManage(), wish),
+    backup: async () => backup(host, await mustManage()),
+    logs: logPorts(life, host),
+    rotateDataKey: async () => {
+      const { manager } = (await mustManage()).parts;
+      const cluster = await manager.read((view) => view.cluster());
+      if (!cluster) throw new ClusterError("unavailable", IS_PREPARING);
+      await manager.propose(planRotation(cluster, vault.prepare(host.clock.nowMs())));
+    },
+    proveExternalCa: async (urls, rootPem) => {
+      const { member } = await mustManage();
+      const { nodeId, clusterId } = member.identity;
+      const { csrPem } = await createKeyAndCsr();
+      const request = { csrPem, nodeId, role: "manager" as const, clusterId };
+      await signExternally({ urls, rootPem, tls: member.tls, request, nowMs: host.clock.nowMs() });
+    },
+    readCompose: host.composeThread.read,
+    vault,
+    clusterEvents,
+    specVersions,
+    metrics: () => metrics(life, host, node()),
+    reportBug: (where, error) => reportBug(host, where, error),
+    nowMs: host.clock.nowMs,
+    random: life.random,
+  };
+}
+
+type Managing = { member: Member; parts: ManagerParts };
+
+/**
+ * An agent that has just started answers when its manager does, instead of refusing.
+ * @throws {ClusterError} unavailable in stock's words.
+ */
+async function managingMember({ now, ports, exclusive }: Life, host: NodeHost): Promise<Managing> {
+  const found = (): Managing | undefined => {
+    const parts = managerOf(now.state);
+    return parts && now.state.type === "member" ? { member: now.state, parts } : undefined;
+  };
+  if (now.state.type !== "out") {
+    if (host.lock.isLocked()) throw new ClusterError("unavailable", LOCKED);
+    if (!found()) await Promise.race([exclusive(async () => {}), Bun.sleep(START_WAIT_MS)]);
+  }
+  const managing = found();
+  if (managing) return managing;
+  const { state, isEntering, trouble } = now;
+  // Its start waits, for room on disk or for the program that can read its files.
+  if (trouble && !isEntering && state.type !== "member") {
+    throw new ClusterError("unavailable", trouble);
+  }
+  if (state.type === "out") {
+    throw new ClusterError("unavailable", isEntering ? IS_PREPARING : NOT_IN_SWARM);
+  }
+  if (state.type !== "member" || ports.readCertificate(state.tls).role !== "manager") {
+    throw new ClusterError("unavailable", IS_WORKER);
+  }
+  throw new ClusterError("unavailable", trouble ? `${IS_PREPARING} ${trouble}` : IS_PREPARING);
+}
+
+/** As the leader sees it; while none can be asked, as this manager does. */
+async function clusterStatus({ member, parts: { manager } }: Managing): Promise<RaftStatus> {
+  const status = await manager.freshStatus();
+  if (status.isLeader) return status;
+  const leader = status.members.find((one) => one.nodeId === status.leaderId);
+  // Without one: whom this manager hears itself.
+  if (!leader) return manager.status();
+  try {
+    const { nodeId, addr } = leader;
+    const limits = { timeoutMs: ASK_TIMEOUT_MS };
+    return (await member.pool.request(nodeId, addr, "cluster-status", {}, limits)).status;
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return status;
+  }
+}
+
+async function connections(managing: Managing): Promise<NodeConnections[]> {
+  const { member, parts } = managing;
+  const leader = otherLeader(managing);
+  if (!leader) return (await parts.beside.connections?.()) ?? [];
+  const limits = { timeoutMs: CONNECTIONS_TIMEOUT_MS };
+  const { nodeId, addr } = leader;
+  return (await member.pool.request(nodeId, addr, "net-connections", {}, limits)).nodes;
+}
+
+async function use(managing: Managing, wish: RpcMethods["use"]["params"]): Promise<NodeUse[]> {
+  const { member, parts } = managing;
+  const leader = otherLeader(managing);
+  if (!leader) return (await parts.beside.use?.(wish)) ?? [];
+  const { nodeId, addr } = leader;
+  try {
+    const limits = { timeoutMs: USE_TIMEOUT_MS };
+    return (await member.pool.request(nodeId, addr, "use", wish, limits)).nodes;
+  } catch (error) {
+    if (!(error instanceof ClusterError) || error.code !== "not-implemented") throw error;
+    throw new ClusterError(
+      "failed-precondition",
+      "The leader's shoal is older, and cannot ask what hosts use: install this manager's version on it",
+    );
+  }
+}
+
+/** Who alone has sessions with all nodes; undefined on the leader itself. @throws {ClusterError} unavailable */
+function otherLeader({ parts }: Managing) {
+  const { isLeader, leaderId, members } = parts.manager.status();
+  if (isLeader) return undefined;
+  const leader = members.find((one) => one.nodeId === leaderId);
+  if (!leader) throw new ClusterError("unavailable", "There is no leader, who alone can ask all");
+  return leader;
+}
+
+async function backup(
+  { options, vault, clock, dataDir }: NodeHost,
+  { member, parts: { manager } }: Managing,
+): Promise<Uint8Array> {
+  const { clusterId, nodeId } = member.identity;
+  const mark = currentReadMark();
+  const { encodeBackup } = await import("./backup/backup.ts");
+  let isStale = false;
+  const { index, data } = await manager.snapshot((staleness) => {
+    isStale = true;
+    if (mark) mark.stale = staleness;
+  });
+  const nowMs = clock.nowMs();
+  noteBackup(dataDir, nowMs);
+  return encodeBackup({
+    header: {
+      createdAt: new Date(nowMs).toISOString(),
+      shoalVersion: options.version,
+      clusterId,
+      nodeId,
+      index,
+      isStale,
+    },
+    snapshot: data,
+    dataKeys: vault.keys(),
+  });
+}
+
+function logPorts(life: Life, host: NodeHost): LogPorts {
+  return {
+    link: async () => {
+      const { member, parts } = await managingMember(life, host);
+      return openLogLink({
+        relay: parts.beside.logs,
+        leader: () => {
+          const { leaderId, members } = parts.manager.status();
+          const leader = members.find((one) => one.nodeId === leaderId);
+          return leader && { ...leader, isSelf: leader.nodeId === member.identity.nodeId };
+        },
+        connect: (addr, expectNodeId) =>
+          host.clock.connect({
+            addr,
+            tls: member.tls,
+            timeoutMs: CONNECT_TIMEOUT_MS,
+            expectNodeId,
+          }),
+      });
+    },
+    readLocal: (read) => {
+      const parts = managerOf(life.now.state);
+      if (!parts) throw new ClusterError("unavailable", IS_PREPARING);
+      return parts.manager.readLocal(read);
+    },
+    onTasksChanged: (handler) => {
+      host.taskListeners.add(handler);
+      return () => void host.taskListeners.delete(handler);
+    },
+  };
+}
+
+async function metrics({ now }: Life, { options }: NodeHost, node: LocalNode): Promise<string> {
+  const local = localPartsOf(now);
+  const manager = managerOf(now.state)?.manager;
+  const meshStatus = await local?.askMesh("status", ASK_TIMEOUT_MS);
+  // Of the kernel; where it cannot be read in time the other metrics are worth more.
+  const connections = await local
+    ?.askMesh("connections", ASK_TIMEOUT_MS)
+    .catch((error: unknown) => {
+      if (!(error instanceof ClusterError)) throw error;
+      return undefined;
+    });
+  return renderMetrics({
+    version: options.version,
+    node,
+    isSessionOpen: sessionOf(now)?.isConnected() ?? false,
+    ...(manager ? { raft: await manager.freshStatus(), nodes: manager.readLocal(nodeCounts) } : {}),
+    ...(meshStatus ? { meshRepairs: meshStatus.repairs } : {}),
+    ...(connections ? { connections: connections.counts } : {}),
+    residentBytes: process.memoryUsage.rss(),
+    uptimeSeconds: process.uptime(),
+  });
+}

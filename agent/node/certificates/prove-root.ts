@@ -1,0 +1,49 @@
+/**
+ * Proof that nodes believe each other by a root CA, before the cluster goes over to it: two certificates of it, of a
+ * manager and a worker that are nowhere else, and a connection between them on this host.
+ */
+import { ClusterError } from "../../../core/errors.ts";
+import type { NodeRole } from "../../../core/objects/node.ts";
+import {
+  type CertificateAuthority,
+  CERTIFICATE_LIFE_MS_MIN,
+  createKeyAndCsr,
+  issueCertificate,
+} from "../../../net/pki/issue.ts";
+import { connectRpc } from "../../../net/rpc/client.ts";
+import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { startRpcServer } from "../../../net/rpc/server.ts";
+
+const HOST = "127.0.0.1";
+const TIMEOUT_MS = 5_000;
+const CLUSTER_ID = "trial";
+
+/** @throws {ClusterError} invalid-argument when a node would not believe another. */
+export async function proveRoot(ca: CertificateAuthority): Promise<void> {
+  const identity = async (role: NodeRole): Promise<TlsIdentity> => {
+    const { keyPem, csrPem } = await createKeyAndCsr();
+    const life = { lifetimeMs: CERTIFICATE_LIFE_MS_MIN, nowMs: Date.now() };
+    const holder = { nodeId: `trial-${role}`, role, clusterId: CLUSTER_ID };
+    const certificatePem = await issueCertificate({ ca, csrPem, ...holder, ...life });
+    return { certificatePem, keyPem, caCertificatePem: ca.certificatePem };
+  };
+  try {
+    const manager = await identity("manager");
+    const server = await startRpcServer({ host: HOST, port: 0, tls: manager, handlers: {} });
+    try {
+      const tls = await identity("worker");
+      const addr = `${HOST}:${server.port}`;
+      const connection = await connectRpc({ addr, tls, timeoutMs: TIMEOUT_MS });
+      connection.close();
+    } finally {
+      await server.close();
+    }
+  } catch (cause) {
+    if (!(cause instanceof ClusterError)) throw cause;
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot use the given root CA: nodes would not believe each other by its certificates: ${cause.message}`,
+      { cause },
+    );
+  }
+}

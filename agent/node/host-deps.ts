@@ -1,0 +1,163 @@
+/** The ports of a node's life (lifecycle/context.ts) on a real host; those of a manager are in manager-deps.ts. */
+import { assert } from "../../core/assert.ts";
+import { ClusterError } from "../../core/errors.ts";
+import { boundDescription } from "../../core/objects/node-description.ts";
+import { KNOWN_KINDS } from "../../core/objects/node.ts";
+import { clusterLevel, OWN_LEVEL } from "../../core/store/levels.ts";
+import { clusterTimeMs, type TlsIdentity } from "../../net/pki/identity.ts";
+import { readCertificate, tlsInfo } from "../../net/pki/read.ts";
+import { savePki } from "../../net/pki/store.ts";
+import { createPool } from "../../net/rpc/pool.ts";
+import { RELAY_QUEUE_BYTES_MAX } from "../../net/rpc/relay.ts";
+import type { RpcHandlers } from "../../net/rpc/server.ts";
+import { localAddresses, orNothing } from "../host/address.ts";
+import { saveIdentity } from "../host/identity.ts";
+import { serveOver } from "../logs/stream.ts";
+import { createDataKeyKeeper } from "../manager/data-key-controller.ts";
+import { clearForRebuild, isRebuildPending, putLogAside } from "../manager/rebuild.ts";
+import { answerLine } from "../streams/streams.ts";
+import { createCertificateSigner } from "../sealing/certificate-signer.ts";
+import { ceaseManaging, removeManagerState } from "./lifecycle/demote.ts";
+import { createCertificateKeeper } from "./certificates/certificate.ts";
+import type { LifeNow, LifePorts, NodeFiles } from "./lifecycle/context.ts";
+import type { ManagerPorts } from "./manager-deps.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import { managerOf, type Member } from "./lifecycle/state.ts";
+
+/** How long a manager may take to accept a connection; short, for the next one may be the one that lives. */
+export const CONNECT_TIMEOUT_MS = 2_000;
+/** What one gets that did not in that time: by satellite it takes three times there and back, 600 ms each. */
+const CONNECT_TIMEOUT_MS_MAX = 8_000;
+/** Addresses remembered; managers are few. */
+const SLOW_MAX = 64;
+
+export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
+  const { vault } = host;
+  const { log } = host.options;
+  const tls = () => (now.state.type === "member" ? now.state.tls : undefined);
+  const patiently = createPatience();
+  const sign = createCertificateSigner({
+    vault,
+    tls,
+    log,
+    nowMs: () => clusterTimeMs(tls()?.clock),
+  });
+  /** Loaded with the first start of a manager's threads, which come before all else of it: a worker never needs it. */
+  let managerPorts: ManagerPorts | undefined;
+  const ofManager = (): ManagerPorts => {
+    assert(managerPorts !== undefined, "A manager's threads start before its other parts");
+    return managerPorts;
+  };
+  return {
+    files: nodeFiles(host),
+    levels: { max: OWN_LEVEL, of: clusterLevel },
+    readCertificate: ({ certificatePem }) => readCertificate(certificatePem),
+    keepCertificate: createCertificateKeeper,
+    sign,
+    keepDataKeys: (ports) => createDataKeyKeeper({ ...ports, vault }),
+    createPool: (ports) => createPool({ ...ports, connect: host.clock.connect }),
+    connect: async (member, addr) => {
+      const connection = await patiently(addr, (timeoutMs) =>
+        host.clock.connect({
+          addr,
+          tls: member.tls,
+          timeoutMs,
+          expectRole: "manager",
+          // It may bring other nodes' sessions to the leader.
+          ...(managerOf(member) ? { queueBytesMax: RELAY_QUEUE_BYTES_MAX } : {}),
+          handlers: sessionHandlers(host, member),
+          onHandlerError: (where, error) => reportBug(host, where, error),
+        }),
+      );
+      serveOver(connection, host.logSource.open);
+      return connection;
+    },
+    describe: (member) => describe(host, member),
+    onAssignments: (message) => {
+      host.attachments.take(message);
+      host.attachmentNames.take(message);
+      host.encryption.take(message);
+    },
+    startThreads: async (member, ports) => {
+      const { createManagerPorts } = await import("./manager-deps.ts");
+      managerPorts ??= createManagerPorts(host, sign);
+      return managerPorts.startThreads(member, ports);
+    },
+    serve: (...given) => ofManager().serve(...given),
+    startBeside: (...given) => ofManager().startBeside(...given),
+    listen: (...given) => ofManager().listen(...given),
+  };
+}
+
+/** Gives an address twice the time whenever it was too short. */
+export function createPatience() {
+  const timeouts = new Map<string, number>();
+  return async <T>(addr: string, connect: (timeoutMs: number) => Promise<T>): Promise<T> => {
+    const timeoutMs = timeouts.get(addr) ?? CONNECT_TIMEOUT_MS;
+    try {
+      return await connect(timeoutMs);
+    } catch (error) {
+      if (error instanceof ClusterError && error.code === "deadline") {
+        if (timeouts.size >= SLOW_MAX) timeouts.clear();
+        timeouts.set(addr, Math.min(CONNECT_TIMEOUT_MS_MAX, timeoutMs * 2));
+      }
+      throw error;
+    }
+  };
+}
+
+/** What the leader may ask over the node's session. */
+function sessionHandlers(host: NodeHost, member: Member) {
+  const { serveLine: serve } = host.options;
+  const handlers: RpcHandlers = {
+    "net-check": async () => ({ report: await host.doctor.examine() }),
+    "use-here": async ({ past }) => ({ use: await member.local.use(past) }),
+    "net-count": async () => ({ ports: await host.countConnections() }),
+  };
+  if (serve) handlers["line-open"] = (wish) => answerLine(wish, { tls: member.tls, serve });
+  return handlers;
+}
+
+/** A handler failed in a way that nobody foresaw. */
+export function reportBug({ options }: NodeHost, where: string, error: unknown): void {
+  options.log.error({ where, err: textOf(error) }, "Bug in a handler");
+}
+
+export function textOf(error: unknown): string | undefined {
+  return error instanceof Error ? error.stack : String(error);
+}
+
+function nodeFiles({ dataDir, lock, vault, reseal }: NodeHost): NodeFiles {
+  return {
+    saveIdentity: (identity) => saveIdentity(dataDir, identity),
+    saveCertificate: (tls: TlsIdentity, role) => {
+      if (role === "manager") lock.make();
+      savePki(dataDir, tls, lock.files);
+    },
+    removeManagerState: () => removeManagerState(dataDir),
+    ceaseManaging: ({ tls }) => ceaseManaging(dataDir, { vault, lock, reseal: () => reseal(tls) }),
+    isRebuildPending: () => isRebuildPending(dataDir),
+    putLogAside: () => putLogAside(dataDir),
+    clearForRebuild: () => clearForRebuild(dataDir),
+  };
+}
+
+async function describe({ options: { log } }: NodeHost, { local, tls }: Member) {
+  const description = await local.describe();
+  const addresses = orNothing(localAddresses);
+  if (!addresses) {
+    throw new ClusterError(
+      "unavailable",
+      "Cannot read this host's addresses, mostly for want of open files: raise the agent's LimitNOFILE",
+    );
+  }
+  const bounded = boundDescription({
+    ...description,
+    TLSInfo: tlsInfo(tls.caCertificatePem, tls.certificatePem),
+    knows: [...KNOWN_KINDS],
+    ...addresses,
+  });
+  if (bounded.firewall !== undefined) log.warn(bounded.firewall);
+  if (bounded.cut !== undefined) log.warn(`This node's description was cut: ${bounded.cut}`);
+  return bounded;
+}

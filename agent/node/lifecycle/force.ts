@@ -1,0 +1,135 @@
+/**
+ * `docker swarm init --force-new-cluster`: the cluster begins anew with what this manager has, as its only one.
+ *
+ * 1. node.json says first that it is due, and who is cut off: a crash on the way is finished at the next start.
+ * 2. It is refused while the others form a quorum: they would go on, and there would be two clusters.
+ */
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import type { NodeId } from "../../../core/ids.ts";
+import { takeLogBack } from "../../manager/rebuild.ts";
+import { loadStorageKey } from "../../sealing/storage-key.ts";
+import { finishForce } from "./first-steps.ts";
+import { type Life, updateIdentity } from "./context.ts";
+import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
+import type { NodeHost } from "./node-host.ts";
+import { withAddress } from "./own-address.ts";
+import type { InitRequest } from "./node-api.ts";
+import { rebuild } from "./rebuilding.ts";
+import { writeLogFromState } from "../backup/restore.ts";
+import { type Identity, type ManagerParts, type Member, otherManagers } from "./state.ts";
+
+/** How many managers are remembered as cut off; more than any cluster has. */
+const FORMER_MANAGERS_MAX = 100;
+/** How long other managers may take to say whether they have a leader. */
+const OTHERS_ASK_MS = 3_000;
+
+/** On a manager that runs. Gives its node's id. */
+export async function forceNewCluster(
+  life: Life,
+  member: Member,
+  { manager }: ManagerParts,
+  request: InitRequest,
+): Promise<NodeId> {
+  const { members } = manager.status();
+  if (members.filter((one) => !one.isLearner).length > 1) {
+    let hasLeader = true;
+    await manager.read(
+      () => undefined,
+      () => {
+        hasLeader = false;
+      },
+    );
+    if (hasLeader) {
+      throw new ClusterError(
+        "failed-precondition",
+        'Cannot force a new cluster: this one has a leader and a quorum, and its other managers would go on beside the new one. Remove managers that are gone by "docker node demote" and "docker node rm"; or stop the others first',
+      );
+    }
+  }
+  const { nodeId } = member.identity;
+  const former = members.map((one) => one.nodeId).filter((id) => id !== nodeId);
+  updateIdentity(life, member, forcedIdentity(member.identity, request, former));
+  await stopManaging(member);
+  const forced = await startManaging(life, member, forcedStart(member));
+  await finishForce(life, member, forced.manager);
+  stayInRaft(life, member);
+  life.log.warn({ former }, "A new cluster was forced: this node is its only manager");
+  return nodeId;
+}
+
+/**
+ * On a manager whose log is damaged and that waits for the others to rebuild it: it goes on with what can be read of
+ * the log, else with state.db. Gives its node's id.
+ */
+export async function forceDamaged(
+  life: Life,
+  host: NodeHost,
+  member: Member,
+  request: InitRequest,
+): Promise<NodeId> {
+  const before = member.identity;
+  const others = otherManagers(before);
+  const isAlive = await life.ask("cluster-status", {}, OTHERS_ASK_MS, others).then(
+    ({ status }) => status.leaderId !== undefined,
+    () => false,
+  );
+  if (isAlive) {
+    throw new ClusterError(
+      "failed-precondition",
+      "Cannot force a new cluster: the other managers have a leader and a quorum, and this one is about to be rebuilt from them; wait for it, or stop them first",
+    );
+  }
+  const former = others.map(({ nodeId }) => nodeId);
+  const forced = forcedIdentity(before, request, former);
+  takeLogBack(host.dataDir);
+  updateIdentity(life, member, forced);
+  try {
+    const { manager } = await startDamaged(life, host, member);
+    await finishForce(life, member, manager);
+  } catch (error) {
+    await stopManaging(member);
+    updateIdentity(life, member, before);
+    life.ports.files.putLogAside();
+    rebuild(life, member);
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot force a new cluster here: this manager's log is damaged, and what is left does not do either (${reasonOf(error)}). Force it on another manager, or leave by force and use shoal restore with a backup`,
+      { cause: error },
+    );
+  }
+  stayInRaft(life, member);
+  life.log.warn("A new cluster was forced with what could be read: this node is its only manager");
+  return before.nodeId;
+}
+
+async function startDamaged(life: Life, host: NodeHost, member: Member): Promise<ManagerParts> {
+  const { log } = life;
+  try {
+    return await startManaging(life, member, forcedStart(member));
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    const isUnusable = error.code === "failed-precondition" || error.details["isDamaged"] === true;
+    if (!isUnusable) throw error;
+    log.error({ err: error.message }, "Nothing of the log can be read: state.db is taken");
+    const { nodeId, advertiseAddr: addr } = member.identity;
+    const key = loadStorageKey(host.dataDir, host.lock.files);
+    const index = writeLogFromState(host.dataDir, { nodeId, addr }, key);
+    log.warn({ index }, "The log begins anew from state.db: later changes are lost");
+    return startManaging(life, member, {});
+  }
+}
+
+function forcedStart({ identity }: Member) {
+  return { forceNewCluster: { addr: identity.advertiseAddr } };
+}
+
+/** @throws {ClusterError} invalid-argument for an address that is none of this host. */
+function forcedIdentity(identity: Identity, request: InitRequest, former: NodeId[]): Identity {
+  const formerManagers = new Set([...(identity.formerManagers ?? []), ...former]);
+  return {
+    ...(request.AdvertiseAddr ? withAddress(identity, request.AdvertiseAddr) : identity),
+    isForcePending: true,
+    named: { nodeIds: [], asOf: 0 },
+    formerManagers: [...formerManagers].slice(-FORMER_MANAGERS_MAX),
+  };
+}

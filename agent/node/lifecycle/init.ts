@@ -1,0 +1,107 @@
+/** The only manager of a cluster: of one that is new, or of one that a backup brings back. */
+import { join } from "node:path";
+import type { NodeId } from "../../../core/ids.ts";
+import { chooseAddresses, formatHostPort, localAddresses, orNothing } from "../../host/address.ts";
+import { refuseFirewall } from "../../host/engine-firewall.ts";
+import type { Manager } from "../../manager/manager.ts";
+import { sealFounding, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
+import { loadStorageKey } from "../../sealing/storage-key.ts";
+import { decodeBackup } from "../backup/backup.ts";
+import { enterCluster } from "./enter.ts";
+import { finishInit, waitToLead } from "./first-steps.ts";
+import { foundCluster } from "./initial-objects.ts";
+import type { Life } from "./context.ts";
+import { stayInRaft } from "./managing.ts";
+import { takePart } from "./member.ts";
+import type { NodeHost } from "./node-host.ts";
+import type { InitRequest, RestoreRequest, RestoreResult } from "./node-api.ts";
+import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
+import { type Member, managerOf } from "./state.ts";
+
+/** Gives the node's id. @throws {ClusterError} as foundCluster, enterCluster. */
+export async function initCluster(
+  life: Life,
+  host: NodeHost,
+  request: InitRequest,
+): Promise<NodeId> {
+  const { log, random } = life;
+  const addresses = chooseAddresses(request);
+  await refuseFirewall(host.options.engineSocket);
+  const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
+  const nowMs = Date.now();
+  const founded = await foundCluster({ request, addresses, hostAddresses, nowMs, random });
+  const { nodeId, clusterId, tls } = founded;
+  const addr = formatHostPort(addresses.advertise);
+  const member = await enterCluster(life, host, {
+    addresses,
+    certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
+    prepare: () => {
+      host.vault.make(Date.now());
+      return { pendingInit: sealFounding(host.vault, founded.proposal) };
+    },
+    start: { bootstrap: { addr } },
+    begin: async (entered, manager) => {
+      await finishInit(life, entered, manager);
+      lockAtOnce(host, entered, manager);
+    },
+  });
+  stayInRaft(life, member);
+  takePart(life, member);
+  log.info({ node: nodeId, cluster: clusterId }, "Cluster founded");
+  return nodeId;
+}
+
+/** @throws {ClusterError} as decodeBackup, restoreCluster, enterCluster. */
+export async function restoreFromBackup(
+  life: Life,
+  host: NodeHost,
+  request: RestoreRequest,
+): Promise<RestoreResult> {
+  const { log, random } = life;
+  const { dataDir, vault, lock } = host;
+  const addresses = chooseAddresses(request);
+  const backup = decodeBackup(request.backup);
+  const restored = await restoreCluster({
+    backup,
+    addresses,
+    ...(request.Availability ? { availability: request.Availability } : {}),
+    nowMs: Date.now(),
+    random,
+  });
+  const { nodeId, clusterId, tls, index } = restored;
+  const addr = formatHostPort(addresses.advertise);
+  const member = await enterCluster(life, host, {
+    addresses,
+    certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
+    prepare: () => {
+      vault.learn(backup.dataKeys);
+      if (vault.keys().length === 0) vault.make(Date.now());
+      life.ports.files.removeManagerState();
+      writeRestoredLog(join(dataDir, "raft"), addr, restored, loadStorageKey(dataDir, lock.files));
+      return {};
+    },
+    begin: async (entered, manager) => {
+      await waitToLead(manager);
+      lockAtOnce(host, entered, manager);
+    },
+  });
+  stayInRaft(life, member);
+  takePart(life, member);
+  log.warn(
+    { node: nodeId, cluster: clusterId, index },
+    "Cluster restored from a backup: this node is its only manager",
+  );
+  return {
+    nodeId,
+    clusterId,
+    services: managerOf(member)?.manager.readLocal((view) => view.services().length) ?? 0,
+    workers: restored.workerCount,
+    formerManagers: restored.formerManagerCount,
+  };
+}
+
+/** For a cluster that has just begun here: what the lock's keeper would do a moment later. */
+function lockAtOnce({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
+  const cluster = manager.readLocal((view) => view.cluster());
+  if (cluster) lock.follow(unlockKeyOf(vault, cluster), () => reseal(member.tls));
+}

@@ -1,0 +1,158 @@
+/**
+ * Joining a cluster: a manager signs the node's certificate for its token, then the node is one of the cluster. Taking
+ * part in raft and the first session may take longer than the caller waits; they go on in the background.
+ */
+import { hostname } from "node:os";
+import { ClusterError, type ErrorCode } from "../../../core/errors.ts";
+import { createKeyAndCsr } from "../../../net/pki/issue.ts";
+import { checkNewCertificate } from "../../../net/pki/read.ts";
+import { connectRpc, fetchRootCa } from "../../../net/rpc/client.ts";
+import type { ManagerAddress, RpcMethods } from "../../../net/rpc/methods.ts";
+import type { RpcHandlers } from "../../../net/rpc/server.ts";
+import {
+  addressTowards,
+  chooseAddresses,
+  DEFAULT_RPC_PORT,
+  formatHostPort,
+  localInterfaces,
+  type NodeAddresses,
+  parseHostPort,
+} from "../../host/address.ts";
+import { refuseFirewall } from "../../host/engine-firewall.ts";
+import { type Certified, enterCluster } from "./enter.ts";
+import { joinListener } from "./join-listen.ts";
+import type { Life } from "./context.ts";
+import { stayInRaft } from "./managing.ts";
+import { takePart } from "./member.ts";
+import type { NodeHost } from "./node-host.ts";
+import type { JoinRequest } from "./node-api.ts";
+import { managerOf } from "./state.ts";
+
+/** How long a join is waited for, as in stock Swarm: after this it goes on in the background. */
+const JOIN_TIMEOUT_MS = 20_000;
+const RETRY_MS = 500;
+const RPC_TIMEOUT_MS = 5_000;
+const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
+  "unavailable",
+  "deadline",
+  "busy",
+  "not-leader",
+]);
+
+/** @throws {ClusterError} why it is in no cluster; unavailable when it is, but not all of it was done in time. */
+export async function joinCluster(life: Life, host: NodeHost, request: JoinRequest): Promise<void> {
+  if (request.RemoteAddrs.length === 0) {
+    throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
+  }
+  const onTheWay = request.AdvertiseAddr ? undefined : await addressTowards(request.RemoteAddrs);
+  const addresses = chooseAddresses(request, localInterfaces(), onTheWay);
+  await refuseFirewall(host.options.engineSocket);
+  const member = await enterCluster(life, host, {
+    addresses,
+    certify: () => certify(life, host, request, addresses),
+  });
+  const session = takePart(life, member);
+  const parts = managerOf(member);
+  try {
+    try {
+      if (parts) {
+        await member.raft.join(parts, JOIN_TIMEOUT_MS, () => managerOf(member) === parts);
+      }
+    } finally {
+      stayInRaft(life, member);
+    }
+    await session.waitConnected(JOIN_TIMEOUT_MS);
+  } catch (error) {
+    life.log.warn({ err: String(error) }, "The join goes on in the background");
+    const { trouble } = life.now;
+    throw new ClusterError(
+      "unavailable",
+      `Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the "docker info" command to see the current swarm status of your node.${trouble === undefined ? "" : ` ${trouble}`}`,
+      { cause: error },
+    );
+  }
+  const { nodeId, clusterId } = member.identity;
+  life.log.info({ node: nodeId, cluster: clusterId }, "Joined the cluster");
+}
+
+/** Many hosts may join at once, and a manager takes so many at a time. */
+async function certify(
+  { random }: Life,
+  { options }: NodeHost,
+  request: JoinRequest,
+  addresses: NodeAddresses,
+): Promise<Certified> {
+  const deadlineMs = Date.now() + JOIN_TIMEOUT_MS;
+  const explain = async (error: ClusterError) => {
+    const { explainTakenPort } = await import("../../manager/taken-port.ts");
+    return explainTakenPort(error, options.engineSocket);
+  };
+  for (;;) {
+    try {
+      using listener = joinListener({ addresses, random, explain });
+      return await askInTurn(request, addresses.dataPath, listener.handlers);
+    } catch (error) {
+      const isPassing =
+        error instanceof ClusterError && ["busy", "not-leader"].includes(error.code);
+      if (!isPassing || Date.now() > deadlineMs) throw error;
+      await Bun.sleep(RETRY_MS * (0.5 + random.next()));
+    }
+  }
+}
+
+/** Only the leader takes managers in: another one names it, and it is asked last. */
+async function askInTurn(
+  request: JoinRequest,
+  dataPathAddr: string,
+  handlers: RpcHandlers,
+): Promise<Certified> {
+  const { keyPem, csrPem } = await createKeyAndCsr();
+  let failure: unknown;
+  const remotes = new Set(request.RemoteAddrs);
+  for (const remote of remotes) {
+    const addr = formatHostPort(parseHostPort(remote, "RemoteAddr", DEFAULT_RPC_PORT));
+    try {
+      const params = {
+        csrPem,
+        token: request.JoinToken,
+        availability: request.Availability ?? "active",
+        hostname: hostname(),
+        dataPathAddr,
+      };
+      const answer = await askForMembership(addr, params, handlers);
+      const { certificatePem, caCertificatePem, ...rest } = answer;
+      const tls = { certificatePem, keyPem, caCertificatePem };
+      checkNewCertificate(tls);
+      return { ...rest, tls };
+    } catch (error) {
+      failure = error;
+      if (!(error instanceof ClusterError) || !MAY_ASK_OTHERS.has(error.code)) throw error;
+      const leader = error.code === "not-leader" ? error.details["leader"] : undefined;
+      if (leader) remotes.add((leader as ManagerAddress).addr);
+    }
+  }
+  throw failure;
+}
+
+type Membership = RpcMethods["issue-certificate"];
+
+async function askForMembership(
+  addr: string,
+  params: Membership["params"],
+  handlers: RpcHandlers,
+): Promise<Membership["result"]> {
+  const timeoutMs = RPC_TIMEOUT_MS;
+  const caCertificatePem = await fetchRootCa({ addr, token: params.token, timeoutMs });
+  const connection = await connectRpc({
+    addr,
+    caCertificatePem,
+    timeoutMs,
+    expectRole: "manager",
+    handlers,
+  });
+  try {
+    return await connection.request("issue-certificate", params, { timeoutMs: JOIN_TIMEOUT_MS });
+  } finally {
+    connection.close();
+  }
+}

@@ -1,0 +1,76 @@
+/** Leaving the cluster: the managers are told, then everything of it goes from this host. */
+import { rmSync } from "node:fs";
+import { join } from "node:path";
+import { ClusterError } from "../../../core/errors.ts";
+import { majority } from "../../../core/raft/quorum.ts";
+import type { RaftStatus } from "../../../core/threads/protocol.ts";
+import { LOCKED_LEAVE } from "../../sealing/lock.ts";
+import { forgetCluster, wipe } from "./enter.ts";
+import type { Life } from "./context.ts";
+import { endMembership } from "./member.ts";
+import type { NodeHost } from "./node-host.ts";
+import { type ManagerParts, managerOf, type Member, otherManagers } from "./state.ts";
+
+const TELL_TIMEOUT_MS = 5_000;
+
+/**
+ * `clusterStatus` asks the leader.
+ * @throws {ClusterError} unavailable with what would be lost, unless `force`; nothing has changed then.
+ */
+export async function leaveCluster(
+  life: Life,
+  host: NodeHost,
+  { force, clusterStatus }: { force: boolean; clusterStatus(): Promise<RaftStatus> },
+): Promise<void> {
+  const { state } = life.now;
+  if (state.type === "out") {
+    throw new ClusterError("unavailable", "This node is not part of a swarm");
+  }
+  if (host.lock.isLocked() && !force) throw new ClusterError("unavailable", LOCKED_LEAVE);
+  const parts = managerOf(state);
+  if (parts && !force) {
+    const status = await clusterStatus().catch(() => parts.manager.status());
+    throw new ClusterError("unavailable", whatIsLost(status, state.identity.nodeId));
+  }
+  // Locked, it is nobody to the managers.
+  if (state.type === "member") await tellManagers(life, state, parts, force);
+  // From here on a crash is finished at the next start: without node.json the rest is swept.
+  rmSync(join(host.dataDir, "node.json"), { force: true });
+  if (state.type === "member") await endMembership(life, state);
+  if (state.type !== "idle") await wipe(life, state.local);
+  forgetCluster(life, host);
+  life.log.info("Left the cluster");
+}
+
+async function tellManagers(
+  life: Life,
+  { identity }: Member,
+  parts: ManagerParts | undefined,
+  force: boolean,
+): Promise<void> {
+  const status = parts?.manager.status();
+  if (status && status.members.filter((one) => !one.isLearner).length <= 1) return;
+  try {
+    if (status?.isLeader) await parts?.manager.transferLeadership();
+    await life.ask("node-leave", { force }, TELL_TIMEOUT_MS, otherManagers(identity));
+  } catch (error) {
+    // The cluster then finds the node dead by itself; what is here goes all the same.
+    life.log.warn({ err: String(error) }, "Could not tell the managers of leaving");
+  }
+}
+
+/** Why a manager should not just leave. Source: moby daemon/cluster, Leave. */
+function whatIsLost({ members }: RaftStatus, nodeId: string): string {
+  let text = "You are attempting to leave the swarm on a node that is participating as a manager. ";
+  const voters = members.filter((one) => !one.isLearner);
+  if (voters.length <= 1) {
+    text +=
+      "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. ";
+    return text;
+  }
+  const reachable = voters.filter((one) => one.nodeId === nodeId || one.isReachable).length;
+  if (reachable - 1 < majority(voters.length - 1)) {
+    text += `Removing this node leaves ${reachable - 1} managers out of ${voters.length}. Without a Raft quorum your swarm will be inaccessible. `;
+  }
+  return `${text}The only way to restore a swarm that has lost consensus is to reinitialize it with \`--force-new-cluster\`. Use \`--force\` to suppress this message.`;
+}

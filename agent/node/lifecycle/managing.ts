@@ -1,0 +1,237 @@
+/**
+ * A manager's parts: its threads, the port on which it is heard, and what works beside it. They start in one order and
+ * end in the opposite one, also where only some could be started.
+ *
+ * What the threads say before all parts are there goes unheard: once they are, each looks at the whole state instead.
+ */
+import { ClusterError } from "../../../core/errors.ts";
+import type { NodeId } from "../../../core/ids.ts";
+import { FIRST_LEVEL } from "../../../core/store/levels.ts";
+import type { NamedManagers, RaftStatus, StateOutput } from "../../../core/threads/protocol.ts";
+import { crash } from "../../../core/threads/crash.ts";
+import { watchDepartures } from "../../manager/departures.ts";
+import { admit } from "../../manager/peer-admission.ts";
+import { relaysOf } from "../../manager/relays.ts";
+import { startRoleManager } from "../../manager/role-manager.ts";
+import { createLines, type Lines, relayLine } from "../../streams/streams.ts";
+import {
+  keepManagers,
+  type Life,
+  type ListenOptions,
+  type ManagerStart,
+  type ThreadsOptions,
+} from "./context.ts";
+import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
+
+/** @throws {ClusterError} what keeps a part from starting; none runs then. */
+export async function startManaging(
+  life: Life,
+  member: Member,
+  start: ManagerStart,
+): Promise<ManagerParts> {
+  const { ports, log } = life;
+  const { nodeId } = member.identity;
+  await using started = new AsyncDisposableStack();
+  const threads = await ports.startThreads(member, { ...start, ...threadPorts(life, member) });
+  started.defer(threads.stop);
+  const { manager } = threads;
+  const rpc = ports.serve(life, member, manager);
+  const relays = relaysOf(manager, rpc, {
+    ownId: nodeId,
+    connect: (addr) => ports.connect(member, addr),
+    serving: () => serving,
+  });
+  started.defer(relays.stop);
+  const departures = watchDepartures({
+    end: (isMeant, reason) => {
+      managerOf(member)?.server.end(isMeant, reason);
+      relays.end(isMeant, reason);
+    },
+    sessionOf: (id) => rpc.sessionOf(id),
+    find: (id) => manager.read((view) => view.node(id)),
+  });
+  const beside = ports.startBeside(life, member, { manager, rpc });
+  started.defer(beside.stop);
+  const lines = linesOver(life, member, { manager, rpc });
+  const serving: ListenOptions = {
+    handlers: relays.handlers({
+      ...rpc.handlers,
+      ...beside.handlers,
+      "line-open": async (wish, connection) => {
+        rpc.admitManager(connection);
+        return relayLine(rpc.sessionOf, wish);
+      },
+    }),
+    onLine: lines.take,
+    notes: {
+      ...relays.notes,
+      raft: (body, connection) => rpc.onRaftNote(connection, body.data),
+      "assignments-applied": (body, connection) => rpc.onAssignmentsApplied(connection, body),
+    },
+    admit: (peer, call) =>
+      admit(peer, call, {
+        level: managerOf(member)?.level ?? FIRST_LEVEL,
+        wasRemoved: departures.wasRemoved(peer.nodeId ?? ""),
+      }),
+    onConnection: (connection) => beside.logs.serve(connection),
+  };
+  const server = await ports.listen(member, serving);
+  started.defer(async () => {
+    await server.close();
+  });
+  const roles = startRoleManager({ manager, nodeId, log: log.child({ component: "roles" }) });
+  started.defer(roles.stop);
+  const running = started.move();
+  const parts: ManagerParts = {
+    manager,
+    rpc,
+    server,
+    departures,
+    relays,
+    roles,
+    disk: threads.disk,
+    beside,
+    lines,
+    level: FIRST_LEVEL,
+    stop: () => running.disposeAsync(),
+  };
+  member.duty = { type: "manager", parts };
+  seed(parts);
+  clusterChanged(life, member, parts);
+  statusChanged(life, member, parts, manager.status());
+  return parts;
+}
+
+/** The leader has the nodes dial: it holds their sessions. */
+function linesOver(
+  { random }: Life,
+  member: Member,
+  { manager, rpc }: Pick<ManagerParts, "manager" | "rpc">,
+): Lines {
+  const { identity, pool } = member;
+  return createLines({
+    me: () => ({ nodeId: identity.nodeId, addr: identity.advertiseAddr }),
+    askLeader: async (wish) => {
+      const { isLeader, leaderId, members } = manager.status();
+      if (isLeader) return relayLine(rpc.sessionOf, wish);
+      const leader = members.find(({ nodeId }) => nodeId === leaderId);
+      if (!leader) throw new ClusterError("unavailable", "there is no leader at the moment");
+      return pool.request(leader.nodeId, leader.addr, "line-open", wish);
+    },
+    // Once this manager stops, all of them.
+    isDown: (id) =>
+      managerOf(member)?.manager.readLocal((view) => view.node(id)?.status.state === "down") ??
+      true,
+    random,
+  });
+}
+
+/** Nothing of the manager runs when it resolves, and nobody was told of it before it stopped. */
+export async function stopManaging(member: Member): Promise<void> {
+  const parts = managerOf(member);
+  if (!parts) return;
+  member.duty = { type: "worker" };
+  await parts.stop();
+}
+
+/** Joins raft, and sees to it from then on that this node stays in it for as long as it manages. */
+export function stayInRaft({ now }: Life, member: Member): void {
+  const parts = managerOf(member);
+  if (!parts) return;
+  member.raft.keep(parts, () => managerOf(member) === parts && !now.isStopping).catch(crash);
+}
+
+function threadPorts(life: Life, member: Member): ThreadsOptions {
+  const { pool } = member;
+  /** Whoever hears the threads, once all parts are there. */
+  const tell = (act: (parts: ManagerParts) => void) => {
+    const parts = managerOf(member);
+    if (parts) act(parts);
+  };
+  return {
+    nodeId: member.identity.nodeId,
+    random: life.random,
+    sendRaft: (to, addr, data) => pool.note(to, addr, "raft", { data }),
+    isOutcast: (id) => member.identity.formerManagers?.includes(id) === true,
+    lastKnownAddr: (id) => member.identity.managers.find((m) => m.nodeId === id)?.addr,
+    namedManagers: () => namedManagers(member),
+    onStranger: (id) => tell(({ departures }) => departures.doubt(id)),
+    forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
+      await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });
+    },
+    onStateOutput: (output) => tell((parts) => stateChanged(life, member, parts, output)),
+    onStatus: (status) => tell((parts) => statusChanged(life, member, parts, status)),
+    onRemoved: () => life.log.warn("This node is no raft member any more"),
+  };
+}
+
+/**
+ * The managers that a leader has named last. Until a session has told any these are the ones known when this node
+ * joined: good for the time until its log has its own addition, and no longer, for one of them may have left since.
+ */
+function namedManagers({ identity }: Member): NamedManagers {
+  const nodeIds = (): NodeId[] => otherManagers(identity).map(({ nodeId }) => nodeId);
+  return identity.named ?? { nodeIds: nodeIds(), asOf: 0 };
+}
+
+function seed({ manager, departures, beside }: ManagerParts): void {
+  departures.seed(manager.readLocal((view) => view.nodes()));
+  beside.seed();
+}
+
+function stateChanged(life: Life, member: Member, parts: ManagerParts, output: StateOutput): void {
+  const { rpc, departures, relays, beside, roles } = parts;
+  departures.take(output);
+  rpc.onStateOutput(output);
+  const changed = (table: string) =>
+    output.type === "restored" ||
+    (output.type === "applied" && output.changes.some((change) => change.table === table));
+  if (changed("node")) {
+    roles.wake();
+    relays.nodesChanged();
+  }
+  if (changed("cluster")) clusterChanged(life, member, parts);
+  beside.take(output);
+  if (output.type === "restored") seed(parts);
+}
+
+function clusterChanged(life: Life, member: Member, parts: ManagerParts): void {
+  followLevel(life, member, parts);
+  parts.beside.clusterChanged();
+  member.raft.wake();
+}
+
+/** Whoever is below the cluster's level is heard no more, and not spoken with. */
+function followLevel({ ports, log }: Life, { pool }: Member, parts: ManagerParts): void {
+  const level = parts.manager.readLocal(ports.levels.of);
+  if (level === parts.level) return;
+  parts.level = level;
+  log.info({ level }, "Feature level of the cluster");
+  for (const connection of parts.server.connections()) {
+    if (connection.peer.role === "manager" && connection.level < level) connection.close();
+  }
+  pool.reset();
+}
+
+function statusChanged(life: Life, member: Member, parts: ManagerParts, status: RaftStatus): void {
+  // A follower's own configuration may be old; what it is to know the leader tells over the session. To forget a newer
+  // manager would be to have no way to answer one that leads.
+  if (status.isLeader) {
+    const voters = status.members.filter((one) => !one.isLearner);
+    keepManagers(
+      life,
+      member,
+      voters.map(({ nodeId, addr }) => ({ nodeId, addr })),
+    );
+  }
+  parts.roles.wake();
+  parts.relays.leaderChanged();
+  parts.beside.statusChanged(status);
+  const leader = status.members.find((one) => one.nodeId === status.leaderId);
+  const { nodeId, advertiseAddr } = member.identity;
+  if (!leader) return;
+  if (leader.nodeId !== nodeId)
+    member.session?.leaderIs({ nodeId: leader.nodeId, addr: leader.addr });
+  // Of itself a leader may speak only once it serves.
+  else if (status.isLeader) member.session?.leaderIs({ nodeId, addr: advertiseAddr });
+}

@@ -1,0 +1,168 @@
+/**
+ * A node's part in its cluster: its connections, its certificate, and the session over which the leader tells it what
+ * to run and what to be.
+ */
+import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
+import { NODE_REFUSED } from "../../../core/dispatcher/sessions.ts";
+import type { NodeRole } from "../../../core/objects/node.ts";
+import { FIRST_LEVEL, outdated } from "../../../core/store/levels.ts";
+import { type ClockError, type TlsIdentity, withClock } from "../../../net/pki/identity.ts";
+import type { ManagerAddress } from "../../../net/rpc/methods.ts";
+import { createRaftMember } from "../../manager/raft-member.ts";
+import { keepManagers, keepNamed, type Life, type LifeNow } from "./context.ts";
+import type { LocalParts } from "../local/components.ts";
+import { stopManaging } from "./managing.ts";
+import { addressTold } from "./own-address.ts";
+import { askForCertificate } from "./renew.ts";
+import { followRole } from "./role.ts";
+import { type Session, type SessionState, startSession } from "../session/session.ts";
+import { type Identity, managerOf, type Member, otherManagers } from "./state.ts";
+
+/** How long a worker keeps a connection over which it has asked something: a session is all that it needs. */
+const IDLE_MS = 5_000;
+
+/** From now on the node is one of the cluster; nothing of it is started yet but the local parts. */
+export function becomeMember(
+  life: Life,
+  given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
+): Member {
+  const { now, ports, log, random } = life;
+  const pool = ports.createPool({
+    tls: () => member.tls,
+    minLevel: () => managerOf(member)?.level ?? FIRST_LEVEL,
+    idleMs: () => (managerOf(member) ? undefined : IDLE_MS),
+    log: (message) => log.debug(message),
+    onUnreachable: (nodeId) => managerOf(member)?.manager.reportUnreachable(nodeId),
+  });
+  const { nodeId } = given.identity;
+  const others = () => otherManagers(member.identity);
+  const keys = ports.keepDataKeys?.({ nodeId, otherManagers: others, pool, log });
+  const member: Member = {
+    ...given,
+    type: "member",
+    pool,
+    certificates: ports.keepCertificate({
+      tls: () => (now.isStopping || now.state !== member ? undefined : member.tls),
+      ask: (params) => askForCertificate(life, member, params),
+      use: (next, role) => useCertificate(life, member, next, role),
+      onChanged: () => member.session?.descriptionChanged(),
+      exclusive: life.exclusive,
+      log,
+      random,
+    }),
+    raft: createRaftMember({
+      me: () => member.identity,
+      otherManagers: others,
+      ask: life.ask,
+      ...(keys ? { keys } : {}),
+      log,
+    }),
+    session: undefined,
+    wantedRole: undefined,
+    duty: { type: "worker" },
+  };
+  now.state = member;
+  member.local.followClock(member.tls.clock);
+  return member;
+}
+
+/** Nothing of its part in the cluster runs when it resolves; the local parts do. */
+export async function endMembership({ now }: Life, member: Member): Promise<void> {
+  now.state = { type: "idle", identity: member.identity };
+  member.certificates.disarm();
+  member.session?.close();
+  await stopManaging(member);
+  member.pool.close();
+}
+
+/** The last step of each start: the leader is told what is here, and the certificate is kept good. */
+export function takePart(life: Life, member: Member): Session {
+  const { ports, random } = life;
+  const session = startSession({
+    managers: () => knownManagers(member),
+    connect: (addr) => ports.connect(member, addr),
+    description: () => ports.describe(member),
+    get dataPathAddr() {
+      return member.identity.dataPathAddr;
+    },
+    get advertiseAddr() {
+      return member.identity.advertiseAddr;
+    },
+    onAssignments: (message, applied) => takeAssignments(life, member, message, applied),
+    onManagers: (managers) => keepManagers(life, member, managers),
+    onNamed: (named) => keepNamed(life, member, named),
+    get mayBeRelayed() {
+      return !managerOf(member);
+    },
+    onLevel: (level) => {
+      if (level > ports.levels.max) managerOf(member)?.manager.standAside(outdated(level));
+    },
+    onState: (state, reason) => sessionChanged(life, member, state, reason),
+    random,
+  });
+  member.session = session;
+  member.certificates.arm();
+  return session;
+}
+
+function useCertificate(life: Life, member: Member, next: TlsIdentity, role: NodeRole): void {
+  life.ports.files.saveCertificate(next, role);
+  useTls(member, withClock(next, member.tls.clock));
+  // Connections keep the role of the certificate they were opened with.
+  member.pool.reset();
+}
+
+function useTls(member: Member, tls: TlsIdentity): void {
+  member.tls = tls;
+  const parts = managerOf(member);
+  parts?.server.setTls(tls);
+  parts?.manager.setTls(tls);
+}
+
+/** The node goes by another time from now on. */
+export function useClock({ state }: LifeNow, clock: ClockError | undefined): void {
+  if (state.type !== "member") return;
+  useTls(state, withClock(state.tls, clock));
+  state.local.followClock(clock);
+}
+
+/** Its own address a manager knows best: the others may not have heard of a new one yet. */
+function knownManagers(member: Member): ManagerAddress[] {
+  const { identity } = member;
+  if (!managerOf(member)) return identity.managers;
+  return [...otherManagers(identity), { nodeId: identity.nodeId, addr: identity.advertiseAddr }];
+}
+
+function takeAssignments(
+  life: Life,
+  member: Member,
+  message: AssignmentsMessage,
+  applied: () => void,
+): void {
+  if (life.now.state !== member) return;
+  member.local.assign(message, applied);
+  life.ports.onAssignments(message);
+  for (const { kind, body } of message.put) {
+    if (kind !== "settings") continue;
+    keepManagers(life, member, body.managers);
+    followRole(life, member, body.role);
+    member.certificates.followCa(body);
+  }
+}
+
+function sessionChanged(life: Life, member: Member, state: SessionState, reason?: string): void {
+  const { now, log } = life;
+  log.info({ state, reason }, "Session");
+  if (now.state !== member) return;
+  if (state === "connected") {
+    now.trouble = undefined;
+    addressTold(life, member);
+    member.local.reportAll();
+  } else if (
+    reason?.includes("is not part of this cluster any more") ||
+    reason?.startsWith(NODE_REFUSED)
+  ) {
+    // Managers are in reach, and do not want it: what it runs goes on, and nothing is started again.
+    now.trouble = reason;
+  } else member.local.managersLost();
+}

@@ -1,0 +1,223 @@
+/**
+ * What a node has on its host for as long as its agent runs, in a cluster or not: its lock and its vault, the way to
+ * its engine, and what the API has gathered of the cluster.
+ */
+import { existsSync } from "node:fs";
+import type { Socket } from "node:net";
+import { join, resolve } from "node:path";
+import { ClusterError } from "../../../core/errors.ts";
+import type { Random } from "../../../core/random.ts";
+import type { Change } from "../../../core/store/action.ts";
+import type { BackendName } from "../../../net/mesh/backends/backend.ts";
+import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { savePki } from "../../../net/pki/store.ts";
+import { loadTable } from "../../../net/endpoints/table.ts";
+import type { PortConnections } from "../../../net/rpc/methods.ts";
+import { createConnectionCount } from "../../doctor/connections.ts";
+import type { NodeDoctor } from "../../doctor/doctor.ts";
+import type { Formation } from "../../bootstrap/bootstrap.ts";
+import { createEngine } from "../../host/engine.ts";
+import type { Logger } from "../../host/logger.ts";
+import { ownCommand } from "../../host/own-command.ts";
+import type { SpawnWorker } from "../../host/worker-client.ts";
+import { createLogSource, type LogSource } from "../../logs/source.ts";
+import { type ClusterEventsSink, createClusterEvents } from "../../manager/cluster-events.ts";
+import { createSpecVersions, type SpecVersionsSink } from "../../manager/spec-versions.ts";
+import { type NodeLock, openLock } from "../../sealing/lock.ts";
+import { resealStorageKey } from "../../sealing/storage-key.ts";
+import { openVault, removeDataKeys, type Vault } from "../../sealing/vault.ts";
+import { type AttachmentNamesReport, startAttachmentNames } from "../local/attachment-names.ts";
+import { type Attachments, startAttachments } from "../local/attachments.ts";
+import { createResolvConfs, type ResolvConfs } from "../local/resolv-confs.ts";
+import { createNodeClock, type NodeClock } from "../certificates/clock.ts";
+import { type ComposeThread, createComposeThread } from "../local/compose-thread.ts";
+import { type EncryptionReport, startEncryptionReport } from "../local/encryption-report.ts";
+import type { LifeCore, LifeNow } from "./context.ts";
+import { type LocalParts, startLocalParts } from "../local/components.ts";
+import type { ApiCertificateEnd } from "./node-api.ts";
+import { useClock } from "./member.ts";
+import { identityOf, managerOf, otherManagers } from "./state.ts";
+
+const REPORT_TIMEOUT_MS = 5_000;
+
+export type NodeOptions = {
+  spawn: SpawnWorker;
+  dataDir: string;
+  engineSocket: string;
+  /** Where docker clients reach this agent. */
+  apiSocket: string;
+  /** @default auto: what this host's kernel can do best */
+  meshBackend?: "auto" | BackendName;
+  version: string;
+  /** The address that others are told from now on, when it has changed since init or join. */
+  advertiseAddr?: string;
+  /** While it is in no cluster, it may form one by itself. */
+  formation?: Pick<Formation, "answer" | "giveWay" | "waitsFor">;
+  /** While the API is served to other machines. */
+  apiCertificate?(): ApiCertificateEnd | undefined;
+  /** Answers a manager's calls of this node's containers (agent/api/remote/serve-stream.ts). @default none are taken */
+  serveLine?(line: Socket): void;
+  log: Logger;
+  random: Random;
+  /** A broken part: the process ends with a non-zero code. */
+  fatal(message: string, details: Record<string, unknown>): never;
+};
+
+export type NodeHost = {
+  readonly options: NodeOptions;
+  readonly dataDir: string;
+  readonly lock: NodeLock;
+  readonly vault: Vault;
+  /** Writes the private files as the lock is now. */
+  reseal(tls: TlsIdentity): void;
+  readonly attachments: Attachments;
+  readonly attachmentNames: AttachmentNamesReport;
+  readonly resolvConfs: ResolvConfs;
+  readonly encryption: EncryptionReport;
+  readonly logSource: LogSource;
+  readonly doctor: NodeDoctor;
+  /** Of this node, to published ports. @throws {ClusterError} unavailable */
+  countConnections(): Promise<PortConnections[]>;
+  readonly composeThread: ComposeThread;
+  readonly clock: NodeClock;
+  readonly clusterEvents: ClusterEventsSink;
+  readonly specVersions: SpecVersionsSink;
+  /** Log collections that wait for new tasks. */
+  readonly taskListeners: Set<() => void>;
+  /** Copies of the state (routes/cluster-copy.ts); told without changes when all of it may be new. */
+  readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
+  /** @throws {ClusterError} as startLocalParts */
+  startLocal(): Promise<LocalParts>;
+};
+
+export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): NodeHost {
+  const { dataDir, engineSocket, log } = options;
+  if (!existsSync(join(dataDir, "node.json"))) removeDataKeys(dataDir);
+  const lock = openLock(dataDir);
+  const vault = openVault(dataDir, lock.files, lock.isLocked());
+  const nodeId = () => identityOf(now.state)?.nodeId;
+  const managers = () => identityOf(now.state)?.managers ?? [];
+  const resolvConfs = createResolvConfs(resolve(dataDir, "resolv-conf"));
+  const attachments = startAttachments({
+    nodeId,
+    resolvConfs,
+    engineSocket,
+    ask: (method, params, timeoutMs) => ask(method, params, timeoutMs, managers()),
+    log,
+  });
+  const attachmentNames = startAttachmentNames({
+    nodeId,
+    engine: createEngine(engineSocket, () => Date.now()),
+    report: (names) =>
+      ask("attachment-names", { attachments: names }, REPORT_TIMEOUT_MS, managers()),
+    log,
+  });
+  const encryption = startEncryptionReport({
+    nodeId,
+    ask: (state) => ask("mesh-state", { encryption: state }, REPORT_TIMEOUT_MS, managers()),
+    log,
+  });
+  const clock = createNodeClock({
+    dataDir,
+    tls: () => (now.state.type === "member" ? now.state.tls : undefined),
+    otherManagers: () =>
+      managerOf(now.state) && now.state.type === "member"
+        ? otherManagers(now.state.identity)
+        : undefined,
+    onChanged: () => useClock(now, clock.error()),
+    onSet: () => sessionOf(now)?.descriptionChanged(),
+    log: log.child({ component: "clock" }),
+  });
+  return {
+    options,
+    dataDir,
+    lock,
+    vault,
+    reseal: (tls) => {
+      savePki(dataDir, tls, lock.files);
+      vault.save();
+      resealStorageKey(dataDir, lock.files);
+    },
+    attachments,
+    attachmentNames,
+    resolvConfs,
+    encryption,
+    logSource: createLogSource({ nodeId, socketPath: engineSocket }),
+    doctor: createDoctor(options, now),
+    countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),
+    composeThread: createComposeThread(() => options.spawn("compose")),
+    clock,
+    clusterEvents: createClusterEvents(clock.nowMs),
+    specVersions: createSpecVersions(),
+    taskListeners: new Set(),
+    changeListeners: new Set(),
+    startLocal: () =>
+      startLocalParts({
+        spawn: options.spawn,
+        dataDir,
+        engineSocket,
+        apiSocket: options.apiSocket,
+        meshBackend: options.meshBackend ?? "auto",
+        log,
+        neighbours: {
+          identity: () => {
+            const { state } = now;
+            if (state.type !== "member") return undefined;
+            const { nodeId, dataPathAddr, hasMoved = false } = state.identity;
+            return { nodeId, dataPathAddr, hasMoved, tls: state.tls };
+          },
+          random: options.random,
+          confirmedMs: clock.confirmedMs,
+        },
+        onContainerGone: attachments.containerGone,
+        onStatuses: ({ statuses, areAll }) => sessionOf(now)?.reportStatuses(statuses, areAll),
+        onDescriptionChanged: () => sessionOf(now)?.descriptionChanged(),
+        onEncryption: encryption.say,
+        fatal: options.fatal,
+      }),
+  };
+}
+
+/** The node's session, while it takes part in a cluster. */
+export function sessionOf({ state }: LifeNow) {
+  return state.type === "member" ? state.session : undefined;
+}
+
+/** What runs on this host for the cluster. */
+export function localPartsOf({ state }: LifeNow): LocalParts | undefined {
+  return state.type === "member" || state.type === "locked" ? state.local : undefined;
+}
+
+/** It is loaded when somebody wants to know something: most hosts are never asked. */
+function createDoctor(options: NodeOptions, now: LifeNow): NodeDoctor {
+  let loaded: Promise<NodeDoctor> | undefined;
+  return {
+    examine: async () => {
+      loaded ??= loadDoctor(options, now);
+      return (await loaded).examine();
+    },
+  };
+}
+
+async function loadDoctor(
+  { dataDir, engineSocket }: NodeOptions,
+  now: LifeNow,
+): Promise<NodeDoctor> {
+  const { createNodeDoctor } = await import("../../doctor/doctor.ts");
+  const { hostProbes } = await import("../../doctor/probes.ts");
+  return createNodeDoctor({
+    probes: hostProbes({ engineSocket, askCommand: ownCommand("net", "ask") }),
+    loadTable: () => loadTable(join(dataDir, "mesh")),
+    meshStatus: async (timeoutMs) => {
+      const local = localPartsOf(now);
+      if (!local) return { type: "unknown", message: "this node's parts are not running" };
+      try {
+        return await local.askMesh("status", timeoutMs);
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+        return { type: "unknown", message: `the mesh thread does not answer: ${error.message}` };
+      }
+    },
+    nowMs: () => Date.now(),
+  });
+}

@@ -1,0 +1,72 @@
+/**
+ * A node that is in a cluster already: it goes on as its files say, whenever its agent starts or its lock is opened,
+ * and stops without giving anything up.
+ */
+import type { Farewell } from "../../../core/dispatcher/absence.ts";
+import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { sayFarewell } from "../session/shutdown-notice.ts";
+import { finishForce, finishInit } from "./first-steps.ts";
+import type { Life } from "./context.ts";
+import type { LocalParts } from "../local/components.ts";
+import { stayInRaft, stopManaging } from "./managing.ts";
+import { becomeMember, takePart } from "./member.ts";
+import { rebuild, startOrRebuild } from "./rebuilding.ts";
+import { type Identity, managerOf, type Member, otherManagers } from "./state.ts";
+
+/** How long a leader that stops may take to hand over; then it stops all the same. */
+const HANDOVER_TIMEOUT_MS = 2_000;
+
+/** Starts what node.json and the certificate say. @throws {ClusterError} what keeps a part from starting. */
+export async function goOn(
+  life: Life,
+  given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
+): Promise<Member> {
+  const member = becomeMember(life, given);
+  if (life.ports.readCertificate(given.tls).role === "manager") await goOnManaging(life, member);
+  // A demotion may have been cut off.
+  else life.ports.files.ceaseManaging(member);
+  takePart(life, member);
+  const { nodeId, clusterId } = given.identity;
+  life.log.info({ node: nodeId, cluster: clusterId }, "Node started");
+  return member;
+}
+
+async function goOnManaging(life: Life, member: Member): Promise<void> {
+  const { pendingInit, isForcePending, advertiseAddr: addr } = member.identity;
+  const parts = await startOrRebuild(life, member, {
+    ...(pendingInit ? { bootstrap: { addr } } : {}),
+    ...(isForcePending ? { forceNewCluster: { addr } } : {}),
+  });
+  if (!parts) {
+    rebuild(life, member);
+    return;
+  }
+  if (pendingInit) await finishInit(life, member, parts.manager);
+  else if (isForcePending) await finishForce(life, member, parts.manager);
+  stayInRaft(life, member);
+}
+
+/** The agent ends: the cluster is told, containers and kernel state stay as they are. */
+export async function stopLife(life: Life, reason: Promise<Farewell>): Promise<void> {
+  const { now, log } = life;
+  now.isStopping = true;
+  const manager = managerOf(now.state)?.manager;
+  if (manager?.status().isLeader && manager.status().members.length > 1) {
+    await Promise.race([
+      manager
+        .transferLeadership()
+        .catch((error: unknown) => log.warn({ err: String(error) }, "Leadership not handed over")),
+      Bun.sleep(HANDOVER_TIMEOUT_MS),
+    ]);
+  }
+  const { state } = now;
+  if (state.type === "member") {
+    const { pool, certificates, session, identity } = state;
+    certificates.disarm();
+    session?.close();
+    await sayFarewell({ pool, managers: otherManagers(identity), farewell: await reason, log });
+    await stopManaging(state);
+    pool.close();
+  }
+  if (state.type === "member" || state.type === "locked") await state.local.stop(false);
+}

@@ -1,0 +1,93 @@
+/** What a node says of itself, to `docker info`, `/shoal/v1/status` and the metrics: pure functions of its state. */
+import type { UnixMs } from "../../../core/ids.ts";
+import { LOCKED } from "../../sealing/lock.ts";
+import type { CertificateStatus } from "../certificates/certificate.ts";
+import { describeClock } from "../certificates/clock.ts";
+import type { ClockError } from "../../../net/pki/identity.ts";
+import type { LifeNow } from "./context.ts";
+import type { ApiCertificateEnd, LocalNode } from "./node-api.ts";
+import { identityOf, managerOf, type ManagerParts } from "./state.ts";
+
+export type StatusFacts = {
+  now: LifeNow;
+  /** The manager's files wait for the unlock key. */
+  isLocked: boolean;
+  /** What the formation of a cluster waits for. */
+  waitsFor: string | undefined;
+  /** While the API is served to other machines. */
+  apiCertificate: ApiCertificateEnd | undefined;
+  /** What is wrong with the host's clock. */
+  clock?: ClockError | undefined;
+  nowMs: UnixMs;
+};
+
+export function localNode(facts: StatusFacts): LocalNode {
+  const { now, apiCertificate, clock } = facts;
+  const identity = identityOf(now.state);
+  const parts = managerOf(now.state);
+  const certificate = now.state.type === "member" ? now.state.certificates.status() : undefined;
+  const error = now.trouble ?? lesserTrouble(facts, parts, certificate);
+  const lost = parts?.manager.leaderLost();
+  const space = parts?.disk.space();
+  return {
+    state: stateOf(facts),
+    ...(error ? { error } : {}),
+    ...(identity
+      ? {
+          nodeId: identity.nodeId,
+          clusterId: identity.clusterId,
+          nodeAddr: identity.advertiseAddr.replace(/:\d+$/, ""),
+        }
+      : {}),
+    isManager: parts !== undefined,
+    managers: identity?.managers ?? [],
+    ...(lost ? { leaderLostMs: Math.round(lost.lostMs) } : {}),
+    ...(space ? { disk: { state: space.state, freeBytes: space.freeBytes } } : {}),
+    ...(certificate ? { certificate } : {}),
+    ...(clock && now.state.type !== "out" ? { clockAheadMs: Math.round(clock.aheadMs) } : {}),
+    ...(apiCertificate ? { apiCertificate } : {}),
+  };
+}
+
+function stateOf({ now, isLocked }: StatusFacts): LocalNode["state"] {
+  if (now.trouble) return "error";
+  if (now.isEntering) return "pending";
+  if (now.state.type === "out") return "inactive";
+  return isLocked ? "locked" : "active";
+}
+
+/** What is wrong with a node that is, or may be, in a cluster all the same. */
+function lesserTrouble(
+  { now, isLocked, waitsFor, clock, nowMs }: StatusFacts,
+  parts: ManagerParts | undefined,
+  certificate: CertificateStatus | undefined,
+): string | undefined {
+  if (now.state.type === "out") return waitsFor;
+  if (isLocked) return LOCKED;
+  const aside = parts?.manager.aside();
+  if (aside) return aside.message;
+  if (certificate?.failure !== undefined) {
+    const ends = certificate.notAfterMs < nowMs ? "ended" : "ends";
+    return `This node's certificate ${ends} ${new Date(certificate.notAfterMs).toISOString()} and was not renewed yet: ${certificate.failure}`;
+  }
+  const space = parts?.disk.space();
+  const lost = parts?.manager.leaderLost();
+  // With a full disk it hears no leader by its own choice.
+  if (lost && space?.state !== "critical") return lost.error.message;
+  const isShort = space !== undefined && space.state !== "ok";
+  if (isShort) return `This manager takes no changes: ${space.text}`;
+  return clock && describeClock(clock);
+}
+
+/** Why the node does not take its part in the cluster, unless people are to act first: join, unlock. */
+export function missingPart({ state }: LifeNow, shown: LocalNode): string | undefined {
+  if (state.type === "out" || state.type === "locked") return undefined;
+  if (state.type === "idle") return shown.error ?? "it has not started yet";
+  const isManaging = state.duty.type === "manager";
+  if (state.session?.isConnected() !== true) {
+    return shown.error ?? "it has no session with the managers";
+  }
+  if (!isManaging && state.duty.type !== "worker") return "its manager is not ready";
+  const aside = managerOf(state)?.manager.aside();
+  return aside?.message ?? (shown.leaderLostMs === undefined ? undefined : shown.error);
+}

@@ -1,0 +1,156 @@
+/**
+ * Reports the DNS names of this node's plain containers on overlay networks to the leader.
+ *
+ * An attachment is made before its container, so it lacks the container's ID and a generated name; later the container
+ * may be renamed or stopped. Each pass compares the engine's containers with the endpoints that the managers sent, and
+ * reports the differences. Engine events only trigger a pass, so the next pass repairs a missed event or report.
+ */
+import { isDeepStrictEqual } from "node:util";
+import { z } from "zod";
+import type { AssignmentsMessage, EndpointEntry } from "../../../core/dispatcher/assignment.ts";
+import type { AttachmentNames } from "../../../core/objects/attachment.ts";
+import { SHORT_ID_LENGTH } from "../../../core/objects/task-hostnames.ts";
+import { ATTACHMENT_NAMES_MAX } from "../../../net/rpc/schemas.ts";
+import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
+import { type Engine, inspectIfPresent } from "../../host/engine.ts";
+import type { Logger } from "../../host/logger.ts";
+import { checkShape } from "../../host/shape.ts";
+
+/** The event stream is reopened this often, and each time a pass is made. */
+const RESYNC_MS = 30_000;
+const REOPEN_DELAY_MS = 1_000;
+/** One pass covers the events of this time. */
+const DEBOUNCE_MS = 50;
+/** DNS cannot carry a longer name, and the leader would refuse the whole report. */
+const NAME_LENGTH_MAX = 253;
+const EVENTS = encodeURIComponent(JSON.stringify({ event: ["start", "die", "rename", "connect"] }));
+
+const endpointSchema = z.looseObject({
+  IPAMConfig: z.looseObject({ IPv4Address: z.string().nullish() }).nullish(),
+});
+const listSchema = z.array(
+  z.looseObject({
+    Id: z.string(),
+    Labels: z.record(z.string(), z.string()).nullish(),
+    NetworkSettings: z
+      .looseObject({ Networks: z.record(z.string(), endpointSchema).nullish() })
+      .nullish(),
+  }),
+);
+const detailsSchema = z.looseObject({
+  Name: z.string(),
+  State: z.looseObject({ Status: z.string() }),
+  Config: z.looseObject({ Hostname: z.string() }),
+});
+
+export type AttachmentNamesReport = { take(message: AssignmentsMessage): void; stop(): void };
+
+type Options = {
+  nodeId: () => string | undefined;
+  engine: Pick<Engine, "request" | "getJson">;
+  report(attachments: AttachmentNames[]): Promise<unknown>;
+  log: Logger;
+};
+
+/** Does not call the engine while this node has no attachments. */
+export function startAttachmentNames(options: Options): AttachmentNamesReport {
+  const { engine, log } = options;
+  /** This node's attachments on overlay networks, by assignment key. */
+  const held = new Map<string, EndpointEntry>();
+  let isStopped = false;
+  let isWatching = false;
+  let isDue = false;
+  let isSyncing = false;
+  const isNeeded = () => !isStopped && held.size > 0 && options.nodeId() !== undefined;
+  const failed = (error: unknown) =>
+    log.debug({ err: String(error) }, "Failed to report the names of attached containers");
+
+  const syncSoon = async () => {
+    isDue = true;
+    if (isSyncing) return;
+    isSyncing = true;
+    while (isDue) {
+      await Bun.sleep(DEBOUNCE_MS);
+      isDue = false;
+      if (!isNeeded()) break;
+      await reportChanges(options, [...held.values()]).catch(failed);
+    }
+    isSyncing = false;
+  };
+  /** Tasks cause most events. Their `connect` events have no labels, so those count only while names are missing. */
+  const matters = (line: string) =>
+    line.includes('"Action":"connect"')
+      ? [...held.values()].some(({ hostnames }) => hostnames === undefined)
+      : line !== "" && !line.includes(`"${TASK_ID_LABEL}"`);
+  const readEvents = async () => {
+    const response = await engine.request(`/events?filters=${EVENTS}`, { timeoutMs: RESYNC_MS });
+    void syncSoon();
+    for await (const chunk of response.body ?? []) {
+      if (isStopped) return;
+      if (Buffer.from(chunk).toString().split("\n").some(matters)) void syncSoon();
+    }
+  };
+  const watch = async () => {
+    isWatching = true;
+    while (isNeeded()) {
+      const openedMs = performance.now();
+      // The stream ends with an error at every timeout.
+      await readEvents().catch(() => {});
+      await Bun.sleep(Math.max(0, openedMs + REOPEN_DELAY_MS - performance.now()));
+    }
+    isWatching = false;
+  };
+
+  return {
+    take: ({ type, put, removed }) => {
+      if (type === "complete") held.clear();
+      for (const key of removed) held.delete(key);
+      for (const { key, kind, body } of put) {
+        if (kind !== "endpoint" || body.serviceId !== "" || body.addresses.length === 0) continue;
+        if (body.nodeId !== options.nodeId()) continue;
+        held.set(key, body);
+        void syncSoon();
+      }
+      if (!isWatching && isNeeded()) void watch();
+    },
+    stop: () => {
+      isStopped = true;
+    },
+  };
+}
+
+async function reportChanges({ engine, report }: Options, held: EndpointEntry[]): Promise<void> {
+  const byAddress = new Map(held.map((entry) => [entry.addresses[0]?.address, entry]));
+  const changed: AttachmentNames[] = [];
+  const containers = checkShape(await engine.getJson("/containers/json?all=1"), listSchema);
+  for (const { Id, Labels, NetworkSettings } of containers) {
+    if (Labels?.[TASK_ID_LABEL] !== undefined) continue;
+    const entries = Object.values(NetworkSettings?.Networks ?? {}).flatMap(
+      ({ IPAMConfig }) => byAddress.get(IPAMConfig?.IPv4Address ?? "") ?? [],
+    );
+    const names = entries.length === 0 ? undefined : await namesOf(engine, Id);
+    if (!names) continue;
+    for (const { taskId: id, name, hostnames, isReady } of entries) {
+      const known = { name, hostnames, isStopped: !isReady };
+      if (!isDeepStrictEqual(known, names)) changed.push({ id, ...names });
+    }
+  }
+  if (changed.length > 0) await report(changed.slice(0, ATTACHMENT_NAMES_MAX));
+}
+
+/** Returns undefined for a container that was removed since it was listed. */
+async function namesOf(
+  engine: Options["engine"],
+  id: string,
+): Promise<Omit<AttachmentNames, "id"> | undefined> {
+  const details = await inspectIfPresent(engine, id, detailsSchema);
+  if (!details) return undefined;
+  const { Name, State, Config } = details;
+  const hostnames = new Set([id.slice(0, SHORT_ID_LENGTH), Config.Hostname]);
+  return {
+    name: Name.replace(/^\//, "").slice(0, NAME_LENGTH_MAX),
+    hostnames: [...hostnames].filter((name) => name !== "" && name.length <= NAME_LENGTH_MAX),
+    // A new container keeps its names, so that they resolve as soon as it starts.
+    isStopped: !["created", "running", "paused"].includes(State.Status),
+  };
+}

@@ -1,0 +1,252 @@
+/**
+ * Containers that users put on overlay networks by hand, on this node: asks the leader for an address,
+ * and gives addresses back that no container has any more.
+ *
+ * What this node holds it knows from its assignments (endpoints of no service). An address is in use
+ * while a container of the engine, running or not, is configured with it; a container that is being
+ * created is given GRACE_MS to appear. A network of a local driver is in use while such a container is on
+ * it, whatever its address. Nothing here is kept over a restart: the next complete set tells.
+ */
+import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
+import { ClusterError } from "../../../core/errors.ts";
+import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import type { RpcMethods } from "../../../net/rpc/methods.ts";
+import { DETACH_MAX } from "../../../net/rpc/schemas.ts";
+import { apiPrefix } from "../../host/engine-api.ts";
+import type { Logger } from "../../host/logger.ts";
+import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
+import type { ResolvConfs } from "./resolv-confs.ts";
+
+const CHECK_PERIOD_MS = 20_000;
+const GRACE_MS = 60_000;
+/** Wait this long after a removal, so that one check covers several. */
+const GONE_DELAY_MS = 200;
+const ENGINE_TIMEOUT_MS = 20_000;
+const RPC_TIMEOUT_MS = 10_000;
+/** A fixed address is released shortly after its container's removal, which may have been on another node. */
+const RELEASE_WAIT_MS = 3_000;
+const RELEASE_POLL_MS = 150;
+
+type Ask = <M extends "attach" | "detach">(
+  method: M,
+  params: RpcMethods[M]["params"],
+  timeoutMs: number,
+) => Promise<RpcMethods[M]["result"]>;
+
+export type Attachments = {
+  /** @throws {ClusterError} as core/allocator/attachments.ts planAttachment; unavailable without a leader. */
+  attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
+  /** What came of an address: a container is configured with it, or there is none and it goes back. */
+  settle(id: string, isMade: boolean): void;
+  /** A container or a leg of one is gone: looks soon whether an address is free. */
+  containerGone(): void;
+  take(message: AssignmentsMessage): void;
+  stop(): void;
+};
+
+/** `ask` finds the leader. */
+export function startAttachments(options: {
+  nodeId: () => string | undefined;
+  engineSocket: string;
+  ask: Ask;
+  log: Logger;
+  resolvConfs: ResolvConfs;
+  checkPeriodMs?: number;
+  graceMs?: number;
+}): Attachments {
+  const { log, resolvConfs, graceMs = GRACE_MS } = options;
+  /** What this node holds, by assignment key. `use`: an address, or a network's id. */
+  const held = new Map<string, { id: string; use: string }>();
+  const lives = new Map<string, Life>();
+  /** Gives the attachment's own, made when it is the first to be heard of it. */
+  const lifeOf = (id: string): Life => {
+    const known = lives.get(id);
+    if (known) return known;
+    const life = { isShared: false, coming: 0, isMade: false, changedMs: performance.now() };
+    lives.set(id, life);
+    return life;
+  };
+  /** Requests for an address whose answers are not here: one that is shared may be theirs. */
+  let asking = 0;
+  /** Ends, without an error, with the last word to the leader about what is free. */
+  let givingBack = Promise.resolve();
+
+  const release = async () => {
+    if (held.size === 0) return;
+    const lookedMs = performance.now();
+    const used = await usesOf(options.engineSocket);
+    resolvConfs.sweep(({ attachmentId, path }) => {
+      const { coming = 0, changedMs = 0 } = lives.get(attachmentId) ?? {};
+      return used.has(path) || coming > 0 || changedMs > lookedMs;
+    });
+    const isFree = ({ id, use }: { id: string; use: string }) => {
+      const life = lifeOf(id);
+      if (used.has(use)) life.isMade = true;
+      // What came after the engine was asked is not in its answer.
+      if (used.has(use) || life.changedMs > lookedMs || (life.isShared && asking > 0)) return false;
+      const isGone = life.isMade && life.coming === 0;
+      return isGone || lookedMs - life.changedMs >= graceMs;
+    };
+    const free = [...held.values()].filter(isFree).slice(0, DETACH_MAX);
+    if (free.length === 0) return;
+    const told = options.ask("detach", { ids: free.map(({ id }) => id) }, RPC_TIMEOUT_MS);
+    givingBack = told.then(
+      () => {},
+      () => {},
+    );
+    await told;
+    log.info({ addresses: free.map(({ use }) => use) }, "Addresses given back");
+  };
+  const notYet = (error: unknown) => {
+    if (!(error instanceof ClusterError)) throw error;
+    log.debug({ err: error.message }, "Addresses not given back yet");
+  };
+  let isReleasing = false;
+  const check = () => {
+    if (isReleasing) return;
+    isReleasing = true;
+    release()
+      .catch(notYet)
+      .finally(() => {
+        isReleasing = false;
+      });
+  };
+  const timer = setInterval(check, options.checkPeriodMs ?? CHECK_PERIOD_MS);
+  timer.unref();
+  let soon: Timer | undefined;
+  const checkSoon = () => {
+    if (held.size === 0) return;
+    soon ??= setTimeout(() => {
+      soon = undefined;
+      check();
+    }, GONE_DELAY_MS);
+  };
+
+  const askForAddress: Attachments["attach"] = async (request) => {
+    const deadlineMs = performance.now() + RELEASE_WAIT_MS;
+    for (;;) {
+      try {
+        return await options.ask("attach", request, RPC_TIMEOUT_MS);
+      } catch (error) {
+        const isTaken = error instanceof ClusterError && error.code === "failed-precondition";
+        if (!isTaken || request.address === undefined || performance.now() > deadlineMs)
+          throw error;
+      }
+      check();
+      await Bun.sleep(RELEASE_POLL_MS);
+    }
+  };
+
+  return {
+    attach: async (request) => {
+      asking += 1;
+      try {
+        // One that is shared would be given to this container, and taken back with the last one's end.
+        await givingBack;
+        const given = await askForAddress(request);
+        const life = lifeOf(given.id);
+        life.isShared = given.address === "";
+        life.coming += 1;
+        life.changedMs = performance.now();
+        return given;
+      } finally {
+        asking -= 1;
+      }
+    },
+    settle: (id, isMade) => {
+      const life = lifeOf(id);
+      life.coming = Math.max(0, life.coming - 1);
+      life.changedMs = performance.now();
+      if (!isMade) resolvConfs.remove(id);
+      if (isMade || life.isShared) {
+        life.isMade = true;
+        if (!isMade) checkSoon();
+      } else options.ask("detach", { ids: [id] }, RPC_TIMEOUT_MS).catch(notYet);
+    },
+    containerGone: checkSoon,
+    take: ({ type, put, removed }) => {
+      if (type === "complete") held.clear();
+      for (const key of removed) {
+        lives.delete(held.get(key)?.id ?? "");
+        held.delete(key);
+      }
+      for (const { key, kind, body } of put) {
+        if (kind !== "endpoint" || body.serviceId !== "" || body.nodeId !== options.nodeId())
+          continue;
+        const use = body.addresses[0]?.address ?? body.localNetworkId ?? "";
+        held.set(key, { id: body.taskId, use });
+        if (body.localNetworkId !== undefined) lifeOf(body.taskId).isShared = true;
+        else lifeOf(body.taskId);
+      }
+      if (type !== "complete") return;
+      const ids = new Set([...held.values()].map(({ id }) => id));
+      for (const [id, { coming }] of lives) if (!ids.has(id) && coming === 0) lives.delete(id);
+      // After a restart: which of them have their containers?
+      checkSoon();
+    },
+    stop: () => {
+      clearInterval(timer);
+      clearTimeout(soon);
+    },
+  };
+}
+
+/** What this process knows of an attachment's containers. */
+type Life = {
+  /** On a network of a local driver: it stands for all containers of users there. */
+  isShared: boolean;
+  /** Containers that are being created with it. */
+  coming: number;
+  /** A container was there: when none is any more it is gone, not still to come. */
+  isMade: boolean;
+  /** When this process last heard of a container that comes. */
+  changedMs: number;
+};
+
+type EngineContainer = {
+  Mounts?: { Source?: string }[];
+  Labels?: Record<string, string>;
+  NetworkSettings?: {
+    Networks?: Record<
+      string,
+      { NetworkID?: string; IPAddress?: string; IPAMConfig?: { IPv4Address?: string } | null }
+    >;
+  };
+};
+type EngineNetwork = { Id: string; Name: string; Labels?: Record<string, string> | null };
+
+/** Addresses of containers, what they have mounted, and ids of the cluster's networks that users' containers are on. */
+async function usesOf(engineSocket: string): Promise<Set<string>> {
+  const containers = await list<EngineContainer>(engineSocket, "/containers/json?all=1");
+  const networks = await list<EngineNetwork>(engineSocket, "/networks");
+  const uses = new Set<string>();
+  const clusterIds = new Map<string, string>();
+  for (const { Id, Name, Labels } of networks) {
+    const clusterId = Labels?.[NETWORK_ID_LABEL];
+    // A container that has not been started is on a network by name only.
+    if (clusterId !== undefined) clusterIds.set(Id, clusterId).set(Name, clusterId);
+  }
+  for (const { Labels, Mounts, NetworkSettings } of containers) {
+    for (const { Source } of Mounts ?? []) uses.add(Source ?? "");
+    for (const [name, leg] of Object.entries(NetworkSettings?.Networks ?? {})) {
+      uses.add(leg.IPAddress ?? "").add(leg.IPAMConfig?.IPv4Address ?? "");
+      const clusterId = clusterIds.get(leg.NetworkID ?? "") ?? clusterIds.get(name);
+      if (clusterId !== undefined && Labels?.[TASK_ID_LABEL] === undefined) uses.add(clusterId);
+    }
+  }
+  return uses;
+}
+
+async function list<T>(engineSocket: string, path: string): Promise<T[]> {
+  try {
+    const answer = await fetch(`http://engine${await apiPrefix(engineSocket)}${path}`, {
+      unix: engineSocket,
+      signal: AbortSignal.timeout(ENGINE_TIMEOUT_MS),
+    });
+    if (!answer.ok) throw new Error(`status ${answer.status}`);
+    // The engine's own answer.
+    return (await answer.json()) as T[];
+  } catch (cause) {
+    throw new ClusterError("unavailable", `The engine does not answer ${path}`, { cause });
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * Compose files are read in a thread of their own: one of a megabyte takes seconds, in which a manager's main
+ * thread would hear no other node, and be taken for dead. The thread begins with the first file and ends when there
+ * was none for a while. Files are read one after the other; one that takes too long ends the thread with it.
+ */
+import type { Worker } from "node:worker_threads";
+import { ClusterError } from "../../../core/errors.ts";
+import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
+import { type WorkerClient, workerClient } from "../../host/worker-client.ts";
+
+/** How long reading may take: twenty times what the largest file takes that is allowed. */
+const DEADLINE_MS = 60_000;
+const IDLE_MS = 60_000;
+/** How many requests may wait for the one that is being read. */
+const WAITING_MAX = 20;
+
+export type ComposeThread = {
+  /** As composeToModel. @throws {ClusterError} its own; busy; deadline. */
+  read(input: ComposeInput): Promise<ComposeResult>;
+  close(): Promise<void>;
+};
+
+type Thread = { worker: Worker; client: WorkerClient<ComposeInput, ComposeResult, never> };
+
+export function createComposeThread(
+  spawn: () => Worker,
+  { deadlineMs = DEADLINE_MS, idleMs = IDLE_MS }: { deadlineMs?: number; idleMs?: number } = {},
+): ComposeThread {
+  let thread: Thread | undefined;
+  let last: Promise<unknown> = Promise.resolve();
+  let count = 0;
+  let idleTimer: Timer | undefined;
+
+  const end = async () => {
+    const ended = thread;
+    thread = undefined;
+    await ended?.worker.terminate();
+  };
+  const begin = (): Thread => {
+    const worker = spawn();
+    const begun: Thread = { worker, client: workerClient(worker, "compose") };
+    begun.client.onExit(() => {
+      if (thread === begun) thread = undefined;
+    });
+    return begun;
+  };
+  const readNow = async (input: ComposeInput): Promise<ComposeResult> => {
+    thread ??= begin();
+    try {
+      return await thread.client.request(input, { timeoutMs: deadlineMs });
+    } catch (error) {
+      if (!(error instanceof ClusterError) || error.code !== "deadline") throw error;
+      await end();
+      throw new ClusterError(
+        "invalid-argument",
+        `Cannot read the compose files: it takes more than ${deadlineMs / 1_000} s; split the stack, or write long lists shorter`,
+      );
+    }
+  };
+
+  return {
+    read: async (input) => {
+      if (count > WAITING_MAX) {
+        const message = `Cannot read the compose files now: ${count} other stacks are being read; try again later`;
+        throw new ClusterError("busy", message, { retry: "later" });
+      }
+      clearTimeout(idleTimer);
+      count += 1;
+      const read = last.then(() => readNow(input));
+      last = read.catch(() => undefined);
+      try {
+        return await read;
+      } finally {
+        count -= 1;
+        if (count === 0) idleTimer = setTimeout(() => void end(), idleMs).unref();
+      }
+    },
+    close: async () => {
+      clearTimeout(idleTimer);
+      await end();
+    },
+  };
+}

@@ -1,0 +1,221 @@
+/**
+ * Finds the plain containers on overlay networks that the DNS thread must know about (net/dns/plain-containers.ts).
+ *
+ * A container that is created on an overlay network normally gets the network's gateway as its DNS server, and needs
+ * nothing from here. That setting cannot be changed later and excludes servers of the user's, so all other containers
+ * have their resolv.conf redirected.
+ */
+import { join } from "node:path";
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import { parseIpv4 } from "../../../core/ipv4.ts";
+import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
+import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { type Engine, inspectIfPresent } from "../../host/engine.ts";
+import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host/engine-labels.ts";
+import type { Logger } from "../../host/logger.ts";
+import { checkShape } from "../../host/shape.ts";
+
+/** Covers changes made directly at the engine's socket or to its settings, and an engine that was down. */
+const REFRESH_PERIOD_MS = 20_000;
+
+const labels = z.record(z.string(), z.string()).nullish();
+const networksSchema = z.array(
+  z.looseObject({
+    Name: z.string(),
+    Internal: z.boolean().nullish(),
+    Labels: labels,
+    IPAM: z
+      .looseObject({ Config: z.array(z.looseObject({ Gateway: z.string().nullish() })).nullish() })
+      .nullish(),
+  }),
+);
+const legsSchema = z
+  .looseObject({
+    Networks: z
+      .record(
+        z.string(),
+        z.looseObject({
+          IPAMConfig: z.looseObject({ IPv4Address: z.string().nullish() }).nullish(),
+          Aliases: z.array(z.string()).nullish(),
+        }),
+      )
+      .nullish(),
+  })
+  .nullish();
+const listSchema = z.array(
+  z.looseObject({
+    Id: z.string(),
+    Names: z.array(z.string()).nullish(),
+    Labels: labels,
+    NetworkSettings: legsSchema,
+  }),
+);
+const detailsSchema = z.looseObject({
+  HostConfig: z.looseObject({ Dns: z.array(z.string()).nullish() }),
+  NetworkSettings: legsSchema,
+});
+const infoSchema = z.looseObject({ DockerRootDir: z.string() });
+type Listed = z.infer<typeof listSchema>[number];
+type Details = z.infer<typeof detailsSchema>;
+
+export type ContainerDns = {
+  /**
+   * Reads the engine's containers and updates the DNS thread. Never rejects: a failure is logged, and the next refresh
+   * repairs it. `isAttached`: a container on an overlay network may have joined or left a network.
+   */
+  refresh(isAttached?: boolean): Promise<void>;
+  stop(): void;
+};
+
+export function startContainerDns(options: {
+  engine: Engine;
+  /** Hands the list to the DNS thread, and resolves to its problems. */
+  publish(containers: PlainContainer[]): Promise<string[]>;
+  log: Logger;
+}): ContainerDns {
+  const { log } = options;
+  const find = createFinder(options.engine);
+  let known: PlainContainer[] | undefined;
+  let reported = new Set<string>();
+  let isStopped = false;
+  let mustList = true;
+
+  const run = async () => {
+    try {
+      // Most nodes have no such container, and then only an attachment can make one.
+      const isListed = mustList || known?.length !== 0;
+      mustList = false;
+      const containers = isListed ? await find() : [];
+      if (isStopped) return;
+      const problems = await options.publish(containers);
+      known = containers;
+      for (const problem of problems.filter((one) => !reported.has(one))) {
+        log.warn({ err: problem }, "A container may not resolve names of its overlay networks");
+      }
+      reported = new Set(problems);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      known = undefined;
+      log.debug({ err: error.message }, "Failed to list the containers on overlay networks");
+    }
+  };
+
+  // One run at a time, and one more for all calls that arrive during it.
+  let running = Promise.resolve();
+  let queued: Promise<void> | undefined;
+  const refresh = (isAttached = true) => {
+    if (isStopped) return Promise.resolve();
+    mustList ||= isAttached;
+    queued ??= running.then(() => {
+      queued = undefined;
+      return run();
+    });
+    running = queued;
+    return queued;
+  };
+  const timer = setInterval(() => void refresh(false), REFRESH_PERIOD_MS);
+  timer.unref();
+  void refresh();
+  return {
+    refresh,
+    stop: () => {
+      isStopped = true;
+      clearInterval(timer);
+    },
+  };
+}
+
+function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
+  /** Inspections, which stay valid while a container keeps its name and networks. */
+  let inspected = new Map<string, Details>();
+
+  return async () => {
+    const networks = checkShape(await engine.getJson("/networks"), networksSchema);
+    const gateways = overlayGateways(networks);
+    if (gateways.size === 0) return [];
+    const all = checkShape(await engine.getJson("/containers/json?all=1"), listSchema);
+    const used = new Map<string, Details>();
+    const inspect = async (container: Listed): Promise<Details | undefined> => {
+      const key = JSON.stringify([container.Id, container.Names, networksOf(container)]);
+      const details =
+        used.get(key) ??
+        inspected.get(key) ??
+        (await inspectIfPresent(engine, container.Id, detailsSchema));
+      if (!details) return undefined;
+      used.set(key, details);
+      return details;
+    };
+    const namesOn = new Map<string, string[]>();
+    const localNamesOn = async (network: string) => {
+      const names = namesOn.get(network) ?? [];
+      if (namesOn.has(network)) return names;
+      for (const other of all.filter((one) => networksOf(one).includes(network))) {
+        const aliases = (await inspect(other))?.NetworkSettings?.Networks?.[network]?.Aliases ?? [];
+        const own = (other.Names ?? []).map((name) => name.slice(1));
+        names.push(...[...own, ...aliases].map((name) => name.toLowerCase()));
+      }
+      namesOn.set(network, names);
+      return names;
+    };
+
+    const outside = new Set(
+      networks.flatMap(({ Name, Internal }) => (Internal || gateways.has(Name) ? [] : [Name])),
+    );
+    let rootDir: string | undefined;
+    const found: PlainContainer[] = [];
+    for (const container of all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined)) {
+      const overlays = networksOf(container).filter((name) => gateways.has(name));
+      const details = overlays.length === 0 ? undefined : await inspect(container);
+      const ownGateways = overlays.flatMap((name) => gateways.get(name) ?? []);
+      const [gateway] = ownGateways;
+      if (!details || gateway === undefined) continue;
+      const id = container.Id;
+      const addresses = overlays.flatMap(
+        (name) => container.NetworkSettings?.Networks?.[name]?.IPAMConfig?.IPv4Address || [],
+      );
+      const hasOutsideNetwork = networksOf(container).some((name) => outside.has(name));
+      const [upstream = ""] = details.HostConfig.Dns ?? [];
+      if (ownGateways.includes(upstream)) {
+        if (addresses.length > 1 || hasOutsideNetwork)
+          found.push({ id, addresses, hasOutsideNetwork });
+        continue;
+      }
+      // The engine resolves no names on its default bridge.
+      const locals = networksOf(container).filter(
+        (name) => !gateways.has(name) && name !== "bridge",
+      );
+      const localNames: string[] = [];
+      for (const network of locals) localNames.push(...(await localNamesOn(network)));
+      // The engine reports the path only after the container's first start.
+      rootDir ??= checkShape(await engine.getJson("/info"), infoSchema).DockerRootDir;
+      const redirect = {
+        resolvConfPath: join(rootDir, "containers", id, "resolv.conf"),
+        gateway,
+        localNames: [...new Set(localNames)].toSorted(),
+        isEngineUpstreamGone: container.Labels?.[DNS_GATEWAY_LABEL] === upstream,
+      };
+      found.push({ id, addresses, hasOutsideNetwork, redirect });
+    }
+    inspected = used;
+    return found;
+  };
+}
+
+function networksOf(container: Listed): string[] {
+  return Object.keys(container.NetworkSettings?.Networks ?? {}).toSorted();
+}
+
+/** The IPv4 gateway of each overlay network that has a bridge on this node, by network name. */
+function overlayGateways(networks: z.infer<typeof networksSchema>): Map<string, string> {
+  const gateways = new Map<string, string>();
+  for (const { Name, Labels, IPAM } of networks) {
+    const isOverlay =
+      Labels?.[NETWORK_ID_LABEL] !== undefined && Labels[LOCAL_CONFIG_LABEL] === undefined;
+    const gateway = IPAM?.Config?.map(({ Gateway }) => Gateway ?? "").find(
+      (address) => parseIpv4(address) !== undefined,
+    );
+    if (isOverlay && gateway !== undefined) gateways.set(Name, gateway);
+  }
+  return gateways;
+}

@@ -1,0 +1,109 @@
+/**
+ * The hosts of this node's site (SITE_LABEL), and images by way of them (agent/images/DESIGN.md). What does that is
+ * loaded with the first neighbour: most hosts have none.
+ */
+import { rm } from "node:fs/promises";
+import type { AssignmentsMessage, Peer } from "../../../core/dispatcher/assignment.ts";
+import type { NodeId } from "../../../core/ids.ts";
+import { reasonOf } from "../../../core/errors.ts";
+import { crash } from "../../../core/threads/crash.ts";
+import type { SiteImages, SiteImagesPorts } from "../../images/site-images.ts";
+import type { ReconcilerInput, ReconcilerOutput } from "../../reconciler/protocol.ts";
+
+export type Site = {
+  /** This node and all nodes, as they were known when the agent ended last. */
+  start(nodeId: NodeId | undefined, peers: Iterable<Peer>): void;
+  assign(message: Pick<AssignmentsMessage, "type" | "put" | "removed">): void;
+  take(
+    output: Extract<ReconcilerOutput, { type: "image-wanted" } | { type: "image-pulled" }>,
+  ): void;
+  end(): Promise<void>;
+};
+
+export function createSite(ports: SiteImagesPorts & { tell(input: ReconcilerInput): void }): Site {
+  /** Of all sites, by their assignments' keys. */
+  const peers = new Map<string, Peer>();
+  let ownId: NodeId | undefined;
+  let images: Promise<SiteImages> | undefined;
+  const releases = new Map<number, () => Promise<void>>();
+
+  const load = async () => {
+    const { createSiteImages } = await import("../../images/site-images.ts");
+    return createSiteImages(ports);
+  };
+  const end = async () => {
+    const ended = images;
+    images = undefined;
+    await (await ended)?.end();
+  };
+  /** Nobody asks here for what is left. */
+  const clear = async () => {
+    await end();
+    if (images) return;
+    await rm(ports.dir, { recursive: true, force: true }).catch((error: unknown) => {
+      ports.log.warn({ err: reasonOf(error) }, "Layers of a former site could not be removed");
+    });
+  };
+  const look = () => {
+    const self = [...peers.values()].find((peer) => peer.nodeId === ownId);
+    const others = [...peers.values()].filter((peer) => peer !== self && peer.site === self?.site);
+    const hasOthers = self !== undefined && others.length > 0;
+    if (hasOthers || images) ports.tell({ type: "site", hasOthers });
+    if (hasOthers) {
+      images ??= load();
+      images.then((loaded) => loaded.site(self, others)).catch(crash);
+    } else clear().catch(crash);
+  };
+
+  const seed = async ({
+    id,
+    reference,
+    auth,
+  }: {
+    id: number;
+    reference: string;
+    auth?: string;
+  }) => {
+    const wish = { reference, ...(auth ? { auth } : {}) };
+    const loaded = await images;
+    const seeded = await loaded?.seed(wish, () => ports.tell({ type: "image-answered", id }));
+    if (seeded) releases.set(id, seeded.release);
+    ports.tell({ type: "image-seeded", id });
+  };
+
+  return {
+    start: (nodeId, known) => {
+      ownId = nodeId;
+      for (const peer of known) if (peer.site) peers.set(`peer/${peer.nodeId}`, peer);
+      look();
+    },
+    assign: ({ type, put, removed }) => {
+      const isComplete = type === "complete";
+      let isChanged = isComplete && peers.size > 0;
+      if (isComplete) peers.clear();
+      for (const item of put) {
+        if (item.kind === "settings" && ownId !== item.body.nodeId) {
+          ownId = item.body.nodeId;
+          isChanged ||= peers.size > 0;
+        }
+        if (item.kind !== "peer") continue;
+        isChanged = peers.delete(item.key) || isChanged;
+        if (!item.body.site) continue;
+        peers.set(item.key, item.body);
+        isChanged = true;
+      }
+      for (const key of removed) isChanged = peers.delete(key) || isChanged;
+      if (isChanged) look();
+    },
+    take: (output) => {
+      if (output.type === "image-wanted") {
+        seed(output).catch(crash);
+        return;
+      }
+      const release = releases.get(output.id);
+      releases.delete(output.id);
+      release?.().catch(crash);
+    },
+    end,
+  };
+}

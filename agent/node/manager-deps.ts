@@ -1,0 +1,106 @@
+/**
+ * The ports of a manager's life (lifecycle/context.ts) on a real host: its threads, the port on which it is heard, and
+ * what works beside it.
+ */
+import { join } from "node:path";
+import { startRpcServer } from "../../net/rpc/server.ts";
+import { createAskDoctor } from "../doctor/ask.ts";
+import { DEFAULT_RPC_PORT, parseHostPort } from "../host/address.ts";
+import { ballastPathOf } from "../manager/disk-space.ts";
+import { watchManagerDisk } from "../manager/manager-disk.ts";
+import { type ManagerRpc, managerRpc } from "../manager/manager-handlers.ts";
+import { type Manager, startManager } from "../manager/manager.ts";
+import { explainTakenPort } from "../manager/taken-port.ts";
+import type { SignCertificate } from "../sealing/certificate-signer.ts";
+import { loadStorageKey } from "../sealing/storage-key.ts";
+import { startBeside } from "./manager-services.ts";
+import { textOf } from "./host-deps.ts";
+import type { LifePorts, ThreadsOptions } from "./lifecycle/context.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import type { Member } from "./lifecycle/state.ts";
+
+export type ManagerPorts = Pick<LifePorts, "startThreads" | "serve" | "startBeside" | "listen">;
+
+export function createManagerPorts(host: NodeHost, sign: SignCertificate): ManagerPorts {
+  const { options, vault, doctor } = host;
+  const { log, random } = options;
+  return {
+    startThreads: (member, ports) => startThreads(host, member, ports),
+    serve: (_life, member, manager) => {
+      const { formation } = options;
+      const { nodeId } = member.identity;
+      const rpc: ManagerRpc = managerRpc({
+        manager,
+        nodeId,
+        log: log.child({ component: "rpc" }),
+        random,
+        vault,
+        sign,
+        ...(formation ? { form: formation.answer } : {}),
+        netDoctor: (ref) => {
+          const parts = { manager, rpc, pool: member.pool };
+          return createAskDoctor({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
+        },
+      });
+      return rpc;
+    },
+    startBeside: (life, member, parts) => startBeside(life, host, member, parts),
+    listen: async ({ identity, tls }, ports) => {
+      const { host: address, port } = parseHostPort(
+        identity.listenAddr,
+        "ListenAddr",
+        DEFAULT_RPC_PORT,
+      );
+      try {
+        return await startRpcServer({
+          ...ports,
+          host: address,
+          port,
+          tls,
+          clusterId: identity.clusterId,
+          onError: (where, error) => log.warn({ where, err: textOf(error) }, "RPC"),
+        });
+      } catch (error) {
+        throw await explainTakenPort(error, options.engineSocket);
+      }
+    },
+  };
+}
+
+async function startThreads(host: NodeHost, member: Member, ports: ThreadsOptions) {
+  const { options, dataDir, lock, reseal } = host;
+  const { log } = options;
+  lock.settle(() => reseal(member.tls));
+  let manager: Manager | undefined;
+  // Before the threads: they may find the disk full as they begin.
+  const disk = watchManagerDisk({ dataDir, manager: () => manager, log });
+  try {
+    manager = await startManager(
+      {
+        ...ports,
+        dataDir,
+        storageKey: loadStorageKey(dataDir, lock.files),
+        log: log.child({ component: "manager" }),
+        tls: member.tls,
+        onDiskFull: disk.writerWaits,
+        ballastPath: ballastPathOf(join(dataDir, "raft")),
+        onCrash: (name, code, error) =>
+          options.fatal(`The ${name} worker ended unasked`, { code, err: error?.stack }),
+      },
+      options.spawn,
+    );
+  } catch (error) {
+    disk.stop();
+    throw error;
+  }
+  const started = manager;
+  started.useDisk(disk.space());
+  return {
+    manager: started,
+    disk,
+    stop: async () => {
+      disk.stop();
+      await started.stop();
+    },
+  };
+}

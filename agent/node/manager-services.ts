@@ -1,0 +1,135 @@
+/** What works beside a manager on a real host: its lock, its keys, the check of its state, and what the API hears. */
+import { join } from "node:path";
+import { askAllConnections } from "../doctor/connections.ts";
+import { keepJournal } from "../event-log/event-log.ts";
+import { createLogRelay } from "../logs/relay.ts";
+import { startLevelKeeper } from "../manager/level-controller.ts";
+import type { ManagerRpc } from "../manager/manager-handlers.ts";
+import type { Manager } from "../manager/manager.ts";
+import { startMeshKeys } from "../manager/mesh-keys.ts";
+import { startStateCheck } from "../manager/state-check.ts";
+import { createAskUse } from "../usage/ask-all.ts";
+import { keepLock } from "../sealing/lock.ts";
+import { loadStorageKey } from "../sealing/storage-key.ts";
+import type { Life } from "./lifecycle/context.ts";
+import { managerStatus, statusOf } from "./lifecycle/manager-status.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import { rebuildState } from "./lifecycle/rebuilding.ts";
+import type { Beside, Member } from "./lifecycle/state.ts";
+
+/** How long another manager may take to give its digest: it may have to apply much before. */
+const DIGEST_TIMEOUT_MS = 15_000;
+
+export function startBeside(
+  life: Life,
+  host: NodeHost,
+  member: Member,
+  { manager, rpc }: { manager: Manager; rpc: ManagerRpc },
+): Beside {
+  const { log, random, exclusive } = life;
+  const { vault, lock, clusterEvents, specVersions, taskListeners, changeListeners } = host;
+  const check = startStateCheck({
+    manager,
+    nodeId: member.identity.nodeId,
+    random,
+    ask: ({ nodeId, addr }, method, params) =>
+      member.pool.request(nodeId, addr, method, params, { timeoutMs: DIGEST_TIMEOUT_MS }),
+    onDiffers: (index) => rebuildState(life, member, index),
+    log: log.child({ component: "state-check" }),
+  });
+  const lockKeeper = keepLock({
+    lock,
+    vault,
+    manager,
+    reseal: () => host.reseal(member.tls),
+    exclusive,
+    log: log.child({ component: "lock" }),
+  });
+  const meshKeys = startMeshKeys({
+    manager,
+    vault,
+    random,
+    log: log.child({ component: "mesh-keys" }),
+  });
+  const level = startLevelKeeper({ manager, log: log.child({ component: "level" }) });
+  const journal = keepJournal({
+    dir: join(host.dataDir, "state"),
+    storageKey: loadStorageKey(host.dataDir, lock.files),
+    events: clusterEvents,
+    nowMs: host.clock.nowMs,
+  });
+  const tasksChanged = () => {
+    for (const listener of taskListeners) listener();
+  };
+  const nodeIds = () => manager.readLocal((view) => view.nodes().map(({ id }) => id));
+  const use = createAskUse({
+    nodeIds,
+    selfId: member.identity.nodeId,
+    sessionOf: rpc.sessionOf,
+    own: member.local.use,
+    steadyMs: () => performance.now(),
+  });
+  const connections = () =>
+    askAllConnections({
+      nodeIds: nodeIds(),
+      selfId: member.identity.nodeId,
+      own: host.countConnections,
+      sessionOf: rpc.sessionOf,
+    });
+  return {
+    connections,
+    use,
+    handlers: {
+      ...check.handlers,
+      "net-connections": async (_params, connection) => {
+        rpc.admitManager(connection);
+        return { nodes: await connections() };
+      },
+      use: async (wish, connection) => {
+        rpc.admitManager(connection);
+        return { nodes: await use(wish) };
+      },
+      "manager-status": async (_params, connection) => {
+        rpc.admitManager(connection);
+        return managerStatus(host, statusOf(life, host));
+      },
+    },
+    logs: createLogRelay({
+      sessionOf: rpc.sessionOf,
+      isLeader: () => manager.status().isLeader,
+      admit: rpc.admitManager,
+    }),
+    seed: () => {
+      manager.readLocal((view) => {
+        clusterEvents.seed(view);
+        specVersions.seed(view);
+      });
+      for (const listener of changeListeners) listener();
+    },
+    take: (output) => {
+      meshKeys.take(output);
+      check.take(output);
+      if (output.type !== "applied") return;
+      clusterEvents.take(output.changes);
+      journal.take(output.changes);
+      for (const listener of changeListeners) listener(output.changes);
+      specVersions.take(output.changes);
+      if (output.changes.some(({ table }) => table === "task" || table === "service"))
+        tasksChanged();
+    },
+    clusterChanged: () => {
+      lockKeeper.wake();
+      vault.follow(manager.readLocal((view) => view.cluster()?.dataKeys));
+    },
+    statusChanged: clusterEvents.takeStatus,
+    journal,
+    stop: async () => {
+      for (const part of [level, check, meshKeys, lockKeeper]) part.stop();
+      clusterEvents.clear();
+      specVersions.clear();
+      tasksChanged();
+      for (const listener of changeListeners) listener();
+      await journal.close();
+    },
+  };
+}

@@ -1,0 +1,77 @@
+/** The heartbeats of one session: by them the leader knows that this node lives, and the node that its leader does. */
+import { ClusterError } from "../../../core/errors.ts";
+import {
+  HEARTBEAT_MISSED_MAX,
+  HEARTBEAT_PERIOD_MS_MAX,
+  HEARTBEAT_PERIOD_MS_MIN,
+} from "../../../core/objects/cluster.ts";
+import { crash } from "../../../core/threads/crash.ts";
+import type { RpcMethods } from "../../../net/rpc/methods.ts";
+import type { RpcConnection } from "../../../net/rpc/peer.ts";
+import { tickOfSession } from "../../../net/rpc/keepalive.ts";
+
+/** How many heartbeats may stay unanswered: half of the leader's limit, to leave time to find another leader. */
+const HEARTBEAT_UNANSWERED_MAX = HEARTBEAT_MISSED_MAX / 2;
+/** Whose heartbeats are far apart need not wait as long to see that the line is cut. */
+const HEARTBEAT_ANSWER_MS_MAX = 10_000;
+/** And has no time to wait once there is something to say: others are to know of it. */
+const PROBE_ANSWER_MS = 5_000;
+
+export type Heartbeats = {
+  /** Sends one each period from now on, whether or not the last is answered yet. */
+  every(periodMs: number): void;
+  /** Finds out now whether the leader is there, where the next heartbeat would be long in coming. */
+  probe(): void;
+  stop(): void;
+};
+
+/** `isQuiet`: both ends say nothing between heartbeats that are far apart. */
+export function createHeartbeats(options: {
+  connection: RpcConnection;
+  sessionId: string;
+  isQuiet: boolean;
+  onAnswer(answer: RpcMethods["heartbeat"]["result"]): void;
+  onFailure(error: ClusterError): void;
+}): Heartbeats {
+  const { connection, sessionId } = options;
+  let timer: Timer | undefined;
+  let periodMs = 0;
+  let isProbing = false;
+  let isStopped = false;
+
+  const send = async (answerMs: number) => {
+    try {
+      const timeoutMs = Math.min(periodMs * HEARTBEAT_UNANSWERED_MAX, answerMs);
+      options.onAnswer(await connection.request("heartbeat", { sessionId }, { timeoutMs }));
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      options.onFailure(error);
+    }
+  };
+
+  return {
+    every: (wantedMs) => {
+      const next = Math.min(Math.max(wantedMs, HEARTBEAT_PERIOD_MS_MIN), HEARTBEAT_PERIOD_MS_MAX);
+      if (next === periodMs || isStopped) return;
+      periodMs = next;
+      if (options.isQuiet) connection.setTick(tickOfSession(next));
+      clearInterval(timer);
+      timer = setInterval(() => {
+        send(HEARTBEAT_ANSWER_MS_MAX).catch(crash);
+      }, next);
+    },
+    probe: () => {
+      if (isStopped || isProbing || periodMs <= PROBE_ANSWER_MS) return;
+      isProbing = true;
+      send(PROBE_ANSWER_MS)
+        .finally(() => {
+          isProbing = false;
+        })
+        .catch(crash);
+    },
+    stop: () => {
+      isStopped = true;
+      clearInterval(timer);
+    },
+  };
+}

@@ -1,0 +1,137 @@
+/**
+ * One look at the engine: its containers and networks, plugins as what stands for their tasks' containers, and what the
+ * steps that have ended meanwhile have done.
+ */
+import type { UnixMs } from "../../core/ids.ts";
+import { taskName } from "../../core/objects/task.ts";
+import type { EngineLink } from "./engine-link.ts";
+import type { ExecutePorts } from "./execute.ts";
+import type { NetworkChanges } from "./network-changes.ts";
+import type { Observation, Observer } from "./observe.ts";
+import type { Observed } from "./observed.ts";
+import {
+  type EnginePlugin,
+  hasNoPlugins,
+  ownPlugins,
+  pluginContainers,
+  pluginName,
+  takenOverPlugins,
+} from "./plugins.ts";
+import { createPortWatch } from "./port-watch.ts";
+import type { EndedStep, StepRunner } from "./step-runner.ts";
+import type { TaskRecords } from "./task-records.ts";
+import type { EngineStep } from "./task-step.ts";
+import type { WantedSet } from "./desired-set.ts";
+
+/** How often everything is inspected anew: an event may have been missed. */
+export const RESYNC_PERIOD_MS = 10_000;
+
+export type Look = {
+  /**
+   * Looks anew; the steps that have ended are over then. Gives whose containers the engine does not tell of, and when to
+   * look at the latest. @throws {ClusterError} when it cannot be observed: nothing has changed then.
+   */
+  anew(
+    clusterId: string,
+  ): Promise<{ unansweredTaskIds: ReadonlySet<string>; wakeAtMs: UnixMs | undefined }>;
+  /** What was seen last. */
+  seen(): Observed;
+  /** The plugin that the step is about; before one is installed it is written down as ours. */
+  pluginOf(step: EngineStep): { name: string; isOwn: boolean } | undefined;
+};
+
+export function createLook(options: {
+  ports: Pick<ExecutePorts, "plugins"> & {
+    readOpenPorts(pid: number): string[] | undefined;
+    nowMs(): UnixMs;
+  };
+  set: WantedSet;
+  engine: EngineLink;
+  observer: Observer;
+  steps: StepRunner;
+  records: TaskRecords;
+  networks: NetworkChanges;
+}): Look {
+  const { ports, set, engine, observer, steps, records, networks } = options;
+  const portWatch = createPortWatch(ports.readOpenPorts);
+  let resyncedAtMs = 0;
+  let last: Observed = { containers: new Map(), networks: new Map() };
+  let plugins: EnginePlugin[] = [];
+
+  const markEnded = ({ step }: EndedStep) => {
+    if ("containerId" in step) {
+      observer.markStale(step.containerId, step.taskId);
+      return;
+    }
+    // A preparation: it may have made the container, under the task's name, and networks.
+    const task = set.now().tasks.get(step.taskId);
+    const made = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
+    if (made) observer.markStale(made, step.taskId);
+    observer.markNetworksStale();
+  };
+  const observe = async (clusterId: string, ended: EndedStep[]) => {
+    const nowMs = ports.nowMs();
+    if (await engine.ready()) networks.tellAgain();
+    if (nowMs - resyncedAtMs >= RESYNC_PERIOD_MS || nowMs < resyncedAtMs) {
+      observer.markAllStale();
+      resyncedAtMs = nowMs;
+    }
+    for (const one of ended) markEnded(one);
+    const endedIds = new Set(ended.map(({ taskId }) => taskId));
+    const found = await observer.observe(clusterId, steps.busyTaskIds().difference(endedIds));
+    const hasNone = !ports.plugins || hasNoPlugins(set.now().tasks, records.all);
+    plugins = hasNone ? [] : ((await ports.plugins?.list()) ?? []);
+    return found;
+  };
+  const noteEnded = (ended: EndedStep) => {
+    const { taskId, outcome } = ended;
+    const isKnown = set.now().tasks.has(taskId) || last.containers.has(taskId);
+    steps.observed(ended, isKnown);
+    const record = records.all.get(taskId);
+    if (!isKnown || !record || outcome.type !== "done" || outcome.warning === undefined) return;
+    records.put(taskId, { ...record, warning: outcome.warning });
+  };
+  const withPlugins = (containers: Observed["containers"]) => {
+    const { tasks } = set.now();
+    for (const [taskId, record] of takenOverPlugins(plugins, tasks, records.all)) {
+      records.put(taskId, record);
+    }
+    const asContainers = pluginContainers(plugins, tasks, records.all);
+    return asContainers.size > 0 ? new Map([...containers, ...asContainers]) : containers;
+  };
+
+  return {
+    anew: async (clusterId) => {
+      const ended = steps.takeEnded();
+      let found: Observation;
+      try {
+        found = await observe(clusterId, ended);
+      } catch (error) {
+        steps.giveBack(ended);
+        throw error;
+      }
+      for (const one of ended) noteEnded(one);
+      networks.observed(found, last);
+      // One may have been in the way of another's name or subnet.
+      const isGone = (id: string) => !found.networks.has(id);
+      if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
+      const containers = withPlugins(found.containers);
+      const looked = portWatch.look(containers, set.now().tasks, records.all, ports.nowMs());
+      last = { networks: found.networks, containers: looked.containers };
+      return { unansweredTaskIds: found.unansweredTaskIds, wakeAtMs: looked.wakeAtMs };
+    },
+    seen: () => last,
+    pluginOf: (step) => {
+      const record = records.all.get(step.taskId);
+      const spec = set.now().tasks.get(step.taskId)?.spec.PluginSpec;
+      const name = spec ? pluginName(spec) : record?.plugin;
+      if (name === undefined) return undefined;
+      const isOwn =
+        ownPlugins(records.all).has(name) || !plugins.some((plugin) => plugin.name === name);
+      if (step.type === "prepare" && isOwn && record && record.plugin !== name) {
+        records.put(step.taskId, { ...record, plugin: name });
+      }
+      return { name, isOwn };
+    },
+  };
+}

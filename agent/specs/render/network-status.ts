@@ -1,0 +1,25 @@
+/** The `Status` of a network in API 1.52 and later: the use of its addresses. Pure. */
+import { freeCount, openAddressPools } from "../../../core/allocator/ipam.ts";
+import type { Network } from "../../../core/objects/network.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import type { Json } from "./render.ts";
+
+export const NETWORK_STATUS_SINCE = "1.52";
+/** Docker counts the network address, the gateway and the broadcast address as used; IPv6 has no broadcast. */
+const RESERVED = { ipv4: 3, ipv6: 2 };
+
+/** Returns the fields to add to the network's inspection; none for a network whose addresses the engines assign. */
+export function renderNetworkStatus(view: ClusterView, { id, subnet, subnet6 }: Network): Json {
+  const pool = openAddressPools(view).get(id);
+  if (!pool || subnet === undefined) return {};
+  // Each IPv6 address is derived from an IPv4 address, so both subnets have the same number available.
+  const status = (reserved: number) => ({
+    IPsInUse: pool.used.size + reserved,
+    DynamicIPsAvailable: freeCount(pool),
+  });
+  const Subnets = {
+    [subnet]: status(RESERVED.ipv4),
+    ...(subnet6 === undefined ? {} : { [subnet6]: status(RESERVED.ipv6) }),
+  };
+  return { Status: { IPAM: { Subnets } } };
+}

@@ -1,0 +1,106 @@
+/** What a secret and a config may be, and what the two differ in. */
+import { ClusterError } from "../../../core/errors.ts";
+import type { Secret, SecretSpec } from "../../../core/objects/secret.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import { configIdsOf, secretIdsOf } from "../../../core/store/claims.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { findConfig, findSecret } from "../request/lookup.ts";
+import { controlError } from "../request/problem.ts";
+import { type Json, renderConfig, renderSecret } from "../render/render.ts";
+import type { ParsedDataSpec } from "../request/spec-schema.ts";
+import { checkPayloadTemplate } from "../template.ts";
+
+/** What secrets and configs differ in. */
+export type DataKind = {
+  kind: "secret" | "config";
+  dataBytesMax: number;
+  /** Stored sealed, shown to nobody. */
+  isSealed: boolean;
+  list(view: ClusterView): readonly Secret[];
+  byName(view: ClusterView, name: string): Secret | undefined;
+  find(view: ClusterView, ref: string): Secret;
+  idsUsedBy(service: Service): string[];
+  render(object: Secret): Json;
+};
+
+const NAME_PATTERN = /^[a-zA-Z0-9](?:[a-zA-Z0-9\-_.]{0,62}[a-zA-Z0-9])?$/;
+
+function refuseDriver(name: string | undefined): never {
+  if (!name) throw controlError("invalid-argument", "secret driver must have a name");
+  throw controlError(
+    "not-implemented",
+    "external secret drivers are not supported yet: give the data itself",
+  );
+}
+
+/** @throws {ClusterError} what cannot be a secret or config. */
+export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
+  if (given.Name === "") throw controlError("invalid-argument", "name must be provided");
+  if (!NAME_PATTERN.test(given.Name)) {
+    throw controlError(
+      "invalid-argument",
+      "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
+    );
+  }
+  // Configs have none, in stock: what is given there means nothing.
+  if (given.Driver && of.kind === "secret") refuseDriver(given.Driver.Name);
+  // A template driver without a name is none.
+  if (given.Templating?.Name && given.Templating.Name !== "golang") {
+    throw controlError(
+      "invalid-argument",
+      `template driver "${given.Templating.Name}" is unknown: use golang`,
+    );
+  }
+  const data = decodeBase64(given.Data ?? "");
+  const sizeBytes = data.length;
+  if (sizeBytes === 0 || sizeBytes >= of.dataBytesMax) {
+    throw controlError(
+      "invalid-argument",
+      `${of.kind} data must be larger than 0 and less than ${of.dataBytesMax} bytes`,
+    );
+  }
+  if (given.Templating?.Name) {
+    const name = `${of.kind} ${given.Name}`;
+    // A config is shown to everybody who may ask, a secret to nobody.
+    checkPayloadTemplate(data.toString(), of.isSealed ? { payloadOf: name } : { of: name });
+  }
+  return {
+    Name: given.Name,
+    Labels: given.Labels,
+    Data: given.Data ?? "",
+    ...(given.Templating?.Name ? { Templating: given.Templating } : {}),
+  };
+}
+
+/** @throws {ClusterError} invalid-argument; Buffer alone would skip what is not base64. */
+export function decodeBase64(text: string): Buffer {
+  const bare = text.replace(/[\r\n]/g, "");
+  if (bare.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(bare)) {
+    throw new ClusterError("invalid-argument", "invalid value for Data: illegal base64 data");
+  }
+  return Buffer.from(bare, "base64");
+}
+
+const SECRETS: DataKind = {
+  kind: "secret",
+  dataBytesMax: 512_000,
+  isSealed: true,
+  list: (view) => view.secrets(),
+  byName: (view, name) => view.secretByName(name),
+  find: findSecret,
+  idsUsedBy: (service) => secretIdsOf(service.spec.TaskTemplate),
+  render: renderSecret,
+};
+
+const CONFIGS: DataKind = {
+  kind: "config",
+  dataBytesMax: 1_024_000,
+  isSealed: false,
+  list: (view) => view.configs(),
+  byName: (view, name) => view.configByName(name),
+  find: findConfig,
+  idsUsedBy: (service) => configIdsOf(service.spec.TaskTemplate),
+  render: renderConfig,
+};
+
+export const DATA_KINDS = { secrets: SECRETS, configs: CONFIGS } as const;

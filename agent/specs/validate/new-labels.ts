@@ -1,0 +1,30 @@
+/**
+ * Labels that came after the first release, and from which feature level of the cluster on they may be set. An older
+ * manager that leads gives them no effect, and one that is asked refuses all later updates of a service that has them.
+ */
+import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
+import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
+import { SITE_LABEL } from "../../../core/objects/node.ts";
+import type { Labels } from "../../../core/objects/object-meta.ts";
+import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
+import { requireLevel } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+
+const LEVELS: Record<string, number> = {
+  [LISTEN_LABEL]: 2,
+  [WHEN_SILENT_LABEL]: 2,
+  [DOWN_AFTER_LABEL]: 2,
+  [RESTART_HOLD_LABEL]: 2,
+  [SITE_LABEL]: 2,
+};
+
+/**
+ * Refuses what the labels set, not what they had before.
+ * @throws {ClusterError} failed-precondition, naming the label and the managers to upgrade.
+ */
+export function requireLabels(view: ClusterView, labels: Labels = {}, before: Labels = {}): void {
+  for (const [label, level] of Object.entries(LEVELS)) {
+    const value = labels[label];
+    if (value !== undefined && value !== before[label]) requireLevel(view, level, `label ${label}`);
+  }
+}

@@ -1,0 +1,55 @@
+/**
+ * Encrypted networks whose tasks do not all reach each other: their packets do not cross address translation
+ * (net/nat-tunnel/DESIGN.md). Pure.
+ */
+import type { NetworkId } from "../../../core/ids.ts";
+import { isEncrypted } from "../../../core/objects/network.ts";
+import { mayServe, type NodeObject, SITE_LABEL } from "../../../core/objects/node.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { isReachedByPassage, type Side } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
+import { nodeName } from "../request/lookup.ts";
+
+export type PartedNetwork = { id: NetworkId; name: string; seen: string; fix: string };
+
+/** Nothing is looked at where no node is behind a translation. */
+export function partedNetworks(view: ClusterView): PartedNetwork[] {
+  const found: PartedNetwork[] = [];
+  if (!view.nodes().some(({ description }) => description?.behind)) return found;
+  const encrypted = view.networks().filter(isEncrypted);
+  /** One node of each side, by network. */
+  const sides = new Map(encrypted.map(({ id }) => [id, new Map<string, NodeObject>()]));
+  for (const task of view.tasks()) {
+    if (task.status.state !== "running" || task.nodeId === undefined) continue;
+    const node = view.node(task.nodeId);
+    if (!node || !mayServe(node)) continue;
+    const side = JSON.stringify(sideOf(node));
+    for (const { networkId } of task.networks ?? []) sides.get(networkId)?.set(side, node);
+  }
+  for (const { id, spec } of encrypted) {
+    const nodes = [...(sides.get(id)?.values() ?? [])];
+    const pair = firstApart(nodes);
+    if (!pair) continue;
+    const [one, other] = pair.map((node) => nodeName(node) || node.id).sort();
+    found.push({
+      id,
+      name: spec.Name,
+      seen: `network ${spec.Name} is encrypted and does not cross address translation: its tasks on ${one} and those on ${other} do not reach each other`,
+      fix: "keep them on one side by a constraint, or use a network without --opt encrypted: what crosses the translation is encrypted all the same",
+    });
+  }
+  return found;
+}
+
+function firstApart(nodes: readonly NodeObject[]): NodeObject[] | undefined {
+  for (const one of nodes) {
+    const other = nodes.find((node) => isReachedByPassage(sideOf(one), sideOf(node)));
+    if (other) return [one, other];
+  }
+  return undefined;
+}
+
+function sideOf({ description, spec }: NodeObject): Side {
+  const behind = description?.behind;
+  const site = spec.Labels[SITE_LABEL];
+  return { ...(behind === undefined ? {} : { behind }), ...(site ? { site } : {}) };
+}

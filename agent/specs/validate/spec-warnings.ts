@@ -1,0 +1,134 @@
+/** What of a spec has no effect, or none on the nodes there are: taken, as in stock, and told. Pure. */
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
+import { showDuration } from "../../../core/orchestrator/progress-deadline.ts";
+import { restartDelayMs } from "../../../core/placement/slot.ts";
+import type { ContainerSpec } from "../../../core/objects/task.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { attachmentWarnings } from "./network-warnings.ts";
+import type { ParsedServiceSpec } from "../request/spec-schema.ts";
+
+/** Sysctls that a container has of its own. Source: runc libcontainer/configs/validate. */
+const OWN_SYSCTL =
+  /^(?:net\.|fs\.mqueue\.|kernel\.(?:msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced|domainname)$)/;
+const HOST_SYSCTL = /^(?:vm|fs|kernel|dev|abi|debug)\./;
+
+/** The first engine that has a healthcheck's start interval. Source: Docker Engine API, changes of v1.44. */
+const START_INTERVAL_SINCE = 25;
+
+/** For the user who sets the spec. */
+export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
+  const { ContainerSpec: container, Resources } = spec.TaskTemplate;
+  const warnings = [
+    restartWarning(spec),
+    cpuWarning(view, Resources?.Limits?.NanoCPUs),
+    container.Healthcheck?.StartInterval
+      ? startIntervalWarning(view, container.Healthcheck.StartPeriod)
+      : undefined,
+    ...attachmentWarnings(view, spec),
+    ...privilegeWarnings(container.Privileges),
+    ...ownerWarnings(container),
+    ...(container.Hosts ?? []).map(hostsWarning),
+  ];
+  for (const name of Object.keys(container.Sysctls ?? {})) {
+    if (OWN_SYSCTL.test(name) || !HOST_SYSCTL.test(name)) continue;
+    warnings.push(
+      `sysctl ${name} is the host's, and no container can set it: set it on the nodes (sysctl -w), and leave it out here`,
+    );
+  }
+  return warnings.filter((warning) => warning !== undefined);
+}
+
+/** Returns warnings for the fields of a request that normaliseServiceSpec() leaves out of the stored spec. */
+export function droppedFieldWarnings({ TaskTemplate, Networks }: ParsedServiceSpec): string[] {
+  const { Runtime, Resources, LogDriver, Networks: attachments = [] } = TaskTemplate;
+  if (Runtime !== "plugin") {
+    // Clients that support old engines send the same list in both places.
+    const isDropped = (Networks ?? []).some(
+      ({ Target }) => attachments.length > 0 && attachments.every((one) => one.Target !== Target),
+    );
+    return isDropped
+      ? ["Networks has no effect when TaskTemplate.Networks is set: list all networks there"]
+      : [];
+  }
+  const dropped = {
+    ContainerSpec: TaskTemplate.ContainerSpec?.Image,
+    Resources: Object.keys({ ...Resources?.Limits, ...Resources?.Reservations }).length,
+    LogDriver: LogDriver?.Name,
+    Networks: attachments.length + (Networks?.length ?? 0),
+  };
+  return Object.entries(dropped)
+    .filter(([, value]) => Boolean(value))
+    .map(([name]) => `${name} has no effect on a plugin service: remove it`);
+}
+
+function privilegeWarnings(privileges: ContainerSpec["Privileges"]): (string | undefined)[] {
+  // The schema has checked that both are objects.
+  const { Seccomp = {}, AppArmor = {} } = (privileges ?? {}) as Record<
+    string,
+    { Mode?: unknown; Profile?: unknown }
+  >;
+  const unknownMode = (name: string, mode: unknown, modes: unknown[]) =>
+    !mode || modes.includes(mode)
+      ? undefined
+      : `Privileges.${name}.Mode ${JSON.stringify(mode)} has no effect: use one of ${modes.join(", ")}`;
+  return [
+    unknownMode("Seccomp", Seccomp.Mode, ["default", "unconfined", "custom"]),
+    unknownMode("AppArmor", AppArmor.Mode, ["default", "disabled"]),
+    (Seccomp.Mode === "custom") === Boolean(Seccomp.Profile)
+      ? undefined
+      : 'Privileges.Seccomp has no effect with only one of Mode "custom" and Profile: set both',
+  ];
+}
+
+function ownerWarnings({ Secrets = [], Configs = [] }: ContainerSpec): string[] {
+  return [...Secrets, ...Configs].flatMap(({ File }) => {
+    // The schema has checked that these are strings.
+    const { Name, UID = "", GID = "" } = (File ?? {}) as Record<string, string>;
+    return Object.entries({ UID, GID })
+      .filter(([, id]) => !/^\d*$/.test(id))
+      .map(
+        ([field, id]) =>
+          `${field} "${id}" of file ${Name} has no effect, so root owns the file: use a numeric ID`,
+      );
+  });
+}
+
+function hostsWarning(line: string): string | undefined {
+  if (/\S\s+\S/.test(line)) return undefined;
+  return `Hosts entry "${line}" has no effect: write it as "<address> <name>"`;
+}
+
+/** Attempts are counted within the window; the delays between them alone may take longer. */
+function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
+  const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};
+  const windowMs = Window / NS_PER_MS;
+  const leastMs = MaxAttempts * restartDelayMs(policy);
+  if (Condition === "none" || MaxAttempts === 0 || windowMs === 0 || leastMs <= windowMs) {
+    return undefined;
+  }
+  return `restart-max-attempts is never reached: ${MaxAttempts} attempts take ${showDuration(leastMs)} at least, restart-window is ${showDuration(windowMs)}; make the window longer, or the delay shorter`;
+}
+
+function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
+  const most = Math.max(
+    0,
+    ...view.nodes().map((node) => node.description?.Resources.NanoCPUs ?? 0),
+  );
+  if (most === 0 || limitNano <= most) return undefined;
+  return `no node has ${limitNano / 1e9} CPUs, ${most / 1e9} at most: their engines refuse such a limit`;
+}
+
+/** Older engines drop it without a word. */
+function startIntervalWarning(view: ClusterView, startPeriod = 0): string | undefined {
+  if (startPeriod === 0) {
+    return "the healthcheck's start interval has no effect without a start period: set one (--health-start-period)";
+  }
+  const older = view.nodes().filter(({ description }) => {
+    const major = Number.parseInt(description?.Engine.EngineVersion ?? "", 10);
+    return major < START_INTERVAL_SINCE;
+  });
+  if (older.length === 0) return undefined;
+  const nodes = older.length === 1 ? "1 node has" : `${older.length} nodes have`;
+  return `the healthcheck's start interval needs Docker Engine ${START_INTERVAL_SINCE}; ${nodes} an older one, and there the usual interval holds from the start`;
+}

@@ -1,0 +1,22 @@
+/** Whether a manager may be away for a moment, as it is at this moment: two commands may upgrade a site at once. */
+import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import { quorumProblem } from "./order.ts";
+
+/** Why this node must stay. @throws {ClusterError} as ApiPorts.clusterStatus. */
+export async function reasonToStay(
+  api: Pick<ApiPorts, "localNode" | "clusterStatus" | "logs">,
+): Promise<string | undefined> {
+  const { nodeId, isManager } = api.localNode();
+  if (!isManager || nodeId === undefined) return undefined;
+  const { members, leaderId } = await api.clusterStatus();
+  const nameOf = (id: string) =>
+    api.logs.readLocal((view) => view.node(id)?.description?.Hostname) ?? id;
+  const managers = members
+    .filter(({ isLearner }) => !isLearner)
+    .map((one) => ({
+      id: one.nodeId,
+      name: nameOf(one.nodeId),
+      isReachable: one.nodeId === leaderId || one.isReachable === true,
+    }));
+  return quorumProblem(managers, nodeId);
+}

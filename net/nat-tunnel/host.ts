@@ -1,0 +1,225 @@
+/**
+ * The passage on a host: a tun device, to which the mesh sends what is for the nodes of the other side, and a UDP
+ * socket. One thread waits for both by poll(2): a packet costs no turn of the event loop.
+ *
+ * The device stays when the agent ends: packets for it are dropped then. Without it they would leave by the default
+ * route, in clear.
+ */
+import { constants, openSync } from "node:fs";
+import { dlopen, FFIType, ptr } from "bun:ffi";
+import { ClusterError } from "../../core/errors.ts";
+import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
+import { commandRunner } from "../mesh/backends/backend.ts";
+import { PASSAGE_DEVICE, PASSAGE_SUBNETS, passageAddress } from "../mesh/plan/names.ts";
+import type { Place } from "./tunnel.ts";
+
+const AF_INET = 2;
+const SOCK_DGRAM_NONBLOCK_CLOEXEC = 0x80802;
+const SOL_SOCKET = 1;
+const SO_RCVBUF = 8;
+const IPPROTO_IP = 0;
+const IP_MTU_DISCOVER = 10;
+const IP_PMTUDISC_DONT = 0;
+const SOCKET_BUFFER_BYTES = 4 * 1_024 * 1_024;
+const SIOCGIFFLAGS = 0x8913;
+const SIOCGIFADDR = 0x8915;
+const IFF_UP = 1;
+const TUNSETIFF = 0x400454ca;
+const IFF_TUN_NO_PI = 0x1001;
+const POLLIN = 1;
+const POLL_PROBLEMS = 0x38; // POLLERR, POLLHUP, POLLNVAL
+const PACKET_BYTES_MAX = 65_536;
+/** So many packets of one side are taken before the other side's turn. */
+const BATCH = 64;
+
+export type PassageHost = {
+  /** Waits for packets for so long, and hands over those that are there; false for none. */
+  wait(timeoutMs: number): boolean;
+  send(data: Buffer, to: Place): void;
+  /** A packet for this host, made by `write`, which gives its length. */
+  deliver(write: (into: Buffer) => number): void;
+  /** False when somebody has removed the device, shut it, or taken its address: it is to be opened anew then. */
+  isWhole(): boolean;
+  close(): void;
+};
+
+export type PassageHostOptions = {
+  index: number;
+  /** 0: any. */
+  port: number;
+  mtu: number;
+  fromHost(packet: Buffer): void;
+  fromNet(data: Buffer, from: Place): void;
+};
+
+/** @throws {ClusterError} unavailable when the kernel lacks tun, or the port is taken. */
+export async function openPassage(options: PassageHostOptions): Promise<PassageHost> {
+  await prepareDevice(options);
+  const c = loadLibc();
+  const socket = openSocket(c, options.port);
+  let tun: number;
+  try {
+    tun = openTun(c);
+  } catch (error) {
+    // What stays open would be in the way of the next attempt.
+    c.close(socket);
+    throw error;
+  }
+  const polled = Buffer.alloc(16);
+  for (const [at, file] of [tun, socket].entries()) {
+    polled.writeInt32LE(file, 8 * at);
+    polled.writeInt16LE(POLLIN, 8 * at + 4);
+  }
+  const received = Buffer.alloc(PACKET_BYTES_MAX);
+  const written = Buffer.alloc(PACKET_BYTES_MAX);
+  const [from, to] = [Buffer.alloc(16), Buffer.alloc(16)];
+  to.writeUInt16LE(AF_INET, 0);
+  const length = Buffer.alloc(4);
+  const own = passageAddress(options.index);
+  let isGone = false;
+  return {
+    wait: (timeoutMs) => {
+      if (c.poll(ptr(polled), 2n, timeoutMs) <= 0) return false;
+      if ((polled.readUInt16LE(6) & POLL_PROBLEMS) !== 0) {
+        isGone = true;
+        // It would wake us at once, for ever: of a negative number nothing is asked.
+        polled.writeInt32LE(-1, 0);
+      }
+      for (let n = 0; n < BATCH; n++) {
+        const count = Number(c.read(tun, ptr(received), BigInt(received.length)));
+        if (count <= 0) break;
+        options.fromHost(received.subarray(0, count));
+      }
+      for (let n = 0; n < BATCH; n++) {
+        length.writeUInt32LE(from.length);
+        const count = Number(
+          c.recvfrom(socket, ptr(received), BigInt(received.length), 0, ptr(from), ptr(length)),
+        );
+        if (count < 0) break;
+        // Port and address, as they are in a sockaddr_in.
+        options.fromNet(received.subarray(0, count), from.subarray(2, 8));
+      }
+      return true;
+    },
+    // Nothing waits: a full queue drops, as any network does.
+    send: (data, place) => {
+      place.copy(to, 2);
+      c.sendto(socket, ptr(data), BigInt(data.length), 0, ptr(to), to.length);
+    },
+    deliver: (write) => {
+      const count = write(written);
+      if (count > 0) c.write(tun, ptr(written), BigInt(count));
+    },
+    isWhole: () => !isGone && isDeviceUp(c, socket) && deviceAddress(c, socket) === own,
+    close: () => {
+      c.close(tun);
+      c.close(socket);
+    },
+  };
+}
+
+/** As the kernel has it: port, then address. */
+export function placeOf(address: string, port: number): Place {
+  const place = Buffer.alloc(6);
+  place.writeUInt16BE(port, 0);
+  place.writeUInt32BE(parseIpv4(address) ?? 0, 2);
+  return place;
+}
+
+async function prepareDevice({ index, mtu }: PassageHostOptions): Promise<void> {
+  const run = commandRunner([]);
+  await run(["modprobe", "tun"]);
+  // There already, from an earlier run.
+  await run(["ip", "tuntap", "add", "dev", PASSAGE_DEVICE, "mode", "tun"]);
+  const lines = [
+    `link set ${PASSAGE_DEVICE} mtu ${mtu} up`,
+    // Without an address strict checks of sources drop what comes by it.
+    `addr replace ${passageAddress(index)}/32 dev ${PASSAGE_DEVICE}`,
+    ...PASSAGE_SUBNETS.map((subnet) => `route replace ${subnet} dev ${PASSAGE_DEVICE}`),
+  ];
+  for (const line of lines) {
+    const result = await run(["ip", ...line.split(" ")]);
+    if (result.code === 0) continue;
+    throw new ClusterError(
+      "unavailable",
+      `Cannot make the device ${PASSAGE_DEVICE}: ${result.stderr.trim()}`,
+    );
+  }
+}
+
+/** What was for it has no other way then: nobody is to be reached by it any more. */
+export async function removeDevice(): Promise<void> {
+  await commandRunner([])(["ip", "link", "del", PASSAGE_DEVICE]);
+}
+
+type Libc = ReturnType<typeof loadLibc>;
+
+function openTun(c: Libc): number {
+  let file: number;
+  try {
+    file = openSync("/dev/net/tun", constants.O_RDWR | constants.O_NONBLOCK);
+  } catch (cause) {
+    throw new ClusterError("unavailable", "Cannot open /dev/net/tun: load the module tun", {
+      cause,
+    });
+  }
+  const request = Buffer.alloc(40);
+  request.write(PASSAGE_DEVICE, 0);
+  request.writeUInt16LE(IFF_TUN_NO_PI, 16);
+  if (c.ioctl(file, BigInt(TUNSETIFF), ptr(request)) === 0) return file;
+  c.close(file);
+  throw new ClusterError("unavailable", `Cannot use the device ${PASSAGE_DEVICE}: run as root`);
+}
+
+/**
+ * What the kernel says of the device itself. `networkInterfaces` leaves out a device until the kernel has noted its
+ * carrier, which takes up to a second after it was opened.
+ */
+function askDevice(c: Libc, socket: number, question: number): Buffer | undefined {
+  const request = Buffer.alloc(40);
+  request.write(PASSAGE_DEVICE, 0);
+  if (c.ioctl(socket, BigInt(question), ptr(request)) !== 0) return undefined;
+  // Behind the name: flags, or a sockaddr_in.
+  return request.subarray(16);
+}
+
+function isDeviceUp(c: Libc, socket: number): boolean {
+  return ((askDevice(c, socket, SIOCGIFFLAGS)?.readUInt16LE(0) ?? 0) & IFF_UP) !== 0;
+}
+
+function deviceAddress(c: Libc, socket: number): string | undefined {
+  const answer = askDevice(c, socket, SIOCGIFADDR);
+  return answer === undefined ? undefined : formatIpv4(answer.readUInt32BE(4));
+}
+
+function openSocket(c: Libc, port: number): number {
+  const socket = c.socket(AF_INET, SOCK_DGRAM_NONBLOCK_CLOEXEC, 0);
+  const size = Buffer.alloc(4);
+  size.writeInt32LE(SOCKET_BUFFER_BYTES);
+  c.setsockopt(socket, SOL_SOCKET, SO_RCVBUF, ptr(size), size.length);
+  // Routers may send a packet in parts: of those that they drop for their size few tell.
+  size.writeInt32LE(IP_PMTUDISC_DONT);
+  c.setsockopt(socket, IPPROTO_IP, IP_MTU_DISCOVER, ptr(size), size.length);
+  const address = Buffer.alloc(16);
+  address.writeUInt16LE(AF_INET, 0);
+  address.writeUInt16BE(port, 2);
+  if (c.bind(socket, ptr(address), address.length) === 0) return socket;
+  c.close(socket);
+  throw new ClusterError("unavailable", `Cannot listen on UDP ${port}: another program does`);
+}
+
+function loadLibc() {
+  const { i32, i64, u32, u64, ptr: pointer } = FFIType;
+  return dlopen("libc.so.6", {
+    bind: { args: [i32, pointer, u32], returns: i32 },
+    close: { args: [i32], returns: i32 },
+    ioctl: { args: [i32, u64, pointer], returns: i32 },
+    poll: { args: [pointer, u64, i32], returns: i32 },
+    read: { args: [i32, pointer, u64], returns: i64 },
+    recvfrom: { args: [i32, pointer, u64, i32, pointer, pointer], returns: i64 },
+    sendto: { args: [i32, pointer, u64, i32, pointer, u32], returns: i64 },
+    setsockopt: { args: [i32, i32, i32, pointer, u32], returns: i32 },
+    socket: { args: [i32, i32, i32], returns: i32 },
+    write: { args: [i32, pointer, u64], returns: i64 },
+  }).symbols;
+}

@@ -1,0 +1,367 @@
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { callerOfCertificate } from "../../../../agent/api/request/user-certificate.ts";
+import { startTlsFront, type TlsFront } from "../../../../agent/api/authz/tls-listener.ts";
+import { accessNeeded, ROUTE_ACCESS } from "../../../../agent/api/authz/route-access.ts";
+import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
+import {
+  type CallOptions,
+  type ClusterApi,
+  createClusterApi,
+} from "../../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
+import type { Access } from "../../../../agent/specs/access.ts";
+import { identityOf } from "../../../../net/pki/read.ts";
+import {
+  type FakeCluster,
+  fillCluster,
+  startFakeCluster,
+} from "../../client/console/fake-cluster.ts";
+import { HOST_ID } from "../fake-ports.ts";
+import { serviceSpec } from "../lab.ts";
+
+const dir = mkdtempSync(join(tmpdir(), "shoal-access-"));
+const at = (name: string) => join(dir, name);
+const STACK = "com.docker.stack.namespace";
+let cluster: FakeCluster;
+let front: TlsFront;
+const apiOf = (name: string): ClusterApi =>
+  createClusterApi(
+    resolveEndpoint(
+      {},
+      { DOCKER_HOST: `tcp://127.0.0.1:${front.port}`, DOCKER_CERT_PATH: at(`client-${name}`) },
+    ).target,
+  );
+const post = (body: unknown): CallOptions => ({ method: "POST", body });
+/** As the docker CLI changes a service: all of its spec comes back. */
+async function change(name: string, service: string, edit: (spec: Spec) => void, query = "") {
+  const api = apiOf(name);
+  const found = (await api.json(`/services/${service}`)) as {
+    Version: { Index: number };
+    Spec: Spec;
+  };
+  edit(found.Spec);
+  const path = `/services/${service}/update?version=${found.Version.Index}${query}`;
+  const answer = await api.call(path, post(found.Spec));
+  return `${answer.status} ${answer.ok ? "" : await answer.text()}`;
+}
+type Spec = {
+  Labels: Record<string, string>;
+  Mode: { Replicated: { Replicas: number } };
+  TaskTemplate: { ForceUpdate?: number; ContainerSpec: { Image: string; Mounts?: object[] } };
+};
+
+beforeAll(async () => {
+  const said = console.log;
+  console.log = () => undefined;
+  await makeApiCertificates(dir, { host: ["127.0.0.1"], client: "alice", days: "30" });
+  const make = (client: string, access: Access, stack?: string[]) =>
+    makeApiCertificates(dir, { client, days: "30", access, ...(stack ? { stack } : {}) });
+  await make("wall", "look");
+  await make("carol", "run");
+  await make("dave", "steer");
+  await make("erin", "steer", ["shop", "blog"]);
+  console.log = said;
+  cluster = startFakeCluster();
+  await fillCluster(cluster);
+  const server = at("server-127.0.0.1");
+  front = await startTlsFront({
+    host: "127.0.0.1",
+    port: 0,
+    files: {
+      tlscacert: join(server, "ca.pem"),
+      tlscert: join(server, "cert.pem"),
+      tlskey: join(server, "key.pem"),
+    },
+    upstreams: { innerSocketPath: cluster.socket, engineSocket: cluster.engine.socketPath },
+  });
+});
+afterAll(async () => {
+  await front.close();
+  await cluster.stop();
+  rmSync(dir, { recursive: true });
+});
+
+test("every call of the product has its access in the one table, and the table no other", () => {
+  const routes = cluster.app.routes.filter(
+    ({ method }) => method !== "ALL" && method !== "OPTIONS",
+  );
+  const served = new Set(routes.map(({ method, path }) => `${method} ${path}`));
+  const undecided = [...served].filter((route) => ROUTE_ACCESS[route] === undefined);
+  expect(undecided).toEqual([]);
+  const isEngines = (route: string) => / \/(?:containers\/:id|exec|distribution)\//.test(route);
+  const gone = Object.keys(ROUTE_ACCESS).filter((route) => !served.has(route) && !isEngines(route));
+  expect(gone).toEqual([]);
+});
+
+test("what is not in the table, or becomes a stream, is for who may do everything", () => {
+  const needed = (method: string, target: string, wantsUpgrade = false) =>
+    accessNeeded({ method, target, wantsUpgrade });
+  expect(needed("GET", "/events")).toBe("look");
+  expect(needed("HEAD", "/v1.41/_ping")).toBe("look");
+  expect(needed("GET", "/events", true)).toBe("all");
+  expect(needed("GET", "/containers/x/attach/ws")).toBe("all");
+  expect(needed("GET", "/shoal/v1/something/new")).toBe("all");
+  expect(needed("POST", "/images/create")).toBe("all");
+  expect(needed("GET", "/distribution/docker.io/library/nginx/json")).toBe("steer");
+});
+
+test("who may only look sees the cluster, and can do nothing and get no secrets", async () => {
+  const wall = apiOf("wall");
+  for (const path of [
+    "/shoal/v1/picture",
+    "/v1.41/services?status=1",
+    "/nodes",
+    "/info",
+    "/shoal/v1/why/web",
+  ]) {
+    expect((await wall.call(path)).status).toBe(200);
+  }
+  const service = cluster.ports.rows.serviceByName("web");
+  const remove = await wall.call(`/services/${service?.id}/update?version=1`, post({}));
+  expect(remove.status).toBe(403);
+  expect(await remove.text()).toContain("requires the run role");
+  for (const path of [
+    "/swarm",
+    "/swarm/unlockkey",
+    "/configs",
+    "/shoal/v1/backup",
+    "//shoal/v1/%62ackup",
+    "/containers/x/archive?path=/",
+  ]) {
+    expect((await wall.call(path)).status).toBe(403);
+  }
+  expect((await apiOf("alice").call("/swarm")).status).toBe(200);
+});
+
+test("who may run scales, restarts and undoes, and changes nothing else", async () => {
+  const scaled = await change("carol", "web", ({ Mode }) => void (Mode.Replicated.Replicas = 5));
+  expect(scaled).toBe("200 ");
+  expect(cluster.ports.proposers.at(-1)).toBe("carol");
+  expect(await change("carol", "web", (spec) => void (spec.TaskTemplate.ForceUpdate = 1))).toBe(
+    "200 ",
+  );
+  const toImage = (spec: Spec) => void (spec.TaskTemplate.ContainerSpec.Image = "evil:1");
+  const refusal = await change("carol", "web", toImage);
+  expect(refusal).toContain("403");
+  expect(refusal).toContain("updating service web requires the steer role");
+  expect(await change("dave", "web", toImage)).toBe("200 ");
+  expect(await change("carol", "web", () => undefined, "&rollback=previous")).toBe("200 ");
+  expect(cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "").spec).toMatchObject({
+    TaskTemplate: { ContainerSpec: { Image: "nginx:1.27" } },
+  });
+  // As the docker CLI sends back what a stack's file never said.
+  const shown = (spec: Spec) => {
+    Object.assign(spec, { EndpointSpec: { Mode: "vip" } });
+    scale(spec);
+  };
+  const scale = ({ Mode }: Spec) => void (Mode.Replicated.Replicas = 7);
+  await cluster.createService({ Name: "bare", EndpointSpec: {} });
+  expect(await change("carol", "bare", shown)).toBe("200 ");
+  expect((await apiOf("carol").call("/services/create", post(serviceSpec()))).status).toBe(403);
+});
+
+test("who may steer gets no hold on a host", async () => {
+  const dave = apiOf("dave");
+  const create = async (name: string, set: Record<string, unknown>) => {
+    const answer = await dave.call("/services/create", post(serviceSpec({ Name: name, ...set })));
+    return `${answer.status} ${await answer.text()}`;
+  };
+  const volume = { Type: "volume", Source: "data", Target: "/data" };
+  expect(await create("plain", { container: { Mounts: [volume] } })).toContain("201");
+  const DriverConfig = { Name: "local", Options: { type: "none", o: "bind", device: "/etc" } };
+  const holds: [string, Record<string, unknown>][] = [
+    ["mount of /etc", { container: { Mounts: [{ Type: "bind", Source: "/etc", Target: "/e" }] } }],
+    ["mount of data", { container: { Mounts: [{ ...volume, VolumeOptions: { DriverConfig } }] } }],
+    ["the option Privileged", { Labels: { "shoal.privileged": "true" } }],
+    ["the option PidMode", { container: { Shoal: { PidMode: "host" } } }],
+    ["the field CapabilityAdd", { container: { CapabilityAdd: ["CAP_SYS_ADMIN"] } }],
+    ["the host's network", { template: { Networks: [{ Target: HOST_ID }] } }],
+    ["the privilege Seccomp", { container: { Privileges: { Seccomp: { Mode: "unconfined" } } } }],
+  ];
+  for (const [index, [why, set]] of holds.entries()) {
+    const answer = await create(`hold${index}`, set);
+    expect(answer).toContain("403");
+    expect(answer).toContain(why);
+    expect(answer).toContain("--access all");
+  }
+  const node = cluster.ports.rows.node("node12");
+  const spec = { ...node?.spec, Availability: "drain" };
+  const path = `/nodes/node12/update?version=${node?.version}`;
+  expect((await dave.call(path, post(spec))).status).toBe(200);
+  for (const target of ["/swarm/update?version=1", "/containers/create", "/networks/prune"]) {
+    expect((await dave.call(target, post({}))).status).toBe(403);
+  }
+  // A bridge of the manager's own engine.
+  const bridge = await dave.call("/networks/create", post({ Name: "mine", Driver: "bridge" }));
+  expect(bridge.status).toBe(403);
+});
+
+test("who has some stacks changes and uses what is of these alone", async () => {
+  const erin = apiOf("erin");
+  expect(await erin.json("/shoal/v1/access")).toEqual({
+    name: "erin",
+    access: "steer",
+    stacks: ["shop", "blog"],
+  });
+  const scale = ({ Mode }: Spec) => void (Mode.Replicated.Replicas = 4);
+  expect(await change("erin", "web", scale)).toBe("200 ");
+  await cluster.createService({ Name: "bank_db", Labels: { [STACK]: "bank" } });
+  await cluster.createService({ Name: "alone" });
+  for (const name of ["bank_db", "alone"]) {
+    const theirs = cluster.ports.rows.serviceByName(name);
+    const path = `/services/${theirs?.id}/update?version=${theirs?.version}`;
+    expect((await erin.call(path, post(theirs?.spec))).status).toBe(404);
+    expect((await erin.call(`/services/${name}`, { method: "DELETE" })).status).toBe(404);
+  }
+  const take = (spec: Spec) => void (spec.Labels[STACK] = "bank");
+  expect(await change("erin", "web", take)).toContain("must name one of your stacks");
+
+  const data = (Name: string, stack: string) => ({
+    Name,
+    Data: "eA==",
+    Labels: { [STACK]: stack },
+  });
+  const made = await cluster.call("POST", "/secrets/create", data("bank_key", "bank"));
+  const { ID } = made.body as { ID: string };
+  const use = (SecretID: string, SecretName: string, Source: string) => ({
+    Name: `shop_${SecretName}`,
+    Labels: { [STACK]: "shop" },
+    container: {
+      Secrets: [{ SecretID, SecretName, File: { Name: "k", UID: "0", GID: "0", Mode: 292 } }],
+      Mounts: [
+        { Type: "volume", Source, Target: "/data", VolumeOptions: { Labels: { [STACK]: "shop" } } },
+      ],
+    },
+  });
+  const create = async (set: Record<string, unknown>) =>
+    (await erin.call("/services/create", post(serviceSpec(set)))).text();
+  expect(await create(use(ID, "bank_key", "shop_data"))).toContain("it uses secret bank_key");
+  const own = (await erin.json("/secrets/create", post(data("shop_key", "shop")))) as {
+    ID: string;
+  };
+  expect(await create(use(own.ID, "shop_key", "bank_data"))).toContain(
+    "bank_data is reserved for another stack",
+  );
+  expect(await create(use(own.ID, "shop_key", "shop_data"))).toContain('"ID"');
+  await cluster.call("POST", "/configs/create", data("bank_conf", "bank"));
+  expect(await erin.json("/configs")).toEqual([]);
+  expect((await erin.call("/configs/bank_conf")).status).toBe(404);
+  expect((await erin.call("/shoal/v1/stacks/bank")).status).toBe(403);
+  const node = cluster.ports.rows.node("node12");
+  const update = await erin.call(`/nodes/node12/update?version=${node?.version}`, post(node?.spec));
+  expect(await update.text()).toContain("unavailable to stack-scoped users");
+});
+
+test("no answer to who has some stacks has anything of another", async () => {
+  const CANARY = "canary-of-the-bank";
+  const container = { Image: "bank:1", Env: [`PASSWORD=${CANARY}`] };
+  const id = await cluster.createService({
+    Name: "bank_vault",
+    container,
+    Labels: { [STACK]: "bank" },
+  });
+  cluster.addTask(id, { id: "bankvault1", slot: 1, state: "failed", err: CANARY });
+  const Data = Buffer.from(CANARY).toString("base64");
+  await cluster.call("POST", "/configs/create", {
+    Name: "bank_rules",
+    Data,
+    Labels: { [STACK]: "bank" },
+  });
+  const Text = `services: {app: {image: "app:1", environment: {KEY: ${CANARY}}}}`;
+  const deployed = await cluster.call("PUT", "/shoal/v1/stacks/bank", {
+    Files: [{ Name: "compose.yaml", Text }],
+    ResolveImage: "never",
+    Prune: false,
+  });
+  expect(deployed.status).toBe(200);
+  const journal = cluster.ports.journal;
+  const entry = { atMs: Date.now(), text: CANARY };
+  cluster.ports.journal = async () => [
+    { ...entry, type: "service", id, name: "bank_vault" },
+    { ...entry, type: "task", id: "gone", name: "bank_old.1" },
+    { ...entry, type: "stack", id: "gone", name: "bank" },
+    // Of a stack whose name begins like theirs, and of none.
+    { ...entry, type: "service", id: "gone", name: "shop_eu_web", stack: "shop_eu" },
+    { ...entry, type: "secret", id: "gone", name: "shop_key", stack: "" },
+    { ...entry, text: "seen", type: "task", id: "gone", name: "shop_old.1", stack: "shop" },
+    // Written by a version that recorded no stack: the name does not prove the owner.
+    { ...entry, type: "task", id: "gone", name: "shop_eu_old.1" },
+  ];
+  const refs: Record<string, string[]> = {
+    services: ["bank_vault"],
+    tasks: ["bankvault1"],
+    stacks: ["bank"],
+    configs: ["bank_rules"],
+    why: ["bank_vault", "bankvault1"],
+    containers: ["bank_vault.1"],
+  };
+  const [erin, dave] = [apiOf("erin"), apiOf("dave")];
+  let seen = 0;
+  for (const route of Object.keys(ROUTE_ACCESS)) {
+    const [method, path = ""] = route.split(" ");
+    if (method !== "GET" || path.endsWith("/logs")) continue;
+    const kind = path.split("/").findLast((part) => refs[part] !== undefined) ?? "";
+    for (const ref of refs[kind] ?? ["x"]) {
+      const target = path.replace(":number", "1").replace(/:\w+/, ref);
+      const text = async (api: ClusterApi) => (await api.call(target)).text();
+      const theirs = await text(erin);
+      const isThere = (one: string) => one.includes(CANARY) || one.includes(Data);
+      expect(`${target}: ${isThere(theirs)}`).toBe(`${target}: false`);
+      if (isThere(await text(dave))) seen += 1;
+    }
+  }
+  // Lists, inspections, the picture, the journal, why, the stack: it would have been there.
+  expect(seen).toBeGreaterThan(9);
+  expect(await (await erin.call("/shoal/v1/journal")).text()).toContain("seen");
+  // What is known of the past does not begin with their own entries.
+  cluster.ports.journal = async () => [{ ...entry, atMs: 7, type: "stack", id: "b", name: "bank" }];
+  expect(await (await erin.call("/shoal/v1/journal/at/1m")).json()).toMatchObject({ beginMs: 7 });
+  for (const path of ["/services/bank_vault/logs?stdout=1", "/tasks/bankvault1/logs?stdout=1"]) {
+    expect((await erin.call(path)).status).toBe(404);
+  }
+  cluster.ports.journal = journal;
+});
+
+test("a stack is deployed as far as its user may", async () => {
+  const deploy = async (name: string, stack: string, text: string) => {
+    const body = { Files: [{ Name: "compose.yaml", Text: text }], ResolveImage: "never" };
+    const answer = await apiOf(name).call(`/shoal/v1/stacks/${stack}`, { method: "PUT", body });
+    return `${answer.status} ${await answer.text()}`;
+  };
+  const plain = "services: {app: {image: app:1}}";
+  expect(await deploy("erin", "blog", plain)).toContain("200");
+  expect(cluster.ports.proposers.at(-1)).toBe("erin");
+  expect(await deploy("erin", "bank", plain)).toContain("403");
+  const bind = 'services: {app: {image: app:1, volumes: ["/:/host"]}}';
+  expect(await deploy("erin", "blog", bind)).toContain("403");
+  expect(await deploy("alice", "blog", bind)).toContain("200");
+});
+
+test("nobody says who they are themselves", async () => {
+  const socket = apiOf("wall");
+  const claim = encodeURIComponent(JSON.stringify({ name: "root", access: "all" }));
+  const answer = await socket.call("/shoal/v1/access", { headers: { "Shoal-Caller": claim } });
+  expect(await answer.json()).toEqual({ name: "wall", access: "look" });
+});
+
+test("an agent that knows no such users takes the certificate for a node's, and refuses it", () => {
+  const read = (name: string) => new X509Certificate(readFileSync(at(`client-${name}/cert.pem`)));
+  for (const name of ["wall", "carol", "dave", "erin"]) {
+    expect(identityOf(read(name))).toMatchObject({ nodeId: name, role: "worker" });
+  }
+  // As the agents of the version before know it.
+  expect(identityOf(read("wall"))?.clusterId).toBe("shoal-api-look");
+  expect(callerOfCertificate(read("wall"))).toEqual({ name: "wall", access: "look" });
+  expect(identityOf(read("alice"))).toBeUndefined();
+});
+
+test("stacks are names, and no border to who may do everything", async () => {
+  const make = (access: Access, stack: string[]) =>
+    makeApiCertificates(dir, { client: "x", days: "1", access, stack });
+  expect(make("all", ["shop"])).rejects.toThrow("--stack with --access all");
+  expect(make("run", ["a/b"])).rejects.toThrow('--stack "a/b"');
+});

@@ -1,0 +1,245 @@
+import { expect, test } from "bun:test";
+import { whyReport } from "../../../../agent/api/routes/why.ts";
+import { renderWhy } from "../../../../agent/client/cli/why.ts";
+import { checkParted } from "../../../../agent/doctor/check-cluster.ts";
+import type { Task } from "../../../../core/objects/task.ts";
+import { serviceStatus } from "../../../../core/placement/service-status.ts";
+import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../../fixtures/cluster.ts";
+
+const nodes = [aNode({ id: "n1" }), aNode({ id: "n2" })];
+const web = aService("web", {
+  replicas: 4,
+  placement: { Constraints: ["node.labels.zone==a"] },
+});
+const failed = (id: string, atMs: number): Task =>
+  aTask(web, {
+    id,
+    slot: 2,
+    nodeId: "n1",
+    desiredState: "shutdown",
+    state: "failed",
+    err: "task: non-zero exit (3)",
+    atMs,
+  });
+const wait = { state: "pending", err: "no suitable node (…)" } as const;
+const tasks = [
+  aTask(web, { id: "runs", slot: 1, nodeId: "n1" }),
+  failed("old", START_MS - 60_000),
+  failed("new", START_MS - 10_000),
+  aTask(web, {
+    id: "next",
+    slot: 2,
+    nodeId: "n1",
+    desiredState: "ready",
+    state: "ready",
+    startAfterMs: START_MS + 4_000,
+  }),
+  aTask(web, { id: "wait1", slot: 3, ...wait }),
+  aTask(web, { id: "wait2", slot: 4, ...wait }),
+];
+const { view } = aState({ nodes, services: [web, aService("none", { replicas: 0 })], tasks });
+const report = (ref: string) => whyReport(view, ref, START_MS);
+
+test("a service's report counts, groups what waits, and has the failures, newest first", () => {
+  const found = report("web");
+  expect(found.summary).toBe(
+    "1 of 4 tasks of web run, 2 wait for a node, 1 are being started, 2 have failed lately",
+  );
+  expect(found.notes).toEqual(["web.2.next starts in 4 s: the restart delay of the service"]);
+  expect(found.pending).toHaveLength(1);
+  expect(found.pending[0]?.tasks).toEqual(["web.3.wait1", "web.4.wait2"]);
+  expect(found.pending[0]?.nodes.map((node) => node.hostname)).toEqual(["host-n1", "host-n2"]);
+  expect(found.underWay.map((one) => one.task)).toEqual(["web.2.next"]);
+  expect(found.failures.map((one) => [one.task, one.node, one.error])).toEqual([
+    ["web.2.new", "host-n1", "task: non-zero exit (3)"],
+    ["web.2.old", "host-n1", "task: non-zero exit (3)"],
+  ]);
+});
+
+test("a service whose program does not listen on its published port is told so", () => {
+  const api = aService("api", { replicas: 2 });
+  const tasks = [1, 2].map((slot) => {
+    const task = aTask(api, { id: `t${slot}`, slot, nodeId: "n1" });
+    const portsSeen = [{ port: "80/tcp", isOpen: slot === 1 }];
+    return { ...task, status: { ...task.status, portsSeen } };
+  });
+  const state = aState({ nodes, services: [api], tasks });
+  expect(whyReport(state.view, "api", START_MS).notes).toEqual([
+    "Published port 80/tcp is closed in api.2.t2: see that its program listens there, and not on 127.0.0.1 alone",
+  ]);
+});
+
+test("what is on a node that is down is no task that runs, and is said", () => {
+  const away = ["a", "b"].map((id, at) => aTask(web, { id, slot: at + 1, nodeId: "n2" }));
+  const down = aNode({ id: "n2", state: "down" });
+  const cluster = aState({ nodes: [aNode({ id: "n1" }), down], services: [web], tasks: away });
+  const found = whyReport(cluster.view, "web", START_MS);
+  expect(found.summary).toBe("0 of 4 tasks of web run");
+  expect(found.notes).toEqual([
+    "2 tasks are on host-n2, which is down: they are in service again if it returns",
+  ]);
+});
+
+test("tasks on a host that is not heard do not run, as service ls counts, and the rule for them is named", () => {
+  const of = (
+    labels: Record<string, string>,
+    node: Partial<Parameters<typeof aNode>[0]> = {},
+    restart = {},
+  ) => {
+    const db = aService("db", { replicas: 1, labels, restart });
+    const there = aNode({ id: "n2", state: "down", ...node });
+    const task = aTask(db, { id: "one", nodeId: "n2", serviceLabels: labels });
+    const state = aState({ nodes: [aNode({ id: "n1" }), there], services: [db], tasks: [task] });
+    const { summary, notes } = whyReport(state.view, "db", START_MS);
+    expect(summary).toBe("0 of 1 tasks of db run");
+    expect(serviceStatus(db, state.view)).toMatchObject({ RunningTasks: 0, DesiredTasks: 1 });
+    expect(whyReport(state.view, "one", START_MS).summary).toContain("db.1.one was running on");
+    return notes.join();
+  };
+  const isDown = "1 task is on host-n2, which is down: ";
+  const move =
+    "Start host-n2, or give the slot another home, without its data: shoal slots move db 1";
+  const stateful = { "shoal.stateful": "true" };
+  expect(of(stateful)).toBe(
+    `${isDown}nobody runs instead (label shoal.stateful). ${move} --node NODE`,
+  );
+  expect(of({ ...stateful, "shoal.stateful.replace-after": "10m" })).toStartWith(
+    `${isDown}another host has the slot after 10m (label shoal.stateful.replace-after). ${move}`,
+  );
+  expect(of({ "shoal.when-silent": "stay" })).toBe(
+    `${isDown}nobody runs instead (label shoal.when-silent=stay). Start host-n2, or if it is gone for good: docker node rm host-n2`,
+  );
+  expect(of({ "shoal.when-silent": "stop:1m" })).toBe(
+    `${isDown}others run instead once it must have stopped its own (label shoal.when-silent=stop:1m)`,
+  );
+  expect(of({}, {}, { Condition: "none" })).toBe(
+    `${isDown}nobody runs instead (restart condition none). Start host-n2`,
+  );
+  expect(of({}, { state: "disconnected", labels: { "shoal.down-after": "5m" } })).toBe(
+    "1 task is on host-n2, which is silent: no requests go there until it answers, and it is given up after 5m (its label shoal.down-after)",
+  );
+});
+
+test("a task that waits since its host before may run it still says so", () => {
+  const serviceLabels = { "shoal.when-silent": "stop:1m" };
+  const api = aService("api", { replicas: 1, labels: serviceLabels });
+  const next = { desiredState: "ready", state: "ready", startAfterMs: START_MS + 75_000 } as const;
+  const state = aState({
+    nodes: [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })],
+    services: [api],
+    tasks: [
+      aTask(api, { id: "old", nodeId: "n2", serviceLabels }),
+      aTask(api, { id: "next", nodeId: "n1", serviceLabels, ...next }),
+    ],
+  });
+  expect(whyReport(state.view, "api", START_MS).notes[0]).toBe(
+    "api.1.next starts in 75 s: until then its host before may run it (label shoal.when-silent=stop:1m)",
+  );
+});
+
+test("a stateful service's report tells for which slot the next one waits", () => {
+  const spec = aService("db", { replicas: 3 });
+  const db = { ...spec, spec: { ...spec.spec, Labels: { "shoal.stateful": "true" } } };
+  const first = aTask(db, { id: "one", slot: 1, nodeId: "n1", state: "preparing" });
+  const state = aState({ nodes, services: [db], tasks: [first] });
+  expect(whyReport(state.view, "db", START_MS).notes).toEqual([
+    "Slot 2 is made when all slots below it run: label shoal.stateful.order=parallel makes them at once",
+  ]);
+});
+
+test("a service that waits for another one says so, and looks for no node", () => {
+  const web = aService("web", { replicas: 1, labels: { "shoal.depends-on": "db:healthy" } });
+  const db = aService("db", { replicas: 2 });
+  const tasks = [
+    aTask(web, { state: "pending", err: "of before" }),
+    aTask(db, { slot: 1, nodeId: "n1" }),
+    aTask(db, { slot: 2, nodeId: "n1", state: "starting" }),
+  ];
+  const { view } = aState({ nodes, services: [web, db], tasks });
+  expect(whyReport(view, "web", START_MS).pending).toEqual([
+    {
+      tasks: ["web.1.web-1"],
+      reason: "waits for db to be healthy: 1 of 2 tasks run",
+      nodes: [],
+    },
+  ]);
+});
+
+test("a task's report is of its slot, and names what has its place now", () => {
+  const found = report("web.2.old");
+  expect(found).toMatchObject({ kind: "task", id: "old", name: "web.2.old" });
+  expect(found.summary).toContain(
+    "has failed on host-n1: task: non-zero exit (3). Its place has web.2.next",
+  );
+  expect(found.failures).toHaveLength(2);
+  expect(found.pending).toEqual([]);
+  // By the name that the console and refusals have for it: what has the place now.
+  expect(report("web.2")).toMatchObject({ kind: "task", id: "next", name: "web.2.next" });
+  expect(() => report("web.9")).toThrow('There is no service and no task "web.9"');
+  expect(report("wait1").pending[0]?.tasks).toEqual(["web.3.wait1"]);
+});
+
+test("of a global service it says which nodes get no task, and why", () => {
+  const all = aService("all", { placement: { Constraints: ["node.labels.zone==a"] } });
+  all.spec.Mode = { Global: {} };
+  const state = aState({
+    nodes: [aNode({ id: "n1", labels: { zone: "a" } }), aNode({ id: "n2" })],
+    services: [all],
+    tasks: [aTask(all, { id: "here", slot: 0, nodeId: "n1" })],
+  });
+  const found = whyReport(state.view, "all", START_MS);
+  expect(found.summary).toBe("1 of 1 tasks of all run");
+  expect(found.pending[0]?.nodes.map((node) => node.hostname)).toEqual(["host-n2"]);
+  expect(renderWhy(found, START_MS)).toContain("all: 1 node has no task of it");
+});
+
+test("no replicas and unknown names are said", () => {
+  expect(report("none").notes).toEqual(["0 replicas are wanted: docker service scale none=1"]);
+  expect(() => report("nobody")).toThrow('There is no service and no task "nobody"');
+});
+
+test("the text has the tables and the nearest fix", () => {
+  const text = renderWhy(report("web"), START_MS);
+  const line = (start: string) => text.split("\n").find((one) => one.startsWith(start));
+  expect(line("web.3.wait1")).toBe("web.3.wait1, web.4.wait2: no suitable node (…)");
+  expect(line("host-n2")).toMatch(
+    /^host-n2 +constraint +node\.labels\.zone==a: it has none +docker node update --label-add zone=a host-n2$/,
+  );
+  expect(line("Nearest")).toBe(
+    "Nearest is host-n1: docker node update --label-add zone=a host-n1.",
+  );
+  expect(line("web.2.new")).toMatch(/host-n1 +failed +10 s ago +task: non-zero exit \(3\)$/);
+});
+
+test("an encrypted network whose tasks stand on both sides of a translation is named", () => {
+  const secret = aNetwork("secret");
+  secret.spec.Options = { encrypted: "" };
+  const open = aNetwork("open");
+  const at = (id: string, behind: string, site?: string) => {
+    const node = aNode({ id, ...(site === undefined ? {} : { labels: { "shoal.site": site } }) });
+    if (node.description) node.description.behind = behind;
+    return node;
+  };
+  const notesOf = (network: typeof secret, ...hosts: ReturnType<typeof at>[]) => {
+    const api = aService("api");
+    const its = hosts.map((node, slot) =>
+      aTask(api, {
+        id: node.id,
+        slot,
+        nodeId: node.id,
+        networks: [{ networkId: network.id, aliases: [], address: `10.0.1.${slot + 2}` }],
+      }),
+    );
+    const state = aState({ nodes: hosts, services: [api], tasks: its, networks: [network] });
+    const { notes } = whyReport(state.view, "api", START_MS);
+    expect(checkParted(state.view)).toHaveLength(notes.length);
+    return notes;
+  };
+  const shop = at("n2", "192.0.2.1", "shop");
+  expect(notesOf(secret, at("n1", ""), shop)).toEqual([
+    expect.stringContaining("its tasks on host-n1 and those on host-n2 do not reach each other"),
+  ]);
+  expect(notesOf(secret, at("n1", "192.0.2.2", "ship"), shop)).toHaveLength(1);
+  expect(notesOf(secret, at("n1", "192.0.2.2"), shop)).toEqual([]);
+  expect(notesOf(open, at("n1", ""), shop)).toEqual([]);
+});

@@ -1,0 +1,23 @@
+import { expect, test } from "bun:test";
+import { renderEvents } from "../../../../agent/client/cli/events.ts";
+import { momentOf } from "../../../../agent/specs/parse-time.ts";
+
+test("a time of the day is the last one that was", () => {
+  const now = new Date(2026, 11, 23, 14, 30);
+  const at = (text: string) => new Date(Number(momentOf(text, now)) * 1_000);
+  expect(at("14:05")).toEqual(new Date(2026, 11, 23, 14, 5));
+  expect(at("23:00:09")).toEqual(new Date(2026, 11, 22, 23, 0, 9));
+  expect(momentOf("90m", now)).toBe("90m");
+});
+
+test("events are lines, whatever is in them", () => {
+  const atMs = new Date(2026, 11, 23, 14, 5, 9).getTime();
+  const lines = renderEvents([
+    { atMs, type: "task", id: "s1", name: "web.2", text: "failed: a\n\u001b[2Jb" },
+  ]);
+  expect(lines.split("\n")).toEqual([
+    "TIME                 WHAT  NAME   HAPPENED",
+    "2026-12-23 14:05:09  task  web.2  failed: a [2Jb",
+  ]);
+  expect(renderEvents([])).toBe("Nothing has happened.");
+});

@@ -1,0 +1,284 @@
+/** The console in a real browser, over a cluster of objects. */
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import type { Browser } from "playwright-core";
+import { createClusterApi } from "../../../../agent/client/api-client.ts";
+import { type Console, startConsole } from "../../../../agent/client/console/serve.ts";
+import { waitFor } from "../../../../scripts/lab/command.ts";
+import { makeNode } from "../../api/fake-ports.ts";
+import { browserObstacle, openPage, startBrowser } from "./browser.ts";
+import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";
+
+const obstacle = browserObstacle();
+const EVIL = '<img src=x onerror="document.title=`taken`">';
+
+describe.skipIf(obstacle !== undefined)(
+  `the console in a browser (${obstacle ?? "chromium"})`,
+  () => {
+    let cluster: FakeCluster;
+    let shown: Console;
+    let browser: Browser;
+    beforeAll(async () => {
+      cluster = startFakeCluster();
+      await fillCluster(cluster);
+      const api = createClusterApi({ type: "unix", path: cluster.socket });
+      shown = await startConsole({ api, port: 0, isReadOnly: false });
+      browser = await startBrowser();
+    });
+    afterAll(async () => {
+      await browser.close();
+      await shown.stop();
+      await cluster.stop();
+    });
+
+    test("leads from what is wrong to the failed task's log, by keys alone", async () => {
+      cluster.log.splice(0, 9, "connecting", "Error: no database");
+      const { page, problems } = await openPage(browser, shown.link());
+      const first = page.locator(".needs > li").first();
+      expect(await first.locator(".head").innerText()).toContain("orders does not run");
+      await first.getByText("Error: no database").waitFor();
+      await first.getByRole("link", { name: "Failed task" }).focus();
+      await page.keyboard.press("Enter");
+      await page.getByRole("heading", { name: "orders." }).waitFor();
+      await page.keyboard.press("2");
+      await page.getByRole("link", { name: "edge-7: down, 0 tasks" }).waitFor();
+      await page.keyboard.press("3");
+      await page.getByLabel("Search services").waitFor();
+      await page.keyboard.press("/");
+      await page.keyboard.type("web");
+      await page.getByRole("link", { name: "orders" }).waitFor({ state: "detached" });
+      expect(problems).toEqual([]);
+    });
+
+    test("does what a button says after it has said so, and undoes it", async () => {
+      const { page } = await openPage(browser, shown.link());
+      await page.keyboard.press("3");
+      await page.getByRole("link", { name: "web" }).click();
+      await page.getByLabel("Tasks").fill("8");
+      await page.getByRole("button", { name: "Scale" }).click();
+      await page.getByText("From 6 to 8 tasks.").waitFor();
+      expect(cluster.ports.rows.serviceByName("web")?.spec.Mode.Replicated?.Replicas).toBe(6);
+      await page.getByRole("button", { name: "Scale" }).click();
+      await page.getByText("6 of 8").first().waitFor();
+      await page.getByRole("button", { name: "Undo the last change" }).click();
+      await page.getByRole("button", { name: "Undo the last change" }).click();
+      await page.getByText("6 of 6").first().waitFor();
+    });
+
+    test("takes a stack back to a revision, and says before what that changes", async () => {
+      const deploy = (image: string) =>
+        cluster.call("PUT", "/shoal/v1/stacks/blog", {
+          Files: [{ Name: "compose.yaml", Text: `services: { page: { image: "${image}" } }` }],
+          ResolveImage: "never",
+        });
+      expect((await deploy("page:1")).status).toBe(200);
+      expect((await deploy("page:2")).status).toBe(200);
+      const { page } = await openPage(browser, shown.link());
+      await page.keyboard.press("3");
+      await page.getByRole("link", { name: "Stack blog" }).click();
+      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByText(/"page:2" → "page:1"/).waitFor();
+      for (let step = 0; step < 2; step++) {
+        await page.getByRole("button", { name: "Back to revision 1" }).click();
+      }
+      await page.getByText("as revision 1").waitFor();
+      const service = cluster.ports.rows.serviceByName("blog_page");
+      expect(service?.spec.TaskTemplate.ContainerSpec.Image).toBe("page:1");
+    });
+
+    test("deploys a compose file, once it has said what that changes", async () => {
+      const { page, problems } = await openPage(browser, shown.link());
+      await page.keyboard.press("3");
+      await page.getByRole("link", { name: "Deploy a stack" }).click();
+      await page.getByLabel("Name", { exact: true }).fill("wiki");
+      await page.getByLabel("Compose file").fill("services: {app: {image: 'wiki:${TAG}'}}");
+      await page.getByText("Variables in it").click();
+      await page.getByLabel("Variables, NAME=value").fill("TAG=7");
+      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByText("create service wiki_app").waitFor();
+      expect(cluster.ports.rows.stackByName("wiki")).toBeUndefined();
+      await page.getByRole("button", { name: "Deploy" }).click();
+      await page.getByRole("button", { name: "Deploy" }).click();
+      await page.getByRole("heading", { name: "Stack wiki" }).waitFor();
+      const image = () =>
+        cluster.ports.rows.serviceByName("wiki_app")?.spec.TaskTemplate.ContainerSpec.Image;
+      expect(image()).toBe("wiki:7");
+      // From here on from what it was made of; and a plan is of what is written now.
+      await page.getByRole("link", { name: "Change its compose file" }).click();
+      const file = page.getByLabel("Compose file");
+      expect(await file.inputValue()).toContain("wiki:${TAG}");
+      await file.fill("services: {app: {image: 'wiki:8'}}");
+      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByText(/"wiki:7" → "wiki:8"/).waitFor();
+      expect(problems).toEqual([]);
+      await file.fill("services: {app: {imagine: 1}}");
+      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByRole("alert").getByText("imagine").waitFor();
+      expect(image()).toBe("wiki:7");
+    });
+
+    test("says what was changed since a time, by whom, and how each manager is", async () => {
+      const { page } = await openPage(browser, shown.link());
+      await page.keyboard.press("5");
+      await page.getByText("What has been changed").click();
+      await page.getByRole("link", { name: "service web" }).waitFor();
+      await page.getByText("by alice").waitFor();
+      expect(await page.getByText("state ready → down").count()).toBe(0);
+      await page.getByLabel("Since").fill("soon");
+      await page.keyboard.press("Enter");
+      await page.getByText('Cannot read since "soon"').waitFor();
+      await page.keyboard.press("Escape");
+      await page.keyboard.press("4");
+      await page.getByText("One of them may fail now.").waitFor();
+      await page.getByText("40.0 GB free").waitFor();
+      await page.getByText("its shoal is older, and does not say").waitFor();
+    });
+
+    test("shows hosts and services as they were at a time that is chosen, and comes back", async () => {
+      const { page, problems } = await openPage(browser, shown.link());
+      await page.keyboard.press("5");
+      const line = page.getByRole("slider", { name: "Time" });
+      await page.getByLabel("How much of the past").selectOption("2 hours");
+      await line.focus();
+      expect(await line.inputValue()).toBe("240");
+      // To before web had its image, and edge-7 was down. A busy machine may lose a key.
+      const label = page.getByText(/^As it was at/);
+      const isFarEnough = async () => / [5-9] min ago$/.test((await label.textContent()) ?? "");
+      for (let keys = 0; keys === 0 || (keys < 60 && !(await isFarEnough())); keys++) {
+        await page.keyboard.press("ArrowLeft");
+      }
+      await page.getByText("state ready → down").waitFor({ state: "detached" });
+      await line.blur();
+      await page.keyboard.press("3");
+      await page.getByText("now nginx:1.27").waitFor();
+      await page.getByRole("link", { name: "web", exact: true }).click();
+      await page.getByText("nginx:1.26 (now nginx:1.27)").waitFor();
+      await page.getByRole("button", { name: "Back to nginx:1.26" }).click();
+      await page.getByText("gets the image that it had then").waitFor();
+      await page.getByRole("button", { name: "Leave it" }).click();
+      await page.keyboard.press("2");
+      await page.getByRole("link", { name: "edge-7, ready, now down" }).click();
+      await page.getByText("ready (now down)").waitFor();
+      await page.getByText("state ready → down").waitFor();
+      await page.keyboard.press("4");
+      await page.getByText("is not kept").waitFor();
+      await page.getByRole("button", { name: "Back to now" }).click();
+      await page.getByText("may fail now").waitFor();
+      expect(await page.getByText("As it was at").count()).toBe(0);
+      expect(problems).toEqual([]);
+    });
+
+    test("says before a button what it would interrupt, leave behind or put at risk", async () => {
+      const create = async (Name: string, Labels: Record<string, string>) => {
+        const Mounts = [{ Type: "volume", Source: `${Name}_data`, Target: "/data" }];
+        const container = { Image: "db:1", Mounts };
+        const Mode = { Replicated: { Replicas: 1 } };
+        const id = await cluster.createService({ Name, container, Mode, Labels });
+        cluster.addTask(id, { id: `${Name}1`, slot: 1, node: "node3" });
+      };
+      await create("notes", {});
+      await create("bank", { "shoal.stateful": "true" });
+      const { page, problems } = await openPage(browser, shown.link());
+      await page.evaluate('location.hash = "host/node3"');
+      await page.getByRole("button", { name: "Drain" }).click();
+      await page.getByText("without the data in their volumes here: notes notes_data.").waitFor();
+      await page.getByText("since they keep to it: bank bank_data.").waitFor();
+      await page.getByRole("button", { name: "Leave it" }).click();
+      await page.getByRole("button", { name: "Make it a worker" }).click();
+      await page.getByText("2 managers are left, of which none may fail.").waitFor();
+      expect(problems).toEqual([]);
+    });
+
+    test("shows what users wrote as text", async () => {
+      const service = cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "");
+      const spec = { ...service.spec, Name: EVIL, Labels: { "com.docker.stack.namespace": EVIL } };
+      cluster.ports.put("service", { ...service, id: "evil", spec });
+      cluster.addTask("evil", { id: "evil1", slot: 1, state: "failed", err: EVIL, agoMs: 1_000 });
+      cluster.ports.put(
+        "node",
+        makeNode("node31", EVIL, {
+          spec: { Labels: { [EVIL]: EVIL }, Role: "worker", Availability: "active" },
+        }),
+      );
+      cluster.log.splice(0, 9, `${EVIL} \u001b[2J\u001b]0;taken\u0007`);
+      const { page, problems } = await openPage(browser, shown.link());
+      await page.getByText(EVIL).first().waitFor();
+      for (const at of ["", "hosts", "host/node31", "services", "service/evil", "task/evil1"]) {
+        await page.evaluate(`location.hash = ${JSON.stringify(at)}`);
+        await page.getByText(EVIL).first().waitFor({ state: "attached" });
+        expect(await page.locator("img").count()).toBe(0);
+        expect(await page.title()).not.toContain("taken");
+      }
+      expect(problems).toEqual([]);
+    });
+
+    test("shows which hosts' connections lead to which tasks, and what the doctor says", async () => {
+      const service = cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "");
+      cluster.ports.put("service", {
+        ...service,
+        endpoint: {
+          specVersion: service.specVersion,
+          mode: "vip",
+          ports: [{ PublishedPort: 8080, TargetPort: 80, Protocol: "tcp", PublishMode: "ingress" }],
+          virtualIps: [],
+        },
+      });
+      const { page, problems } = await openPage(browser, shown.link());
+      await page.keyboard.press("6");
+      const row = page.locator("li").filter({ hasText: "8080/tcp" });
+      await row.getByText("24 connections").waitFor();
+      await row.getByText("edge-2 → web.1 12, web.2 9").waitFor();
+      await page.getByText("edge-7 (it has no session with the leader)").waitFor();
+      await page.getByText("253 of 253 left").first().waitFor();
+      await page.getByRole("button", { name: "Look at the network" }).click();
+      await page.getByText("all is well").waitFor();
+      expect(problems).toEqual([]);
+    });
+
+    test("is in nobody's frame, and its old link is of no use", async () => {
+      const link = shown.link();
+      const { page, problems } = await openPage(browser, link);
+      const base = link.replace(/\?.*/, "");
+      const other = Bun.serve({
+        port: 0,
+        hostname: "127.0.0.1",
+        fetch: () =>
+          new Response(`<h1>Prizes</h1><iframe src="${base}"></iframe>`, {
+            headers: { "content-type": "text/html" },
+          }),
+      });
+      // With the cookie of the one who is in.
+      await page.goto(`http://127.0.0.1:${other.port}/`);
+      await waitFor("the browser to refuse", () =>
+        problems.some((text) => text.includes("frame-ancestors")),
+      );
+      expect(await page.frames()[1]?.locator("#console").count()).toBe(0);
+      await other.stop(true);
+      const again = await page.goto(link);
+      expect(again?.status()).toBe(403);
+    });
+
+    test("fits a telephone", async () => {
+      const { page } = await openPage(browser, shown.link(), {
+        viewport: { width: 360, height: 740 },
+      });
+      for (const at of [
+        "",
+        "hosts",
+        "services",
+        "managers",
+        "events",
+        "deploy",
+        "network",
+        "host/node12",
+        "task/orders1x1",
+      ]) {
+        await page.evaluate(`location.hash = ${JSON.stringify(at)}`);
+        await page.waitForFunction("document.querySelector('h1')");
+        const width = await page.evaluate(
+          "Math.max(document.documentElement.scrollWidth, document.querySelector('nav').scrollWidth)",
+        );
+        expect(`${at}: ${String(width)}`).toBe(`${at}: 360`);
+      }
+    });
+  },
+);

@@ -1,0 +1,224 @@
+/** The console's server over a cluster of objects: who gets in, and what is given. */
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { startTlsFront } from "../../../../agent/api/authz/tls-listener.ts";
+import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
+import { createClusterApi } from "../../../../agent/client/api-client.ts";
+import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
+import { loadAssets } from "../../../../agent/client/console/bundle.ts";
+import type { Update } from "../../../../agent/client/console/messages.ts";
+import { type Console, startConsole } from "../../../../agent/client/console/serve.ts";
+import { startFakeExec } from "./fake-exec.ts";
+import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";
+
+let cluster: FakeCluster;
+let shown: Console;
+let wall: Console;
+beforeAll(async () => {
+  cluster = startFakeCluster();
+  await fillCluster(cluster);
+  const api = createClusterApi({ type: "unix", path: cluster.socket });
+  shown = await startConsole({ api, port: 0, isReadOnly: false });
+  wall = await startConsole({ api, port: 0, isReadOnly: true });
+});
+afterAll(async () => {
+  await shown.stop();
+  await wall.stop();
+  await cluster.stop();
+});
+
+type Entry = { base: string; cookie: string };
+async function enter(to: Console): Promise<Entry> {
+  const link = to.link();
+  const answer = await fetch(link, { redirect: "manual" });
+  expect(answer.status).toBe(303);
+  const cookie = answer.headers.get("set-cookie") ?? "";
+  expect(cookie).toMatch(/; HttpOnly; SameSite=Strict$/);
+  return { base: link.replace(/\?.*/, ""), cookie: cookie.split(";", 1)[0] ?? "" };
+}
+const get = ({ base, cookie }: Entry, path = "", headers: Record<string, string> = {}) =>
+  fetch(base + path, { headers: { cookie, ...headers } });
+const post = ({ base, cookie }: Entry, body: unknown, headers: Record<string, string> = {}) =>
+  fetch(`${base}do`, {
+    method: "POST",
+    body: JSON.stringify(body),
+    headers: { cookie, ...headers },
+  });
+
+describe("nobody else gets in", () => {
+  test("a link opens the console once, and a newer one ends it", async () => {
+    const old = shown.link();
+    const link = shown.link();
+    expect((await fetch(old)).status).toBe(403);
+    expect((await fetch(link, { redirect: "manual" })).status).toBe(303);
+    const again = await fetch(link, { redirect: "manual" });
+    expect(again.status).toBe(403);
+    expect(await again.text()).toContain("has been used");
+  });
+
+  test("without the cookie, or the path, there is nothing", async () => {
+    const { base, cookie } = await enter(shown);
+    expect((await fetch(base)).status).toBe(401);
+    expect((await fetch(`${base}events`)).status).toBe(401);
+    expect((await fetch(new URL("/", base), { headers: { cookie } })).status).toBe(404);
+    expect((await fetch(base, { headers: { cookie: "shoal=0" } })).status).toBe(401);
+  });
+
+  test("a name that leads here, and another page's call, are refused", async () => {
+    const entry = await enter(shown);
+    expect((await get(entry)).status).toBe(200);
+    const { port } = new URL(entry.base);
+    for (const host of ["evil.example", `evil.example:${port}`, "127.0.0.1"]) {
+      expect((await get(entry, "", { host })).status).toBe(403);
+    }
+    const action = { do: "scale", service: "web", replicas: 0 };
+    for (const headers of [{}, { origin: "http://evil.example" }, { origin: "null" }]) {
+      expect((await post(entry, action, headers)).status).toBe(403);
+    }
+    const upgrade = { upgrade: "websocket", connection: "Upgrade" };
+    expect((await get(entry, "shell/x", upgrade)).status).toBe(403);
+    expect((await get(entry, "events", { origin: "http://evil.example" })).status).toBe(403);
+  });
+
+  test("pages take scripts from here alone, and are in nobody's frame", async () => {
+    const { headers } = await get(await enter(shown));
+    const policy = headers.get("content-security-policy") ?? "";
+    expect(policy).toContain("default-src 'none'; script-src 'self';");
+    expect(policy).toContain("frame-ancestors 'none'");
+    expect(headers.get("x-frame-options")).toBe("DENY");
+    expect(headers.get("cache-control")).toBe("no-store");
+  });
+
+  test("with --read-only nothing can be changed", async () => {
+    const entry = await enter(wall);
+    const { origin } = new URL(entry.base);
+    const refused = await post(entry, { do: "undo", service: "web" }, { origin });
+    expect(refused.status).toBe(403);
+    expect(await refused.text()).toContain("--read-only");
+    const upgrade = { upgrade: "websocket", connection: "Upgrade", origin };
+    expect((await get(entry, "shell/x", upgrade)).status).toBe(403);
+  });
+});
+
+describe("a page", () => {
+  test("is told everything, and then what has changed", async () => {
+    const entry = await enter(shown);
+    const answer = await get(entry, "events");
+    const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
+    let text = "";
+    const updates = async (isIt: (update: Update) => boolean): Promise<Update> => {
+      for (;;) {
+        const end = text.indexOf("\n\n");
+        if (end === -1) {
+          text += (await reader?.read())?.value ?? "";
+          continue;
+        }
+        const update = JSON.parse(text.slice("data: ".length, end)) as Update;
+        text = text.slice(end + 2);
+        if (isIt(update)) return update;
+      }
+    };
+    const first = await updates(({ nodes }) => Object.keys(nodes ?? {}).length > 0);
+    expect(Object.keys(first.nodes ?? {})).toHaveLength(30);
+    const id = cluster.ports.rows.serviceByName("web")?.id ?? "";
+    expect(first.services?.[id]).toMatchObject({
+      name: "web",
+      running: 6,
+      wanted: 6,
+      stack: "shop",
+    });
+
+    const { origin } = new URL(entry.base);
+    const scaled = await post(entry, { do: "scale", service: id, replicas: 9 }, { origin });
+    expect(scaled.status).toBe(200);
+    const next = await updates(({ services }) => services?.[id] !== undefined);
+    expect(next.nodes).toBeUndefined();
+    expect(next.services?.[id]).toMatchObject({ wanted: 9, canUndo: true });
+    await reader?.cancel();
+  });
+
+  test("gets logs as plain text", async () => {
+    cluster.log.splice(0, 9, "\u001b[31mred\u001b[0m \u001b]0;title\u0007<b>x</b>", "two");
+    const entry = await enter(shown);
+    const answer = await get(entry, "logs/tasks/webtask1?tail=10");
+    const lines = (await answer.text())
+      .trim()
+      .split("\n")
+      .flatMap((line) => JSON.parse(line) as unknown[]);
+    expect(lines).toEqual([
+      {
+        at: "2026-12-23T12:00:00.000000000Z",
+        task: "webtask1",
+        isError: false,
+        text: "red <b>x</b>",
+      },
+      { at: "2026-12-23T12:00:01.000000000Z", task: "webtask1", isError: false, text: "two" },
+    ]);
+  });
+
+  test("is told what is wrong with what it asks", async () => {
+    const entry = await enter(shown);
+    const { origin } = new URL(entry.base);
+    const ask = async (body: unknown) => (await post(entry, body, { origin })).text();
+    expect(await ask({ do: "scale", service: "web", replicas: -1 })).toContain("replicas");
+    expect(await ask({ do: "explode" })).toContain("Cannot do that");
+    expect(await ask({ do: "undo", service: "nothing" })).toContain("service nothing not found");
+  });
+
+  test("and its programs are small", async () => {
+    const assets = await loadAssets();
+    const bytes = [...assets.values()].reduce((sum, { gzip }) => sum + gzip.length, 0);
+    expect([...assets.keys()].sort()).toEqual(["icon.svg", "main.js", "style.css", "terminal.js"]);
+    expect(bytes).toBeLessThan(300_000);
+  });
+});
+
+test("over TLS the console shows the certificate that docker would, and its streams go both ways", async () => {
+  const dir = mkdtempSync(join(tmpdir(), "shoal-console-tls-"));
+  const said = console.log;
+  console.log = () => undefined;
+  await makeApiCertificates(dir, { host: ["127.0.0.1"], client: "alice", days: "30" });
+  await makeApiCertificates(dir, { client: "carol", days: "30", access: "run" });
+  console.log = said;
+  const exec = await startFakeExec(join(dir, "exec.sock"));
+  const at = (name: string) => join(dir, name);
+  const front = await startTlsFront({
+    host: "127.0.0.1",
+    port: 0,
+    files: {
+      tlscacert: at("ca.pem"),
+      tlscert: at("server-127.0.0.1/cert.pem"),
+      tlskey: at("server-127.0.0.1/key.pem"),
+    },
+    upstreams: { innerSocketPath: cluster.socket, engineSocket: at("exec.sock") },
+  });
+  const DOCKER_HOST = `tcp://127.0.0.1:${front.port}`;
+  const apiOf = (name: string) =>
+    createClusterApi(resolveEndpoint({}, { DOCKER_HOST, DOCKER_CERT_PATH: at(name) }).target);
+  const api = apiOf("client-alice");
+  expect(await api.json("/shoal/v1/picture")).toMatchObject({ nodes: expect.any(Array) });
+  const stream = await api.hijack("/exec/x/start", { Tty: true });
+  stream.write("echo $((6*7)); exit\n");
+  let text = "";
+  for await (const bytes of stream) text += String(bytes);
+  expect(text).toEndWith("42\n");
+
+  // It has the buttons that its user may press, and the cluster refuses the others.
+  const limited = await startConsole({
+    api: apiOf("client-carol"),
+    port: 0,
+    isReadOnly: false,
+  });
+  const entry = await enter(limited);
+  expect(await (await get(entry)).text()).toContain('data-access="run"');
+  const { origin } = new URL(entry.base);
+  const act = async (body: unknown) => (await post(entry, body, { origin })).text();
+  expect(await act({ do: "restart", service: "web" })).toBe("{}");
+  expect(await act({ do: "image", service: "web", image: "x:1" })).toContain("--access steer");
+  await limited.stop();
+  await front.close();
+  exec.server.close();
+  rmSync(dir, { recursive: true });
+});

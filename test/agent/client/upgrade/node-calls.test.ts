@@ -1,0 +1,120 @@
+/** The way of a program's calls: a manager's socket, a line to the node, the node's own API. */
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createApp } from "../../../../agent/api/app.ts";
+import { startFront } from "../../../../agent/api/proxy/listener.ts";
+import { serveApp } from "../../../../agent/api/inner-server.ts";
+import { createReach } from "../../../../agent/api/remote/remote-containers.ts";
+import { createLineServer } from "../../../../agent/api/remote/serve-stream.ts";
+import { createLogger } from "../../../../agent/host/logger.ts";
+import { createHostUpgrade } from "../../../../agent/upgrade/host-upgrade.ts";
+import { createClusterApi } from "../../../../agent/client/api-client.ts";
+import {
+  createNodeCalls,
+  type NodeCalls,
+  NodeRefusal,
+} from "../../../../agent/client/upgrade/node-calls.ts";
+import { sha256 } from "../../../../agent/client/upgrade/upload.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import { createLab } from "../../api/lab.ts";
+import { NODE_ID } from "../../api/fake-ports.ts";
+
+const dir = mkdtempSync(join(tmpdir(), "shoal-calls-"));
+const at = (name: string) => join(dir, name);
+const log = createLogger("silent");
+const manager = createLab();
+const worker = createLab();
+const cleanups: (() => unknown)[] = [];
+let calls: NodeCalls;
+const timeoutMs = 60_000;
+
+beforeAll(async () => {
+  for (const [name, { ports }] of Object.entries({ manager, worker })) {
+    const upgrade = createHostUpgrade({
+      dataDir: at(name),
+      log,
+      reasonToStay: async () => undefined,
+      end: () => expect.unreachable(),
+    });
+    const server = serveApp(createApp(ports, upgrade), at(`${name}.sock`));
+    cleanups.push(() => server.stop(true));
+  }
+  const engineSocket = at("engine.sock");
+  const lines = net.createServer(
+    { allowHalfOpen: true },
+    createLineServer({ engineSocket, innerSocketPath: at("worker.sock"), log }),
+  );
+  await new Promise<void>((resolve) => void lines.listen(at("line.sock"), resolve));
+  cleanups.push(() => lines.close());
+  manager.ports.openLine = async (nodeId) => {
+    if (nodeId !== "worker1") throw new ClusterError("unavailable", "it is not connected");
+    return net.connect({ path: at("line.sock"), allowHalfOpen: true });
+  };
+  const front = await startFront({
+    socketPath: at("front.sock"),
+    innerSocketPath: at("manager.sock"),
+    engineSocket,
+    isManager: () => true,
+    choose: createReach(manager.ports),
+  });
+  calls = createNodeCalls(createClusterApi({ type: "unix", path: at("front.sock") }));
+  cleanups.push(() => front.close(), calls.close);
+});
+afterAll(async () => {
+  for (const cleanup of cleanups.reverse()) await cleanup();
+  rmSync(dir, { recursive: true });
+});
+
+test("a manager's socket leads to the program of each node, its own too", async () => {
+  const bytes = Buffer.from("a part of something");
+  const id = sha256(bytes);
+  const path = `/patches/${id}?at=0`;
+  const sent = await calls.call("worker1", { method: "POST", path, body: bytes, timeoutMs });
+  expect(sent).toEqual({ received: bytes.length });
+  expect(await calls.report("worker1", id)).toMatchObject({ received: bytes.length });
+  expect(await calls.report(NODE_ID, id)).toMatchObject({ received: 0 });
+});
+
+test("what a node refuses is told apart from a way that is broken", async () => {
+  const failure = async (nodeId: string, body: object) =>
+    calls
+      .call(nodeId, {
+        method: "POST",
+        path: "/exchange",
+        body: Buffer.from(JSON.stringify(body)),
+        timeoutMs,
+      })
+      .catch((error: unknown) => error);
+  const digest = "0".repeat(64);
+  const wish = { id: digest, sha256: digest, level: 1 };
+  expect(await failure("worker1", wish)).toBeInstanceOf(NodeRefusal);
+  expect(await failure("worker1", wish)).toMatchObject({
+    message: expect.stringContaining("it runs from its sources"),
+    tooOld: undefined,
+  });
+  expect(await failure("worker1", { ...wish, id: "../x" })).toMatchObject({
+    message: expect.stringContaining("it is no SHA-256"),
+  });
+  expect(await failure("worker2", wish)).toBeInstanceOf(ClusterError);
+  expect(manager.ports.noted[0]).toMatchObject({
+    type: "node",
+    id: "worker1",
+    by: expect.any(String),
+  });
+});
+
+test.each([
+  ["here", "page not found"],
+  ["leader", 'Cannot reach node a: "line-open" is no method'],
+  ["node", '"GET /shoal/v1/program" is not served to other nodes'],
+  [
+    "node",
+    "Cannot reach node a: the shoal there is older than this call: install this manager's version on it",
+  ],
+  [undefined, "Cannot exchange the program: it is larger than 5 bytes"],
+])("whose shoal is too old is known by the refusal: %s", (whose, text) => {
+  expect(new NodeRefusal(text).tooOld).toBe(whose as NodeRefusal["tooOld"]);
+});

@@ -1,0 +1,106 @@
+/** What services and nodes were like at a time, by what the journal has of them since. */
+import { expect, test } from "bun:test";
+import { createTeller, entryOfEvent } from "../../../agent/event-log/entries.ts";
+import type { Facts, JournalEntry } from "../../../agent/event-log/entry.ts";
+import { lastingFacts, pastOf } from "../../../agent/event-log/history.ts";
+import { createClusterEvents, describeService } from "../../../agent/manager/cluster-events.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import type { Change } from "../../../core/store/action.ts";
+import { aService } from "../../fixtures/cluster.ts";
+
+const entry = (atMs: number, text: string, set: Partial<JournalEntry> = {}): JournalEntry => ({
+  atMs,
+  type: "service",
+  id: "web",
+  name: "web",
+  text,
+  ...set,
+});
+const web = (image: string, replicas = "3"): Facts => ({ image, replicas });
+/** At a time, with what it is like now. */
+const at = (atMs: number, entries: JournalEntry[], now?: Facts) =>
+  pastOf("service", atMs, {
+    entries,
+    now: now ? [{ id: "web", name: "web", facts: now }] : [],
+  })[0];
+
+test("it is as the next change found it, and as now when there was none", () => {
+  const entries = [
+    entry(10, "created", { is: web("a") }),
+    entry(20, "Image a → b", { was: web("a"), is: web("b") }),
+    entry(30, "Replicas 3 → 5", { was: web("b"), is: web("b", "5") }),
+  ];
+  const now = web("b", "5");
+  expect(at(5, entries, now)).toBeUndefined();
+  expect(at(10, entries, now)).toMatchObject({ was: web("a"), is: now, changes: 2 });
+  expect(at(25, entries, now)?.was).toEqual(web("b"));
+  expect(at(99, entries, now)).toMatchObject({ was: now, changes: 0 });
+  expect(at(99, [], now)?.was).toEqual(now);
+});
+
+test("what was removed since is there, and what was removed before is not", () => {
+  const entries = [entry(10, "created", { is: web("a") }), entry(20, "removed", { was: web("a") })];
+  expect(at(15, entries)).toEqual({ id: "web", name: "web", was: web("a"), changes: 1 });
+  expect(at(25, entries)).toBeUndefined();
+  // Of a journal that begins later than the service.
+  expect(at(15, entries.slice(1))?.was).toEqual(web("a"));
+});
+
+test("what no entry tells is not guessed", () => {
+  const old = [entry(20, "Image a → b")];
+  expect(at(10, old, web("b"))?.was).toEqual({});
+  // It went back, to what is not in that entry: the one before says it.
+  const back = [
+    entry(10, "Image a → b", { was: web("a"), is: web("b") }),
+    entry(20, "went back to the spec before", { is: web("a") }),
+  ];
+  expect(at(15, back, web("a"))?.was).toEqual(web("b"));
+});
+
+test("a task's failure is told for an hour, and is no change of the service's spec", () => {
+  const failed = entry(1_000, "failed: exit 1", { type: "task", name: "web.2" });
+  expect(at(2_000, [failed], web("a"))).toMatchObject({
+    was: web("a"),
+    failure: { atMs: 1_000, name: "web.2" },
+  });
+  expect(at(1_000 + 3_600_000, [failed], web("a"))?.failure).toBeUndefined();
+  expect(at(500, [failed], web("a"))).toMatchObject({ was: web("a"), changes: 1 });
+  const visited = entry(1_500, "program run in its container", { type: "task", by: "alice" });
+  const moved = entry(1_600, "moved to h5: h3 is down", { type: "task", counts: "web 1600" });
+  expect(at(2_000, [failed, visited, moved], web("a"))?.failure?.atMs).toBe(1_000);
+});
+
+test("the entries that managers write know before and after", () => {
+  const written: JournalEntry[] = [];
+  const write = (one: JournalEntry | undefined) => one && written.push(one);
+  const events = createClusterEvents(() => 40);
+  events.listen((event) => write(entryOfEvent(event)));
+  const tell = createTeller();
+  const first = aService("web");
+  const take = (kind: Change["kind"], object: Service) => {
+    const change: Change = {
+      index: object.specVersion,
+      kind,
+      table: "service",
+      id: first.id,
+      object,
+    };
+    events.take([change]);
+    write(tell(change));
+  };
+  const scaled: Service = {
+    ...first,
+    spec: { ...first.spec, Mode: { Replicated: { Replicas: 7 } } },
+    previousSpec: first.spec,
+    specVersion: 30,
+    updatedAtMs: 30,
+  };
+  take("create", { ...first, createdAtMs: 10 });
+  take("update", scaled);
+  take("remove", scaled);
+  const then = (atMs: number) => pastOf("service", atMs, { entries: written, now: [] })[0]?.was;
+  expect(then(5)).toBeUndefined();
+  expect(then(20)).toEqual(lastingFacts(describeService(first).told));
+  expect(then(35)).toMatchObject({ replicas: "7" });
+  expect(then(50)).toBeUndefined();
+});

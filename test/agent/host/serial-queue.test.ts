@@ -1,0 +1,24 @@
+import { expect, test } from "bun:test";
+import { createTurns } from "../../../agent/host/serial-queue.ts";
+
+test("changes are made one after the other, also behind one that fails", async () => {
+  const inTurn = createTurns(60_000);
+  const seen: string[] = [];
+  const change = (name: string) =>
+    inTurn(async () => {
+      seen.push(`${name} begins`);
+      await Bun.sleep(1);
+      seen.push(`${name} ends`);
+      if (name === "b") throw new Error("no");
+      return name;
+    });
+  const results = await Promise.allSettled(["a", "b", "c"].map(change));
+  expect(results.map(({ status }) => status)).toEqual(["fulfilled", "rejected", "fulfilled"]);
+  expect(seen).toEqual(["a", "b", "c"].flatMap((name) => [`${name} begins`, `${name} ends`]));
+});
+
+test("one that hangs holds up the next only for a while", async () => {
+  const inTurn = createTurns(5);
+  void inTurn(() => new Promise(() => undefined));
+  expect(await inTurn(async () => "next")).toBe("next");
+});

@@ -1,0 +1,52 @@
+import { expect, test } from "bun:test";
+import { RAISE_AFTER_MS, startLevelKeeper } from "../../../agent/manager/level-controller.ts";
+import { clusterLevel, OWN_LEVEL } from "../../../core/store/levels.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { applyOrThrow, clusterDraft, create, nodeDraft } from "../../core/store/objects.ts";
+import { createLogger } from "../../../agent/host/logger.ts";
+
+test("the leader raises the level once all managers have had it for a while", async () => {
+  const rows = createMemoryRows();
+  const spec = { Labels: {}, Role: "manager", Availability: "active" } as const;
+  const manager = (id: string, index: number) =>
+    create("node", nodeDraft(id, index, { role: "manager", spec, level: OWN_LEVEL }));
+  applyOrThrow(rows, create("cluster", clusterDraft()), manager("m1", 1), manager("m2", 2));
+  const setLevel = (level: number) =>
+    applyOrThrow(rows, { type: "update", table: "node", id: "m2", set: { level } });
+  let nowMs = 0;
+  let isLeader = false;
+  const keeper = startLevelKeeper({
+    manager: {
+      status: () => ({ term: 1, isLeader, commitIndex: 1, appliedIndex: 1, members: [] }),
+      readLocal: (read) => read(rows),
+      propose: async (actions: StoreAction[]) => {
+        applyOrThrow(rows, ...actions);
+        return { index: rows.index };
+      },
+    },
+    log: createLogger("silent"),
+    nowMs: () => nowMs,
+  });
+  const lookAt = async (atMs: number) => {
+    nowMs = atMs;
+    await keeper.look();
+    return clusterLevel(rows);
+  };
+  try {
+    await lookAt(0);
+    expect(await lookAt(2 * RAISE_AFTER_MS)).toBe(1);
+    isLeader = true;
+    nowMs = 0;
+    await lookAt(0);
+    // One goes back to the version before: the time begins anew.
+    setLevel(1);
+    await lookAt(RAISE_AFTER_MS / 2);
+    setLevel(OWN_LEVEL);
+    expect(await lookAt(RAISE_AFTER_MS)).toBe(1);
+    expect(await lookAt(2 * RAISE_AFTER_MS - 1)).toBe(1);
+    expect(await lookAt(2 * RAISE_AFTER_MS)).toBe(OWN_LEVEL);
+  } finally {
+    keeper.stop();
+  }
+});

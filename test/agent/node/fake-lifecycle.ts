@@ -1,0 +1,168 @@
+/** A node's life over ports that do nothing but write down, in order, what was asked of them. */
+import { createLogger } from "../../../agent/host/logger.ts";
+import { type ManagerRpc, managerRpc } from "../../../agent/manager/manager-handlers.ts";
+import type { Manager } from "../../../agent/manager/manager.ts";
+import { createLifeCore, type Life } from "../../../agent/node/lifecycle/context.ts";
+import type { LocalParts } from "../../../agent/node/local/components.ts";
+import { becomeMember } from "../../../agent/node/lifecycle/member.ts";
+import type { Identity, Member } from "../../../agent/node/lifecycle/state.ts";
+import type { NodeRole } from "../../../core/objects/node.ts";
+import { seededRandom } from "../../../core/random.ts";
+import { FIRST_LEVEL } from "../../../core/store/levels.ts";
+import { createMemoryRows } from "../../../core/store/memory-rows.ts";
+import { createPool } from "../../../net/rpc/pool.ts";
+
+const IDENTITY: Identity = {
+  nodeId: "n1",
+  clusterId: "c1",
+  listenAddr: "0.0.0.0:2377",
+  advertiseAddr: "10.0.0.1:2377",
+  dataPathAddr: "10.0.0.1",
+  managers: [
+    { nodeId: "n1", addr: "10.0.0.1:2377" },
+    { nodeId: "n2", addr: "10.0.0.2:2377" },
+  ],
+};
+
+/** A certificate is the role that it gives. */
+export const tlsOf = (role: NodeRole) => ({
+  certificatePem: role,
+  keyPem: "",
+  caCertificatePem: "",
+});
+
+export type FakeLife = {
+  life: Life;
+  /** What was done, in order. */
+  done: string[];
+  /** What the managers give this node a certificate for, when it asks. */
+  certified: { role: NodeRole };
+  /** Names of what fails when it is asked for next. */
+  failing: Set<string>;
+  local: LocalParts;
+  member(role: NodeRole): Member;
+};
+
+export function fakeLife(): FakeLife {
+  const done: string[] = [];
+  const failing = new Set<string>();
+  const certified: FakeLife["certified"] = { role: "worker" };
+  const log = createLogger("silent");
+  const random = seededRandom(1);
+  const rows = createMemoryRows();
+  let isRebuildPending = false;
+  const act = (what: string) => {
+    done.push(what);
+    if (failing.delete(what)) throw new Error(`Cannot do: ${what}`);
+  };
+  const status = {
+    term: 1,
+    leaderId: "n2",
+    isLeader: false,
+    commitIndex: 1,
+    appliedIndex: 1,
+    members: [],
+  };
+  // As far as its parts ask while nothing happens.
+  const manager = {
+    status: () => status,
+    freshStatus: async () => status,
+    read: async (read) => read(rows),
+    readLocal: (read) => read(rows),
+    leaderLost: () => undefined,
+    aside: () => undefined,
+    setTls: () => undefined,
+  } as Partial<Manager> as Manager;
+  const life: Life = {
+    ...createLifeCore({ log, random }),
+    ports: {
+      files: {
+        saveIdentity: () => act("save identity"),
+        saveCertificate: (_, role) => act(`save certificate of a ${role}`),
+        removeManagerState: () => {
+          act("remove manager's state");
+          isRebuildPending = false;
+        },
+        ceaseManaging: () => {
+          act("remove what only managers have");
+          isRebuildPending = false;
+        },
+        isRebuildPending: () => isRebuildPending,
+        putLogAside: () => {
+          act("put log aside");
+          isRebuildPending = true;
+        },
+        clearForRebuild: () => {
+          act("clear for rebuild");
+          isRebuildPending = false;
+        },
+      },
+      levels: { max: FIRST_LEVEL, of: () => FIRST_LEVEL },
+      readCertificate: ({ certificatePem }) => ({
+        role: certificatePem === "manager" ? "manager" : "worker",
+        notAfterMs: Number.POSITIVE_INFINITY,
+      }),
+      keepCertificate: ({ use }) => ({
+        renew: async () => {
+          use(tlsOf(certified.role), certified.role);
+          return certified.role;
+        },
+        arm: () => undefined,
+        disarm: () => undefined,
+        followCa: () => undefined,
+        status: () => undefined,
+      }),
+      sign: async () => "",
+      // Nobody is there.
+      createPool: (options) =>
+        createPool({ ...options, connect: () => new Promise(() => undefined) }),
+      connect: () => new Promise(() => undefined),
+      describe: () => new Promise(() => undefined),
+      onAssignments: () => undefined,
+      startThreads: async () => {
+        act("start threads");
+        return {
+          manager,
+          disk: { space: () => ({ state: "ok", freeBytes: 1, text: "" }) },
+          stop: async () => act("stop threads"),
+        };
+      },
+      serve: (): ManagerRpc => managerRpc({ manager, nodeId: "n1", log, random }),
+      startBeside: () => ({
+        handlers: {},
+        logs: {
+          open: () => ({ more: () => {}, grant: () => {}, close: () => {} }),
+          serve: () => {},
+        },
+        seed: () => undefined,
+        take: () => undefined,
+        clusterChanged: () => undefined,
+        statusChanged: () => undefined,
+        stop: () => act("stop what works beside"),
+      }),
+      listen: async () => {
+        act("listen");
+        return {
+          connections: () => [],
+          end: () => undefined,
+          setTls: () => undefined,
+          close: () => act("close port"),
+        };
+      },
+    },
+  };
+  const local = {
+    followClock: (error) => {
+      if (error) act(`run jobs by a clock that is ${error.aheadMs} ms ahead`);
+    },
+    stop: async () => act("wipe"),
+  } as Partial<LocalParts> as LocalParts;
+  return {
+    life,
+    done,
+    certified,
+    failing,
+    local,
+    member: (role) => becomeMember(life, { identity: IDENTITY, tls: tlsOf(role), local }),
+  };
+}

@@ -1,0 +1,114 @@
+import { expect, test } from "bun:test";
+import type { Life } from "../../../../agent/node/lifecycle/context.ts";
+import {
+  followAddress,
+  followed,
+  withAddress,
+} from "../../../../agent/node/lifecycle/own-address.ts";
+import type { Identity } from "../../../../agent/node/lifecycle/state.ts";
+import type { Move } from "../../../../net/endpoints/moves.ts";
+import { until } from "../../../net/rpc/identities.ts";
+
+const identity = (dataPathAddr: string, dataPathDevice?: string): Identity => ({
+  nodeId: "n",
+  clusterId: "c",
+  listenAddr: "0.0.0.0:2377",
+  advertiseAddr: `${dataPathAddr}:2377`,
+  dataPathAddr,
+  ...(dataPathDevice === undefined ? {} : { dataPathDevice }),
+  managers: [],
+});
+const NETWORKS = { lan: ["10.0.0.9"], wan: ["198.51.100.4"] };
+
+test.each([
+  ["the device's new address", NETWORKS, "10.0.0.9"],
+  ["one that it has kept among others", { lan: ["10.0.0.8", "10.0.0.1"] }, "10.0.0.1"],
+  ["the only one of a host with another device", { lan0: ["10.0.0.9"] }, "10.0.0.9"],
+  ["none of several others", { wan: ["198.51.100.4"], vpn: ["10.8.0.1"] }, "10.0.0.1"],
+  ["its old one without a network", {}, "10.0.0.1"],
+])("followed() takes %s", (_, interfaces, wanted) => {
+  const was = identity("10.0.0.1", "lan");
+  const is = followed(was, interfaces);
+  expect(is.dataPathAddr).toBe(wanted);
+  expect(is.advertiseAddr).toBe(`${wanted}:2377`);
+  expect(is.listenAddr).toBe("0.0.0.0:2377");
+  expect(is === was).toBe(wanted === "10.0.0.1");
+});
+
+test("followed() learns the device first, and leaves an address that no device ever had", () => {
+  expect(followed(identity("10.0.0.9"), NETWORKS).dataPathDevice).toBe("lan");
+  const translated = identity("203.0.113.7");
+  expect(followed(translated, NETWORKS)).toBe(translated);
+});
+
+test("withAddress() takes an address of the host for all, a translation's for others alone", () => {
+  const was = { ...identity("10.0.0.9"), listenAddr: "10.0.0.9:2377" };
+  expect(withAddress(was, "198.51.100.4", NETWORKS)).toMatchObject({
+    advertiseAddr: "198.51.100.4:2377",
+    listenAddr: "198.51.100.4:2377",
+    dataPathAddr: "198.51.100.4",
+  });
+  expect(withAddress(was, "203.0.113.7", NETWORKS)).toEqual({
+    ...was,
+    advertiseAddr: "203.0.113.7:2377",
+  });
+});
+
+test("followAddress() takes an address that stays, and tells of it once", async () => {
+  let interfaces: Record<string, string[]> = { lan: ["10.0.0.1"] };
+  const moves: string[] = [];
+  const state = {
+    type: "member",
+    duty: { type: "worker" },
+    identity: identity("10.0.0.1", "lan"),
+    local: { moved: ({ dataPathAddr }: Move) => moves.push(dataPathAddr) },
+    session: undefined,
+  };
+  const life = {
+    now: { state, isStopping: false },
+    ports: { files: { saveIdentity: () => undefined } },
+    log: { warn: () => undefined },
+  } as unknown as Life;
+  const follower = followAddress(life, () => interfaces, 5);
+  try {
+    interfaces = { lan: ["10.0.0.9"] };
+    await until("the move", () => moves.length > 0);
+    expect(state.identity).toMatchObject({ dataPathAddr: "10.0.0.9", hasMoved: true });
+    await Bun.sleep(50); // several looks
+    expect(moves).toEqual(["10.0.0.9"]);
+  } finally {
+    follower.stop();
+  }
+});
+
+test("an address counts also while the disk is full, and is written down once there is room", async () => {
+  let interfaces: Record<string, string[]> = { lan: ["10.0.0.1"] };
+  const saved: string[] = [];
+  let isFull = true;
+  const state = {
+    type: "member",
+    duty: { type: "worker" },
+    identity: identity("10.0.0.1", "lan"),
+    local: { moved: () => undefined },
+    session: undefined,
+  };
+  const saveIdentity = ({ dataPathAddr }: Identity) => {
+    if (isFull) throw Object.assign(new Error("no space left on device"), { errno: -28 });
+    saved.push(dataPathAddr);
+  };
+  const life = {
+    now: { state, isStopping: false },
+    ports: { files: { saveIdentity } },
+    log: { warn: () => undefined },
+  } as unknown as Life;
+  const follower = followAddress(life, () => interfaces, 5);
+  try {
+    interfaces = { lan: ["10.0.0.9"] };
+    await until("the move", () => state.identity.dataPathAddr === "10.0.0.9");
+    isFull = false;
+    await until("the file", () => saved.length > 0);
+    expect(saved).toEqual(["10.0.0.9"]);
+  } finally {
+    follower.stop();
+  }
+});

@@ -1,0 +1,60 @@
+import { describe, expect, test } from "bun:test";
+import { LOCKED } from "../../../../agent/sealing/lock.ts";
+import { localNode, type StatusFacts } from "../../../../agent/node/lifecycle/status.ts";
+import { startManaging, stopManaging } from "../../../../agent/node/lifecycle/managing.ts";
+import { fakeLife } from "../fake-lifecycle.ts";
+
+function statusOf({ life }: ReturnType<typeof fakeLife>, facts: Partial<StatusFacts> = {}) {
+  return localNode({
+    now: life.now,
+    isLocked: false,
+    waitsFor: undefined,
+    apiCertificate: undefined,
+    nowMs: 0,
+    ...facts,
+  });
+}
+
+describe("localNode()", () => {
+  test("says what keeps a node that is in no cluster, and nothing of one", () => {
+    const fake = fakeLife();
+    expect(statusOf(fake)).toEqual({ state: "inactive", isManager: false, managers: [] });
+    const waitsFor = "2 of 3 peers answer";
+    expect(statusOf(fake, { waitsFor })).toMatchObject({ state: "inactive", error: waitsFor });
+    fake.life.now.isEntering = true;
+    expect(statusOf(fake).state).toBe("pending");
+  });
+
+  test("says that the host's clock is the odd one", () => {
+    const fake = fakeLife();
+    const clock = { aheadMs: 800 * 86_400_000 };
+    expect(statusOf(fake, { clock })).not.toHaveProperty("error");
+    fake.member("worker");
+    expect(statusOf(fake, { clock })).toMatchObject({
+      state: "active",
+      clockAheadMs: clock.aheadMs,
+      error: expect.stringContaining("This host's clock is 800 days ahead"),
+    });
+  });
+
+  test("says who the node is, and what is wrong first", async () => {
+    const fake = fakeLife();
+    const member = fake.member("manager");
+    await startManaging(fake.life, member, {});
+    expect(statusOf(fake)).toMatchObject({
+      state: "active",
+      nodeId: "n1",
+      nodeAddr: "10.0.0.1",
+      isManager: true,
+      disk: { state: "ok" },
+    });
+    await stopManaging(member);
+    expect(statusOf(fake, { isLocked: true })).toMatchObject({
+      state: "locked",
+      error: LOCKED,
+      isManager: false,
+    });
+    fake.life.now.trouble = "it was removed";
+    expect(statusOf(fake)).toMatchObject({ state: "error", error: "it was removed" });
+  });
+});

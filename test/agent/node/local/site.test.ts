@@ -1,0 +1,69 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { existsSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createSite, type Site } from "../../../../agent/node/local/site.ts";
+import type { ReconcilerInput } from "../../../../agent/reconciler/protocol.ts";
+import type { AssignmentItem, Peer } from "../../../../core/dispatcher/assignment.ts";
+import { seededRandom } from "../../../../core/random.ts";
+import { until } from "../../../net/rpc/identities.ts";
+
+let dir: string;
+let told: ReconcilerInput[];
+let site: Site;
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "site-"));
+  told = [];
+  const log = { info: () => undefined, warn: () => undefined, debug: () => undefined };
+  site = createSite({
+    dir: join(dir, "layers"),
+    engineSocket: join(dir, "no-engine.sock"),
+    identity: () => undefined,
+    random: seededRandom(1),
+    tell: (input) => told.push(input),
+    log,
+  });
+});
+afterEach(async () => {
+  await site.end();
+  rmSync(dir, { recursive: true, force: true });
+});
+
+const peer = (nodeId: string, name?: string): Peer => ({
+  nodeId,
+  hostname: nodeId,
+  index: 1,
+  dataPathAddr: "10.0.0.1",
+  meshAddress: "127.0.79.1",
+  ...(name === undefined ? {} : { site: name }),
+});
+const put = (...peers: Peer[]): AssignmentItem[] =>
+  peers.map((body) => ({ key: `peer/${body.nodeId}`, kind: "peer", body }));
+const assign = (...peers: Peer[]) =>
+  site.assign({ type: "incremental", put: put(...peers), removed: [] });
+
+test("a node has a site while another one has the same label", () => {
+  site.start("a", [peer("a", "ship"), peer("b")]);
+  assign(peer("c", "shop"));
+  expect(told).toEqual([]);
+  assign(peer("b", "ship"));
+  expect(told).toEqual([{ type: "site", hasOthers: true }]);
+  site.assign({ type: "incremental", put: [], removed: ["peer/b"] });
+  expect(told.at(-1)).toEqual({ type: "site", hasOthers: false });
+  site.assign({ type: "complete", put: put(peer("a", "shop"), peer("c", "shop")), removed: [] });
+  expect(told.at(-1)).toEqual({ type: "site", hasOthers: true });
+});
+
+test("layers go from a host that has no site any more", async () => {
+  mkdirSync(join(dir, "layers"));
+  site.start("a", [peer("a"), peer("b", "ship")]);
+  await until("they are gone", () => !existsSync(join(dir, "layers")));
+});
+
+test("an image that cannot come by way of the site is left to the engine", async () => {
+  site.start("a", [peer("a", "ship"), peer("b", "ship")]);
+  site.take({ type: "image-wanted", id: 7, reference: "registry.invalid/app" });
+  await until("the word", () => told.some((input) => input.type === "image-seeded"));
+  expect(told.at(-1)).toEqual({ type: "image-seeded", id: 7 });
+  site.take({ type: "image-pulled", id: 7 });
+});

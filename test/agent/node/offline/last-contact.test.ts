@@ -1,0 +1,48 @@
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { createLastHeard, createNewest } from "../../../../agent/node/offline/last-contact.ts";
+
+const TLS = { certificatePem: "", keyPem: "", caCertificatePem: "" };
+let dir = "";
+let nowMs = 0;
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "shoal-heard-"));
+  nowMs = 1_000_000;
+});
+afterEach(() => rmSync(dir, { recursive: true }));
+
+const path = () => join(dir, "alone-since");
+const start = () =>
+  createLastHeard({ path: path(), confirmedMs: () => nowMs, log: { warn: () => undefined } });
+
+test("others are judged by the time at which managers were lost, over restarts, until they are heard", () => {
+  const first = start();
+  first.managersHeard();
+  expect(first.judging(TLS)).toEqual(TLS);
+  nowMs = 2_000_000;
+  first.managersLost();
+  nowMs = 3_000_000;
+  first.managersLost();
+  first.keep();
+  expect(first.judging(TLS).heardAtMs).toBe(2_000_000);
+  const second = start();
+  expect(second.judging(TLS).heardAtMs).toBe(2_000_000);
+  second.managersHeard();
+  expect(existsSync(path())).toBe(false);
+  second.managersLost();
+  expect(second.judging(TLS).heardAtMs).toBe(3_000_000);
+});
+
+test("createNewest() knows an older certificate once there was a newer one", () => {
+  const isNewest = createNewest();
+  expect([1, 1, 3, 2, 3].map((beginMs) => isNewest("a", beginMs))).toEqual([
+    true,
+    true,
+    true,
+    false,
+    true,
+  ]);
+  expect(isNewest("b", 1)).toBe(true);
+});

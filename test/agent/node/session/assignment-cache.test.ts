@@ -1,0 +1,75 @@
+/** Beside core/dispatcher/dispatch.test.ts, where leaders change and sessions break off at random. */
+import { expect, test } from "bun:test";
+import { createHeldSet } from "../../../../agent/node/session/assignment-cache.ts";
+import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
+
+const item = (key: string) => ({ key, kind: "peer", body: {} }) as unknown as AssignmentItem;
+const own = (generation: number, ...keys: string[]) => ({
+  type: "complete" as const,
+  generation,
+  put: keys.map(item),
+  removed: [],
+  isOwn: true as const,
+});
+const keysOf = (put: readonly AssignmentItem[]) => put.map(({ key }) => key);
+
+test("a new session goes on from where the last one ended, and what is no more is removed", () => {
+  const set = createHeldSet();
+  expect(set.begin()).toEqual({});
+  expect(set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1)).toBeUndefined();
+  const first = set.take(own(2, "settings/n", "task/1"));
+  expect(first.type).toBe("complete");
+  expect(keysOf(first.put)).toEqual(["peer/1", "settings/n", "task/1"]);
+  const step = set.step({ from: "1.a", to: "2.b", put: [item("peer/2")], removed: [] }, 3);
+  expect(step).toEqual({ type: "incremental", generation: 3, put: [item("peer/2")], removed: [] });
+
+  expect(set.begin()).toEqual({ held: { mark: "2.b", payloads: [] } });
+  set.step({ from: "2.b", to: "3.c", put: [item("peer/3")], removed: ["peer/1"] }, 1);
+  const second = set.take(own(2, "settings/n", "task/2"));
+  expect(second.type).toBe("incremental");
+  expect(keysOf(second.put)).toEqual(["peer/3", "settings/n", "task/2"]);
+  expect(second.removed).toEqual(["peer/1", "task/1"]);
+});
+
+test("secrets and configs that it has are not sent again, and stay", () => {
+  const config = (id: string) =>
+    ({ key: `config/${id}`, kind: "config", body: { version: 7 } }) as unknown as AssignmentItem;
+  const set = createHeldSet();
+  set.begin();
+  set.step({ to: "1.a", put: [], removed: [] }, 1);
+  set.take({ ...own(2, "task/1"), put: [item("task/1"), config("a"), config("b")] });
+  const payloads = ["config/a@7", "config/b@7"];
+  expect(set.begin()).toEqual({ held: { mark: "1.a", payloads } });
+  const message = own(1, "task/1");
+  expect(set.take({ ...message, kept: ["config/a"] })).toEqual({
+    ...message,
+    type: "incremental",
+    removed: ["config/b"],
+  });
+  expect(set.begin()).toEqual({ held: { mark: "1.a", payloads: ["config/a@7"] } });
+});
+
+test("what came of a session that ended at its beginning is told again", () => {
+  const set = createHeldSet();
+  set.begin();
+  set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1);
+  expect(set.begin()).toEqual({});
+});
+
+test("a step that does not follow is a gap", () => {
+  const set = createHeldSet();
+  set.begin();
+  set.step({ to: "1.a", put: [], removed: [] }, 1);
+  expect(set.step({ from: "2.b", to: "3.c", put: [], removed: [] }, 2)).toBe("gap");
+});
+
+test("a manager of the first release tells everything, and nothing is gone on from after it", () => {
+  const set = createHeldSet();
+  set.begin();
+  set.step({ to: "1.a", put: [], removed: [] }, 1);
+  set.take(own(2, "task/1"));
+  set.begin();
+  const { isOwn: _, ...all } = own(1, "peer/1", "task/1");
+  expect(set.take(all)).toEqual(all);
+  expect(set.begin()).toEqual({});
+});

@@ -1,0 +1,96 @@
+import { afterEach, describe, expect, test } from "bun:test";
+import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { pino } from "pino";
+import { reasonToStop, sayFarewell } from "../../../../agent/node/session/shutdown-notice.ts";
+import type { Farewell } from "../../../../core/dispatcher/absence.ts";
+import { ClusterError } from "../../../../core/errors.ts";
+import { makeCluster, makeNode } from "../../../net/rpc/identities.ts";
+import { createPool } from "../../../../net/rpc/pool.ts";
+import { startRpcServer } from "../../../../net/rpc/server.ts";
+
+const log = pino({ level: "silent" });
+
+describe("sayFarewell()", () => {
+  /** To a manager with these handlers; gives what it was told. */
+  const say = async (knowsTheWord: boolean, word: Farewell = "restarts") => {
+    const cluster = await makeCluster("c1");
+    const [manager, worker] = await Promise.all([
+      makeNode(cluster, "manager", "m1"),
+      makeNode(cluster, "worker", "w1"),
+    ]);
+    const told: string[] = [];
+    const server = await startRpcServer({
+      host: "127.0.0.1",
+      port: 0,
+      tls: manager,
+      clusterId: "c1",
+      handlers: knowsTheWord
+        ? {
+            farewell: ({ farewell, isUpgrade }, { peer }) => {
+              told.push(`${peer.nodeId} ${farewell}${isUpgrade ? " as another" : ""}`);
+              return Promise.resolve({});
+            },
+          }
+        : {},
+      notes: {},
+    });
+    const pool = createPool({ tls: () => worker });
+    const managers = [{ nodeId: "m1", addr: `127.0.0.1:${server.port}` }];
+    try {
+      await sayFarewell({ pool, managers, farewell: word, log });
+    } finally {
+      pool.close();
+      await server.close();
+    }
+    return told;
+  };
+
+  test("tells the leader, and is content with one of a version that does not know the word", async () => {
+    expect(await say(true)).toEqual(["w1 restarts"]);
+    expect(await say(false)).toEqual([]);
+  });
+
+  test("says of an upgrade that it restarts, which an older leader understands", async () => {
+    expect(await say(true, "upgrades")).toEqual(["w1 restarts as another"]);
+  });
+
+  test("asks nobody when there is no other manager", async () => {
+    const request = () => Promise.reject(new ClusterError("internal", "asked"));
+    const pool = { request } as unknown as Parameters<typeof sayFarewell>[0]["pool"]; // all that is used
+    await sayFarewell({ pool, managers: [], farewell: "restarts", log });
+  });
+});
+
+describe("reasonToStop()", () => {
+  const { PATH } = process.env;
+  let dir: string | undefined;
+  afterEach(() => {
+    process.env["PATH"] = PATH;
+    if (dir) rmSync(dir, { recursive: true });
+  });
+
+  for (const [state, reason] of [
+    ["stopping", "shuts-down"],
+    ["running", "restarts"],
+    ["offline", "restarts"],
+  ] as const) {
+    test(`is ${reason} while systemd calls the host ${state}`, async () => {
+      dir = mkdtempSync(join(tmpdir(), "shoal-systemctl-"));
+      writeFileSync(
+        join(dir, "systemctl"),
+        `#!/bin/sh\n[ "$1" = is-system-running ] && echo ${state}\nexit 1\n`,
+      );
+      chmodSync(join(dir, "systemctl"), 0o755);
+      process.env["PATH"] = `${dir}:${PATH}`;
+      expect(await reasonToStop()).toBe(reason);
+    });
+  }
+
+  test("is a restart where there is no systemd", async () => {
+    process.env["PATH"] = "/nowhere";
+    dir = undefined;
+    expect(await reasonToStop()).toBe("restarts");
+  });
+});

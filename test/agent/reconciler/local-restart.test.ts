@@ -1,0 +1,91 @@
+import { describe, expect, test } from "bun:test";
+import { startAgain } from "../../../agent/reconciler/local-restart.ts";
+import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
+import { aContainer, aTask } from "./wanted.ts";
+
+const HOUR_MS = 3_600_000;
+const DAY_MS = 24 * HOUR_MS;
+/** Two o'clock at night. */
+const MADE_MS = Date.parse("2026-05-04T02:00:00Z");
+
+describe("startAgain()", () => {
+  const job = aTask("job", {
+    jobIteration: 1,
+    desiredState: "complete",
+    createdAtMs: MADE_MS,
+    serviceLabels: { "shoal.schedule": "0 3 * * *" },
+  });
+  const over = (set: Partial<TaskRecord>): TaskRecord => ({
+    status: { state: "complete", atMs: MADE_MS + 5_000, message: "finished" },
+    ...set,
+  });
+  /** `timeMs`: of the cluster. */
+  const at = (timeMs: number, aheadMs: number) => ({
+    fromMs: 0,
+    nowMs: timeMs + aheadMs,
+    aheadMs,
+    container: aContainer({ taskId: "job", state: "exited" }),
+  });
+
+  test.each([
+    ["right", 0],
+    ["at 1970", -MADE_MS],
+    ["years ahead", 800 * DAY_MS],
+    ["an hour ahead, as of another time zone", HOUR_MS],
+  ])("a job runs at its time on a host whose clock is %s", (_, aheadMs) => {
+    const record = over({ overAtMs: MADE_MS + 5_000 });
+    const dueMs = MADE_MS + HOUR_MS;
+    expect(startAgain(job, record, at(MADE_MS + 10_000, aheadMs))).toEqual({
+      atMs: dueMs + aheadMs,
+    });
+    const begun = startAgain(job, record, at(dueMs, aheadMs));
+    expect(begun).toMatchObject({
+      record: { again: { runAtMs: dueMs }, status: { startedAgain: { why: "its time had come" } } },
+    });
+    // Until it is over again.
+    expect(begun).not.toHaveProperty("record.overAtMs");
+  });
+
+  test("what has ended with its host starts at once, and loses no attempt; a failure keeps its delay", () => {
+    const policy = { Condition: "on-failure", MaxAttempts: 1, Delay: 60_000_000_000 } as const;
+    const base = aTask("web");
+    const web = { ...base, spec: { ...base.spec, RestartPolicy: policy } };
+    const failed = { status: { state: "failed", atMs: MADE_MS, message: "started" } } as const;
+    const now = at(MADE_MS, 0);
+    expect(startAgain(web, failed, now)).toEqual({ atMs: MADE_MS + 60_000 });
+    const withHost = { ...failed, hasEndedWithHost: true } as const;
+    const again = startAgain(web, withHost, now);
+    expect(again).toMatchObject({
+      record: {
+        again: { startsMs: [] },
+        status: { startedAgain: { why: "its host had gone down" } },
+      },
+    });
+    expect(again).not.toHaveProperty("record.hasEndedWithHost");
+    // The way in which it ended says nothing, but of a job.
+    const done = { ...withHost, status: { ...failed.status, state: "complete" } } as const;
+    expect(startAgain(web, done, now)).toHaveProperty("record");
+    expect(startAgain({ ...web, jobIteration: 1 }, done, now)).toBeUndefined();
+    const never = { ...web, spec: { ...web.spec, RestartPolicy: { Condition: "none" } } } as const;
+    expect(startAgain(never, withHost, now)).toBeUndefined();
+  });
+
+  test("what managers have begun to take out of service stays ended", () => {
+    const web = aTask("web");
+    const record = {
+      status: { state: "failed", atMs: MADE_MS, message: "started" },
+      hasEndedWithHost: true,
+    } as const;
+    expect(startAgain(web, record, at(MADE_MS, 0))).toHaveProperty("record");
+    // Its place and addresses may be another one's by now.
+    expect(startAgain({ ...web, isLeaving: true }, record, at(MADE_MS, 0))).toBeUndefined();
+  });
+
+  test("a last run that lies ahead was by a clock that has been set back, and counts as now", () => {
+    const record = over({ overAtMs: MADE_MS + 800 * DAY_MS });
+    const again = startAgain(job, record, at(MADE_MS, 0));
+    expect(again).toEqual({ record: { ...record, overAtMs: MADE_MS } });
+    const { record: next } = again as { record: TaskRecord };
+    expect(startAgain(job, next, at(MADE_MS, 0))).toEqual({ atMs: MADE_MS + HOUR_MS });
+  });
+});

@@ -1,0 +1,36 @@
+import { expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createHostEnds, isFirstSinceBoot } from "../../../agent/reconciler/reboot-detection.ts";
+import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
+import type { TaskState } from "../../../core/objects/task.ts";
+import { aContainer } from "./wanted.ts";
+
+test("only the first one since a boot is the first", () => {
+  const dir = mkdtempSync(join(tmpdir(), "host-end-"));
+  const mark = join(dir, "run", "mark");
+  expect([isFirstSinceBoot(mark), isFirstSinceBoot(mark)]).toEqual([true, false]);
+  rmSync(join(dir, "run"), { recursive: true });
+  expect(isFirstSinceBoot(mark)).toBe(true);
+  rmSync(dir, { recursive: true });
+});
+
+test("what lived when the host went down and is found to have ended has ended with it", () => {
+  const states: Record<string, TaskState> = { ran: "running", slow: "starting", dead: "failed" };
+  const all = new Map<string, TaskRecord>(
+    Object.entries(states).map(([id, state]) => [id, { status: { state, atMs: 1, message: "" } }]),
+  );
+  const look = createHostEnds({ all, put: (id, record) => void all.set(id, record) });
+  const ended = () => [...all].filter(([, one]) => one.hasEndedWithHost).map(([id]) => id);
+  const exited = (taskId: string) => [taskId, aContainer({ taskId, state: "exited" })] as const;
+  look(new Map([exited("ran"), exited("dead")]));
+  expect(ended()).toEqual(["ran"]);
+  // The engine tells of it later.
+  look(new Map([exited("slow")]));
+  expect(ended()).toEqual(["ran", "slow"]);
+  // It was started since, and ends by itself.
+  all.set("ran", { status: { state: "running", atMs: 2, message: "" } });
+  look(new Map([exited("ran")]));
+  expect(ended()).toEqual(["slow"]);
+});

@@ -1,0 +1,90 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { mkdtempSync, rmSync } from "node:fs";
+import net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { parseRequestHead } from "../../../net/http/framing.ts";
+import { createStandIn } from "../../../agent/socket/fallback-proxy.ts";
+
+let dir = "";
+let agentSocket = "";
+let agent: Bun.Subprocess | undefined;
+
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "shoal-stand-in-"));
+  agentSocket = join(dir, "docker.sock");
+});
+afterEach(() => {
+  agent?.kill("SIGKILL");
+  rmSync(dir, { recursive: true, force: true });
+});
+
+/** Listens at the agent's place, in a process of its own: the tests' is the one that stands in. */
+async function startAgent(): Promise<void> {
+  const script = `require("node:net").createServer().listen(${JSON.stringify(agentSocket)}, () => console.log("up"))`;
+  const child = Bun.spawn([process.execPath, "-e", script], {
+    stdio: ["ignore", "pipe", "inherit"],
+  });
+  agent = child;
+  await child.stdout.getReader().read();
+}
+
+const request = (line: string) => {
+  const head = parseRequestHead(Buffer.from(`${line} HTTP/1.1\r\nHost: d\r\n\r\n`));
+  if (!head) throw new Error(`no request: ${line}`);
+  return head;
+};
+const SHORT = { clusterMs: 200, mergedMs: 1 };
+const REFUSAL = { status: 503, message: expect.stringContaining("systemctl status shoal") };
+
+test("without an agent the engine answers what it can, and never what is the cluster's", async () => {
+  const { choose } = createStandIn(agentSocket, SHORT);
+  const client = new net.Socket();
+  expect(await choose(request("GET /_ping"), client)).toBe("engine");
+  expect(await choose(request("POST /containers/x/start"), client)).toBe("engine");
+  expect(await choose(request("GET /v1.41/info"), client)).toBe("engine");
+  expect(await choose(request("POST /containers/create?name=services"), client)).toBe("engine");
+  for (const line of ["POST /swarm/init", "GET /v1.41/services", "GET /shoal/v1/status"]) {
+    expect(await choose(request(line), client)).toEqual(REFUSAL);
+  }
+});
+
+test("calls wait for the agent; events of the engine alone end when it is back", async () => {
+  const { choose, look } = createStandIn(agentSocket, { clusterMs: 60_000, mergedMs: 1 });
+  const watcher = new net.Socket();
+  expect(await choose(request("GET /events"), watcher)).toBe("engine");
+  const waiting = choose(request("GET /services"), new net.Socket());
+  await startAgent();
+  expect(await waiting).toBe("inner");
+  await look();
+  expect(watcher.destroyed).toBe(true);
+  expect(await choose(request("GET /events"), new net.Socket())).toBe("inner");
+  expect(await choose(request("GET /images/json"), new net.Socket())).toBe("engine");
+});
+
+test("container lists go to the agent while it runs, and never wait for it", async () => {
+  const { choose } = createStandIn(agentSocket, { clusterMs: 3_600_000, mergedMs: 3_600_000 });
+  const lines = ["GET /containers/json", "GET /v1.41/containers/x/json"];
+  for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("engine");
+  await startAgent();
+  for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("inner");
+});
+
+test("a container that this engine does not have is the agent's to find", async () => {
+  await startAgent();
+  const { choose } = createStandIn(agentSocket, SHORT, async ({ ref }) => ref === "here");
+  const client = new net.Socket();
+  expect(await choose(request("POST /containers/here/exec"), client)).toBe("engine");
+  expect(await choose(request("POST /containers/web.2/exec"), client)).toBe("inner");
+  expect(await choose(request("POST /containers/web.2/kill"), client)).toBe("engine");
+});
+
+test("what the agent asks goes to the engine", async () => {
+  await startAgent();
+  const { choose } = createStandIn(agentSocket, SHORT);
+  // The other end of this connection is the agent, as that of a client would be that it is itself.
+  const client = net.connect(agentSocket);
+  await new Promise((resolve) => client.once("connect", resolve));
+  expect(await choose(request("GET /info"), client)).toBe("engine");
+  client.destroy();
+});

@@ -1,0 +1,56 @@
+/** In a network namespace of its own (host.test.ts): the device and the port are taken, lost and had again. */
+import { commandRunner } from "../../../net/mesh/backends/backend.ts";
+import { passageAddress } from "../../../net/mesh/plan/names.ts";
+import { openPassage, placeOf } from "../../../net/nat-tunnel/host.ts";
+
+const PORT = 4_792;
+const seen: string[] = [];
+const run = commandRunner([]);
+await run(["ip", "link", "set", "lo", "up"]);
+const heard: string[] = [];
+const open = (index = 1) =>
+  openPassage({
+    index,
+    port: PORT,
+    mtu: 1_500,
+    fromHost: (packet) => {
+      // The kernel itself looks for routers in IPv6.
+      if (packet[0] === 0x45) heard.push(packet.subarray(28).toString());
+    },
+    fromNet: (data) => heard.push(data.toString()),
+  });
+
+const other = await Bun.udpSocket({ port: PORT, hostname: "0.0.0.0" });
+seen.push(
+  await open().then(
+    () => "open",
+    (error: unknown) => String(error),
+  ),
+);
+other.close();
+const host = await open();
+host.send(Buffer.from("to itself"), placeOf("127.0.0.1", PORT));
+host.wait(1_000);
+seen.push(heard.join(), `whole: ${host.isWhole()}`);
+
+await run(["ip", "link", "del", "viashoal"]);
+host.wait(0);
+// Nothing wakes it any more: it waits as long as it is asked to.
+seen.push(`whole: ${host.isWhole()}`, `woken: ${host.wait(50)}`);
+host.close();
+const next = await open();
+seen.push(`whole: ${next.isWhole()}`);
+next.close();
+
+// As the last node that there can be: its packets to the first one beyond the marks come by the device.
+heard.length = 0;
+await run(["ip", "link", "del", "viashoal"]);
+const last = await open(65_535);
+// What is sent before the kernel has noted the new device's carrier is lost.
+for (let turns = 0; turns < 100 && heard.length === 0; turns++) {
+  last.send(Buffer.from("to another"), placeOf(passageAddress(4_096), 4_789));
+  last.wait(100);
+}
+seen.push(`whole: ${last.isWhole()}`, heard[0] ?? "nothing");
+last.close();
+console.log(JSON.stringify(seen));

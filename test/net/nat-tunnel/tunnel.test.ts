@@ -1,0 +1,315 @@
+/** Nodes on a network in which a translation stands before some: what it has not seen go out does not come in. */
+import { beforeAll, beforeEach, expect, test } from "bun:test";
+import { randomInt } from "node:crypto";
+import { createPassage, type Passage, type PassagePeer } from "../../../net/nat-tunnel/tunnel.ts";
+import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { makeCluster, makeNode } from "../rpc/identities.ts";
+
+const tls = new Map<string, TlsIdentity>();
+beforeAll(async () => {
+  const cluster = await makeCluster("c");
+  for (const id of ["out", "in", "far", "alt"]) tls.set(id, await makeNode(cluster, "worker", id));
+  tls.set("stranger", await makeNode(await makeCluster("other"), "worker", "in"));
+});
+
+const place = (host: number) => Buffer.from([0x12, 0xb8, 192, 0, 2, host]);
+const OUT = place(1);
+const ALT = place(2);
+const INDEX = { out: 1, in: 2, far: 3, alt: 4 } as const;
+type Name = keyof typeof INDEX;
+
+let nowMs = 0;
+/** There is one number for all. */
+let isCrowded = false;
+/** By place: who is there. */
+let there: Map<string, Pick<Passage, "fromNet" | "open">>;
+let sent: { data: Buffer; from: Buffer; to: Buffer }[];
+let arrived: string[];
+beforeEach(() => {
+  there = new Map();
+  [sent, arrived] = [[], []];
+  isCrowded = false;
+});
+
+function start(name: Name, at: Buffer, identity: string = name) {
+  let own = at;
+  const passage = createPassage({
+    send: (data, to) => sent.push({ data: Buffer.from(data), from: own, to: Buffer.from(to) }),
+    deliver: (index, packet) => arrived.push(`${name} has from ${index}: ${packet.toString()}`),
+    nowMs: () => nowMs,
+    randomInt: (min, end) => (isCrowded ? min : randomInt(min, end)),
+  });
+  there.set(at.toString("hex"), passage);
+  const peers: PassagePeer[] =
+    name === "out" || name === "alt"
+      ? [
+          { nodeId: "in", index: 2 },
+          { nodeId: "far", index: 3 },
+        ]
+      : [
+          { nodeId: "out", index: 1, place: OUT },
+          { nodeId: "alt", index: 4, place: ALT },
+          name === "in"
+            ? { nodeId: "far", index: 3, isFar: true }
+            : { nodeId: "in", index: 2, isFar: true },
+        ];
+  const follow = (without?: Name) => {
+    const known = tls.get(identity);
+    const rest = peers.filter(({ nodeId }) => nodeId !== without);
+    if (known) passage.follow({ nodeId: name, peers: rest }, known);
+  };
+  follow();
+  return {
+    ...passage,
+    follow,
+    trust: (known: TlsIdentity) => passage.follow({ nodeId: name, peers }, known),
+    /** The translation gives it another address and port. */
+    moveTo: (next: Buffer) => {
+      there.delete(own.toString("hex"));
+      own = next;
+      there.set(own.toString("hex"), passage);
+    },
+    say: (to: Name, text: string) => {
+      passage.fromHost(INDEX[to], Buffer.from(text));
+      run();
+    },
+  };
+}
+
+/** Until nothing is under way. */
+function run() {
+  const seen: typeof sent = [];
+  // The buffer of the socket is one for all packets.
+  const from = Buffer.alloc(6);
+  for (let next = sent.shift(); next && seen.length < 1_000; next = sent.shift()) {
+    seen.push(next);
+    next.from.copy(from);
+    there.get(next.to.toString("hex"))?.fromNet(next.data, from);
+  }
+  return seen;
+}
+const pass = (seconds: number, ...all: Pick<Passage, "tick">[]) => {
+  for (let n = 0; n < seconds; n++) {
+    nowMs += 1_000;
+    for (const one of all) one.tick();
+    run();
+  }
+};
+
+test("both speak once the inner node has dialed, also from another place", () => {
+  const outer = start("out", OUT);
+  outer.say("in", "lost");
+  const inner = start("in", place(7));
+  run();
+  inner.say("out", "hello");
+  outer.say("in", "welcome");
+  expect(arrived).toEqual(["out has from 2: hello", "in has from 1: welcome"]);
+  expect([outer.open(), inner.open()]).toEqual([[2], [1]]);
+
+  inner.moveTo(place(8));
+  pass(25, outer, inner);
+  outer.say("in", "again");
+  expect(arrived.at(-1)).toBe("in has from 1: again");
+});
+
+test("an agent that begins anew is found again, on either side", () => {
+  start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  nowMs += 1_000;
+  const outer = start("out", OUT);
+  inner.say("out", "lost");
+  outer.say("in", "here");
+  expect(arrived).toEqual(["in has from 1: here"]);
+  const next = start("in", place(9));
+  run();
+  outer.say("in", "there");
+  next.say("out", "too");
+  expect(arrived.slice(1)).toEqual(["in has from 1: there", "out has from 2: too"]);
+});
+
+test("a way that is cut is tried until it is there", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  there.delete(OUT.toString("hex"));
+  pass(60, outer, inner);
+  expect(inner.open()).toEqual([]);
+  there.set(OUT.toString("hex"), outer);
+  pass(20, outer, inner);
+  expect([outer.open(), inner.open()]).toEqual([[2], [1]]);
+});
+
+test("what fits the mesh fits the passage: a packet has 22 bytes more", () => {
+  start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  inner.fromHost(INDEX.out, Buffer.alloc(1_450));
+  expect(sent.map(({ data }) => data.length)).toEqual([1_472]);
+});
+
+test("nodes behind different translations speak over one that both have dialed", () => {
+  start("out", OUT);
+  const [inner, far] = [start("in", place(7)), start("far", place(9))];
+  run();
+  inner.say("far", "ship");
+  far.say("in", "shore");
+  expect(arrived).toEqual(["far has from 2: ship", "in has from 3: shore"]);
+});
+
+test("of those that forward, one is taken that reaches the other", () => {
+  const [out, alt] = [start("out", OUT), start("alt", ALT)];
+  const [inner, far] = [start("in", place(7)), start("far", place(9))];
+  run();
+  for (const [broken, whole] of [
+    [out, alt],
+    [alt, out],
+  ] as const) {
+    whole.follow();
+    broken.follow("far");
+    pass(20, out, alt, inner, far);
+    // Both begin, and each finds the way within two turns.
+    for (let n = 0; n < 3; n++) {
+      inner.say("far", "?");
+      far.say("in", "!");
+      pass(5, out, alt, inner, far);
+    }
+    arrived = [];
+    for (let n = 0; n < 10; n++) {
+      inner.say("far", "ship");
+      far.say("in", "shore");
+      pass(1, out, alt, inner, far);
+    }
+    expect(arrived).toHaveLength(20);
+  }
+});
+
+test("nodes that share a number, as there are too few, are told apart", () => {
+  isCrowded = true;
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  const far = start("far", place(9));
+  run();
+  inner.say("out", "one");
+  far.say("out", "two");
+  inner.moveTo(place(8));
+  inner.say("out", "three");
+  outer.say("in", "four");
+  outer.say("far", "five");
+  expect(arrived).toEqual([
+    "out has from 2: one",
+    "out has from 3: two",
+    "out has from 2: three",
+    "in has from 1: four",
+    "far has from 1: five",
+  ]);
+  // Another one's number is not taken for that of an agent that has begun anew.
+  arrived = [];
+  nowMs += 1_000;
+  const next = start("out", OUT);
+  far.say("out", "lost");
+  inner.say("out", "lost");
+  next.say("in", "here");
+  next.say("far", "there");
+  expect(arrived).toEqual(["in has from 1: here", "far has from 1: there"]);
+});
+
+test("what is repeated, changed or a stranger's is not taken", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  const said = run();
+  inner.fromHost(1, Buffer.from("once"));
+  const [packet] = run();
+  expect(arrived).toEqual(["out has from 2: once"]);
+  const thief = place(66);
+  if (!packet) throw new Error("Nothing was sent");
+  outer.fromNet(packet.data, thief);
+  const changed = Buffer.from(packet.data);
+  changed[10] = (changed[10] ?? 0) ^ 1;
+  outer.fromNet(changed, thief);
+  // What was overheard leads nowhere, wherever it is said from.
+  for (const { data, to } of said) if (to.equals(OUT)) outer.fromNet(data, thief);
+  for (const { data, to } of said) if (to.equals(OUT)) outer.fromNet(data, place(7));
+  run();
+  start("in", thief, "stranger");
+  run();
+  outer.say("in", "secret");
+  expect(arrived).toEqual(["out has from 2: once", "in has from 1: secret"]);
+  expect(there.get(thief.toString("hex"))?.open()).toEqual([]);
+});
+
+test("strangers get no more bytes than they send, and keep nobody out", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  const hello = run().find(({ data }) => data.includes('"hello"'));
+  if (!hello) throw new Error("No hello was said");
+  const ask = JSON.stringify({ type: "ask", salt: "a".repeat(32), proof: "0".repeat(32) });
+  const texts = ["", "{}", '{"lost":40000}', "x".repeat(9_000), ask, hello.data.toString()];
+  const sealed = Buffer.alloc(22, 0xff);
+  nowMs += 1_000;
+  const next = start("out", OUT);
+  for (let n = 0; n < 500; n++) {
+    for (const data of [...texts.map((text) => Buffer.from(text)), sealed]) {
+      const before = sent.length;
+      next.fromNet(data, place(66));
+      const answers = sent.splice(before);
+      expect(answers.length).toBeLessThanOrEqual(1);
+      expect(answers[0]?.data.length ?? 0).toBeLessThanOrEqual(data.length);
+    }
+  }
+  inner.say("out", "lost");
+  inner.say("out", "there");
+  expect(arrived).toEqual(["out has from 2: there"]);
+  expect(outer.open()).toEqual([2]);
+});
+
+test("a packet that comes late does not lead back to where its node was", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  inner.fromHost(1, Buffer.from("late"));
+  const late = sent.splice(0);
+  inner.moveTo(place(8));
+  inner.say("out", "moved");
+  for (const { data } of late) outer.fromNet(data, place(7));
+  outer.say("in", "found");
+  expect(arrived).toEqual([
+    "out has from 2: moved",
+    "out has from 2: late",
+    "in has from 1: found",
+  ]);
+});
+
+test("a node that was removed is neither heard nor spoken to", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  outer.follow("in");
+  inner.say("out", "still here");
+  outer.say("in", "secret");
+  pass(60, outer, inner);
+  inner.say("out", "still here");
+  expect(arrived).toEqual([]);
+  expect([outer.open(), inner.open()]).toEqual([[], []]);
+});
+
+test("keys are changed, and end when a node's certificate is believed no more", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  const talk = (minutes: number) => {
+    for (let n = 0; n < minutes; n++) {
+      pass(60, outer, inner);
+      inner.say("out", String(n));
+    }
+    return arrived.splice(0).length;
+  };
+  expect(talk(90)).toBe(90);
+  // The cluster has other roots now, which the inner node has no certificate of.
+  const other = tls.get("stranger");
+  if (!other) throw new Error("No other cluster");
+  outer.trust(other);
+  expect(talk(60)).toBeGreaterThan(25);
+  expect(talk(10)).toBe(0);
+  expect(outer.open()).toEqual([]);
+});

@@ -1,0 +1,80 @@
+import { describe, expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { decodeMessage, encodeMessage, type RpcMessage } from "../../../net/rpc/codec.ts";
+import { createFrameDecoder, FRAME_BYTES_MAX } from "../../../net/rpc/frame.ts";
+import { createOutgoing } from "../../../net/rpc/send-queue.ts";
+
+const note = (name: string, size: number) =>
+  encodeMessage({ kind: "note", note: name, body: { bytes: new Uint8Array(size).fill(7) } });
+
+/** What comes out at the other end: the messages, those in parts put together, and the number of parts. */
+function receiver() {
+  const frames = createFrameDecoder(FRAME_BYTES_MAX);
+  const messages: RpcMessage[] = [];
+  let parts: Uint8Array[] = [];
+  let partCount = 0;
+  const take = (payload: Uint8Array) => {
+    const message = decodeMessage(payload);
+    if (!message || message.kind === "oversized") throw new Error("No message");
+    if (message.kind !== "part") {
+      messages.push(message);
+      return;
+    }
+    partCount += 1;
+    parts.push(message.bytes);
+    if (!message.isLast) return;
+    take(Buffer.concat(parts));
+    parts = [];
+  };
+  return {
+    push: (bytes: Uint8Array) => frames.push(Uint8Array.from(bytes)).forEach(take),
+    names: () => messages.map((message) => (message.kind === "note" ? message.note : message.kind)),
+    partCount: () => partCount,
+  };
+}
+
+describe("createOutgoing()", () => {
+  test("gives every message whole, each line in its order, and ends with nothing", () => {
+    const steps = fc.array(
+      fc.record({
+        isBulk: fc.boolean(),
+        size: fc.oneof(fc.nat(2_000), fc.nat(400_000)),
+        writes: fc.nat(3),
+      }),
+      { minLength: 1, maxLength: 12 },
+    );
+    fc.assert(
+      fc.property(steps, fc.boolean(), (list, takesParts) => {
+        const outgoing = createOutgoing(() => takesParts);
+        const end = receiver();
+        for (const [at, { isBulk, size, writes }] of list.entries()) {
+          outgoing.add(note(`${isBulk ? "bulk" : "urgent"}${at}`, size), isBulk);
+          for (let write = 0; write < writes; write++)
+            end.push(outgoing.next() ?? new Uint8Array());
+        }
+        for (let bytes = outgoing.next(); bytes; bytes = outgoing.next()) end.push(bytes);
+        expect(outgoing.byteCount).toBe(0);
+        for (const line of ["bulk", "urgent"]) {
+          const sent = list.flatMap(({ isBulk }, at) =>
+            isBulk === (line === "bulk") ? [`${line}${at}`] : [],
+          );
+          expect(end.names().filter((name) => name.startsWith(line))).toEqual(sent);
+        }
+        if (!takesParts) expect(end.partCount()).toBe(0);
+      }),
+      { numRuns: 200 },
+    );
+  });
+
+  test("lets what is urgent pass between the parts of what is large", () => {
+    const outgoing = createOutgoing(() => true);
+    const end = receiver();
+    outgoing.add(note("set", 1_000_000), true);
+    end.push(outgoing.next() ?? new Uint8Array());
+    outgoing.add(encodeMessage({ kind: "ping" }), false);
+    end.push(outgoing.next() ?? new Uint8Array());
+    expect(end.names()).toEqual(["ping"]);
+    for (let bytes = outgoing.next(); bytes; bytes = outgoing.next()) end.push(bytes);
+    expect(end.names()).toEqual(["ping", "set"]);
+  });
+});
