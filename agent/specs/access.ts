@@ -4,6 +4,13 @@
 export const ACCESSES = ["look", "run", "steer", "all"] as const;
 export type Access = (typeof ACCESSES)[number];
 
+const ROLE_NAMES = { look: "viewer", run: "operator", steer: "deployer", all: "admin" } as const;
+
+/** Returns the name of a role as users see it. Certificates and the API keep the values of {@link ACCESSES}. */
+export function roleName(access: Access): string {
+  return ROLE_NAMES[access];
+}
+
 export type Caller = {
   /** As the journal tells it. */
   name: string;
