@@ -8,7 +8,7 @@ import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { AssertionError } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { createEngine, type EngineVersion } from "../host/engine.ts";
+import { createEngine, type EngineVersion } from "../engine/client.ts";
 import { createTurns } from "../host/serial-queue.ts";
 import { type ReadMark, runMayBeStale, STALE_HEADER, staleHeader } from "../manager/stale.ts";
 import type { ApiPorts } from "../node/lifecycle/node-api.ts";

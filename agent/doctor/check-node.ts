@@ -8,7 +8,7 @@ import {
 } from "../../net/mesh/plan/names.ts";
 import { overlayMtu } from "../../net/mesh/plan/docker-network.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
-import { FIREWALL_CURE, FIREWALL_PROBLEM } from "../host/engine-firewall.ts";
+import { FIREWALL_CURE, FIREWALL_PROBLEM } from "../engine/firewall.ts";
 import { checkEngineRules } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, TcpOutcome } from "./facts.ts";
 import { error, ok, warning } from "./report.ts";

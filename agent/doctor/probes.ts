@@ -5,10 +5,9 @@ import dnsPacket from "dns-packet";
 import { ClusterError } from "../../core/errors.ts";
 import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../net/mesh/kernel/observe.ts";
-import { apiPrefix } from "../host/engine-api.ts";
 import { engineUsesIptables } from "../host/engine-config.ts";
-import { hasEngineTable } from "../host/engine-firewall.ts";
-import { createEngine } from "../host/engine.ts";
+import { hasEngineTable } from "../engine/firewall.ts";
+import { createEngine } from "../engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
 import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
 import { parseAsked, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
@@ -126,10 +125,7 @@ async function pidOf(
 ): Promise<number | undefined> {
   try {
     const path = `/containers/${encodeURIComponent(container)}/json`;
-    const response = await fetch(`http://engine${await apiPrefix(engineSocket)}${path}`, {
-      unix: engineSocket,
-      signal: AbortSignal.timeout(timeoutMs),
-    });
+    const response = await createEngine(engineSocket).request(path, { timeoutMs });
     // Docker's answer, as far as it is read: every field may be missing.
     const body = (await response.json()) as { State?: { Running?: boolean; Pid?: number } };
     const pid = body.State?.Pid;

@@ -8,7 +8,7 @@ import { isIP } from "node:net";
 import { join } from "node:path";
 import { rootCertificates } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
-import type { Engine } from "../host/engine.ts";
+import type { Engine } from "../engine/client.ts";
 import { isInRange, type ProxySettings, proxyFor } from "./engine-proxy.ts";
 import { DOCKER_HUB } from "./image-name.ts";
 

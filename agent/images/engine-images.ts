@@ -1,7 +1,7 @@
 /** What this host's engine does with images that come by way of the site. */
 import { ClusterError } from "../../core/errors.ts";
-import type { Engine } from "../host/engine.ts";
-import { apiPrefix, engineAway } from "../host/engine-api.ts";
+import type { Engine } from "../engine/client.ts";
+import { engineUnreachable } from "../engine/errors.ts";
 import { failureIn, type FailedLine } from "../reconciler/pull-progress.ts";
 import { LOOPBACK_NAME } from "./loopback-registry.ts";
 
@@ -40,22 +40,16 @@ export function createEngineImages(
     },
     pull: async (name, digest, signal) => {
       const query = new URLSearchParams({ fromImage: name, tag: digest });
-      const prefix = await apiPrefix(socketPath);
       try {
-        const answer = await fetch(`http://engine${prefix}/images/create?${query.toString()}`, {
-          unix: socketPath,
-          method: "POST",
-          signal,
-          // It says nothing while the line is down; whoever gets the layers knows when to give up.
-          timeout: false,
-        });
+        // No timeout: the engine sends nothing during a network outage, and the layer download has its own timeout.
+        const path = `/images/create?${query.toString()}`;
+        const answer = await engine.request(path, { method: "POST", signal });
         if (answer.status !== 200) throw new ClusterError("docker", (await answer.text()).trim());
         await readLines(answer);
       } catch (error) {
         // The engine's own words tell less then.
         if (signal.aborted) throw signal.reason;
-        if (error instanceof ClusterError) throw error;
-        throw engineAway(socketPath, error);
+        throw engineUnreachable(socketPath, error);
       }
     },
     remove,

@@ -14,7 +14,7 @@ import { LAYER_PORT } from "../../net/mesh/plan/names.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
 import { type RpcServer, startRpcServer } from "../../net/rpc/server.ts";
-import { createEngine } from "../host/engine.ts";
+import { createEngine } from "../engine/client.ts";
 import type { Logger } from "../host/logger.ts";
 import { endpointsOf } from "./endpoints.ts";
 import { createEngineImages } from "./engine-images.ts";

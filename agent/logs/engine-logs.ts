@@ -2,8 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import type { LogTask } from "../../net/rpc/methods.ts";
-import { apiPrefix } from "../host/engine-api.ts";
-import { openEngineStream } from "./engine-stream.ts";
+import { openEngineStream } from "../engine/stream.ts";
 import { CHUNK_BYTES, createLineJoiner, prefixOf } from "./long-lines.ts";
 import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record.ts";
 
@@ -51,7 +50,7 @@ export async function openContainerLog(
   });
   const stream = await openEngineStream({
     socketPath: options.socketPath,
-    target: `${await apiPrefix(options.socketPath)}/containers/${encodeURIComponent(task.container)}/logs?${query.toString()}`,
+    target: `/containers/${encodeURIComponent(task.container)}/logs?${query.toString()}`,
     timeoutMs: HEAD_TIMEOUT_MS,
   });
   if (stream.status !== 200) {

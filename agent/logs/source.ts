@@ -9,9 +9,8 @@ import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { LogOpen, LogTask } from "../../net/rpc/methods.ts";
-import { apiPrefix } from "../host/engine-api.ts";
 import { type ContainerLog, openContainerLog } from "./engine-logs.ts";
-import { openEngineStream } from "./engine-stream.ts";
+import { openEngineStream } from "../engine/stream.ts";
 import { mergeByTime, type RecordSource } from "./merge.ts";
 import { type LogRecord, recordTime, sinceOfTime, TASKS_PER_STREAM_MAX } from "./record.ts";
 import { createRecordWriter } from "./record-writer.ts";
@@ -245,7 +244,7 @@ async function containerState(
 ): Promise<"running" | "stopped" | "gone"> {
   const stream = await openEngineStream({
     socketPath,
-    target: `${await apiPrefix(socketPath)}/containers/${encodeURIComponent(container)}/json`,
+    target: `/containers/${encodeURIComponent(container)}/json`,
     timeoutMs: INSPECT_TIMEOUT_MS,
   });
   try {

@@ -1,7 +1,7 @@
 /** Why a manager cannot listen, where the reason is the engine: a stray `docker swarm init` on its own socket. */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
-import { createEngine } from "../host/engine.ts";
+import { createEngine } from "../engine/client.ts";
 
 const infoSchema = z.object({ Swarm: z.object({ LocalNodeState: z.string() }) });
 

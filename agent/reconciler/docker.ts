@@ -5,11 +5,12 @@
  * Errors: ClusterError `unavailable` when the engine could not be asked or did not answer (nothing is
  * known then: look again later); `docker` with the engine's own text and `details.status` when it refused.
  */
-import Dockerode from "dockerode";
+import type Dockerode from "dockerode";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import { apiPrefix } from "../host/engine-api.ts";
-import { firewallProblem } from "../host/engine-firewall.ts";
+import { asBody, call, connectEngine, pullError } from "../engine/dockerode.ts";
+import { unlessStatus } from "../engine/errors.ts";
+import { firewallProblem } from "../engine/firewall.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
 import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
@@ -40,7 +41,7 @@ export type EngineInfo = {
   /** Containers keep running while the engine is down. */
   hasLiveRestore?: boolean;
   isolation?: EngineIsolation;
-  /** Why it drops what the mesh brings, and what to set (engine-firewall.ts). */
+  /** Why it drops what the mesh brings, and what to set (engine/firewall.ts). */
   firewall?: string;
   /** `k=v` lines. */
   labels: string[];
@@ -113,16 +114,10 @@ export type Docker = {
   }): Promise<{ close(): void }>;
 };
 
-const CALL_TIMEOUT_MS = 30_000;
 /** How long a stop may take beyond its grace time: the engine gives up on an unkillable process after 10 s. */
 const STOP_MARGIN_MS = 30_000;
-/** The longest time that a timer can wait: a longer one ends at once, and a stop grace may be any time. */
-const TIMER_MS_MAX = 2 ** 31 - 1;
 /** How long a pull's registry may be silent before the pull is given up. */
 const PULL_SILENCE_MS_MAX = 300_000;
-/** Texts of an engine in the middle of its own shutdown: no verdict on the container. */
-const SHUTTING_DOWN =
-  /context canceled|connection is closing|transport is closing|ttrpc: closed|shutting down|containerd.*(?:connection refused|no such file)/i;
 
 /** @param socketPath of the engine, such as /var/run/docker.sock. */
 export function createDocker(
@@ -231,132 +226,6 @@ export function createDocker(
     },
     watchEvents: (handlers) => watchEvents(engine, handlers),
   };
-}
-
-/** What is read of docker-modem, whose type tells nothing. */
-type Modem = {
-  version?: string;
-  dial(options: object, callback: (error: unknown, ...rest: unknown[]) => void): void;
-};
-
-/** dockerode on this socket, which speaks the version of the API that we mean. */
-function connectEngine(socketPath: string): Dockerode {
-  const engine = withoutDockerVariables(() => new Dockerode({ socketPath }));
-  const modem = engine.modem as Modem;
-  const dial = modem.dial.bind(modem);
-  modem.dial = (options, callback) => {
-    apiPrefix(socketPath).then((prefix) => {
-      modem.version = prefix.slice(1);
-      dial(options, callback);
-    }, callback);
-  };
-  return engine;
-}
-
-/**
- * A call's body by itself: dockerode puts what it is given into the address as well, which has a limit. Its types know
- * neither this form nor all that the API takes.
- */
-function asBody<T>(body: object, query: Record<string, string> = {}): T {
-  return { _query: query, _body: body } as T;
-}
-
-/** docker-modem prefers what the environment says of an engine to what it is given. */
-function withoutDockerVariables<T>(make: () => T): T {
-  const kept = Object.entries(process.env).filter(([name]) => name.startsWith("DOCKER_"));
-  for (const [name] of kept) delete process.env[name];
-  try {
-    return make();
-  } finally {
-    for (const [name, value] of kept) process.env[name] = value;
-  }
-}
-
-/** True for errors that say nothing but that the engine could not be asked. */
-export function isEngineAway(error: unknown): boolean {
-  return error instanceof ClusterError && error.code === "unavailable";
-}
-
-/** True for a call that was given up, though the engine may answer others. */
-export function isEngineSlow(error: unknown): boolean {
-  return isEngineAway(error) && (error as ClusterError).details["isSlow"] === true;
-}
-
-async function call<T>(
-  what: string,
-  run: (signal: AbortSignal) => Promise<T>,
-  timeoutMs = CALL_TIMEOUT_MS,
-): Promise<T> {
-  const abort = new AbortController();
-  let timer: Timer | undefined;
-  try {
-    return await Promise.race([
-      run(abort.signal),
-      new Promise<never>((_resolve, reject) => {
-        timer = setTimeout(
-          () => {
-            reject(
-              new ClusterError(
-                "unavailable",
-                `The Docker Engine did not answer "${what}" in ${timeoutMs} ms`,
-                { details: { isSlow: true } },
-              ),
-            );
-            abort.abort();
-          },
-          Math.min(timeoutMs, TIMER_MS_MAX),
-        );
-      }),
-    ]);
-  } catch (error) {
-    throw engineError(what, error);
-  } finally {
-    clearTimeout(timer);
-  }
-}
-
-/** The result, or `undefined` when the engine answered with one of these statuses. */
-async function unlessStatus<T>(statuses: number[], run: () => Promise<T>): Promise<T | undefined> {
-  try {
-    return await run();
-  } catch (error) {
-    if (error instanceof ClusterError && statuses.includes(Number(error.details["status"]))) {
-      return undefined;
-    }
-    throw error;
-  }
-}
-
-/** docker-modem's errors: plain Errors with the answer's parts hung on. */
-type EngineFailure = { statusCode?: number; json?: { message?: string }; message?: string };
-
-/** What the engine has said. */
-function textOf(error: unknown): string {
-  const { json, message } = error as EngineFailure;
-  // A stream's answer is not read by dockerode: its message is `(HTTP code 404) unexpected - <text>`.
-  const plain = message?.replace(/^\(HTTP code \d+\) .*? - /, "").trim();
-  return json?.message ?? plain ?? String(error);
-}
-
-function engineError(what: string, error: unknown): ClusterError {
-  if (error instanceof ClusterError) return error;
-  const { statusCode } = error as EngineFailure;
-  const text = textOf(error);
-  if (statusCode === undefined || statusCode === 503 || SHUTTING_DOWN.test(text)) {
-    return new ClusterError("unavailable", `Cannot ask the Docker Engine to ${what}: ${text}`, {
-      retry: "later",
-    });
-  }
-  return new ClusterError("docker", text, { details: { status: statusCode }, cause: error });
-}
-
-/** Here 503 is what the registry has said: the engine itself has no other way to tell it. */
-function pullError(error: unknown): ClusterError {
-  const known = engineError("pull image", error);
-  const { statusCode } = error as EngineFailure;
-  const text = textOf(error);
-  if (statusCode !== 503 || SHUTTING_DOWN.test(text)) return known;
-  return new ClusterError("docker", text, { details: { status: statusCode }, cause: error });
 }
 
 async function pullImage(

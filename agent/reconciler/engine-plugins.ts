@@ -1,6 +1,7 @@
 /** The engine's calls for plugins (plugins.ts), over its socket. Source: Docker Engine API, tag Plugin. */
-import { ClusterError, reasonOf } from "../../core/errors.ts";
-import { apiPrefix } from "../host/engine-api.ts";
+import { ClusterError } from "../../core/errors.ts";
+import { createEngine } from "../engine/client.ts";
+import { engineRejected, engineUnreachable, unlessStatus } from "../engine/errors.ts";
 import { type FailedLine, failureIn } from "./pull-progress.ts";
 import type { EnginePlugin, Plugins, Privilege } from "./plugins.ts";
 import { canonicalRegistryAuth } from "../specs/request/registry-auth.ts";
@@ -21,36 +22,28 @@ type Listed = {
 };
 
 export function createPlugins(socketPath: string): Plugins {
+  const engine = createEngine(socketPath);
   const call = async (
     method: "GET" | "POST" | "DELETE",
     path: string,
     more: { body?: unknown; registryAuth?: string | undefined; timeoutMs?: number } = {},
   ): Promise<string> => {
-    let answer: Response;
-    let text: string;
-    try {
-      answer = await fetch(`http://engine${await apiPrefix(socketPath)}${path}`, {
-        unix: socketPath,
-        method,
-        headers: {
-          ...(more.body === undefined ? {} : { "content-type": "application/json" }),
-          ...(more.registryAuth === undefined
-            ? {}
-            : { "x-registry-auth": canonicalRegistryAuth(more.registryAuth) }),
-        },
-        ...(more.body === undefined ? {} : { body: JSON.stringify(more.body) }),
-        signal: AbortSignal.timeout(more.timeoutMs ?? CALL_TIMEOUT_MS),
-      });
-      text = await answer.text();
-    } catch (cause) {
-      const reason = reasonOf(cause);
-      throw new ClusterError("unavailable", `Cannot ask the Docker Engine for ${path}: ${reason}`, {
-        cause,
-        retry: "later",
-      });
-    }
-    if (answer.ok) return text;
-    throw new ClusterError("docker", messageIn(text), { details: { status: answer.status } });
+    const response = await engine.request(path, {
+      method,
+      headers: {
+        ...(more.body === undefined ? {} : { "content-type": "application/json" }),
+        ...(more.registryAuth === undefined
+          ? {}
+          : { "x-registry-auth": canonicalRegistryAuth(more.registryAuth) }),
+      },
+      ...(more.body === undefined ? {} : { body: JSON.stringify(more.body) }),
+      timeoutMs: more.timeoutMs ?? CALL_TIMEOUT_MS,
+    });
+    const text = await response.text().catch((error: unknown) => {
+      throw engineUnreachable(socketPath, error);
+    });
+    if (response.ok) return text;
+    throw engineRejected(response.status, messageIn(text));
   };
   const at = (name: string) => `/plugins/${name}`;
   return {
@@ -90,12 +83,7 @@ export function createPlugins(socketPath: string): Plugins {
     },
     disable: async (name) => void (await call("POST", `${at(name)}/disable?force=1`)),
     remove: async (name) => {
-      try {
-        await call("DELETE", `${at(name)}?force=1`);
-      } catch (error) {
-        if (error instanceof ClusterError && error.details["status"] === 404) return;
-        throw error;
-      }
+      await unlessStatus([404], () => call("DELETE", `${at(name)}?force=1`));
     },
   };
 }

@@ -16,7 +16,8 @@ import {
   STOP_GRACE_SECONDS_DEFAULT,
   type VolumeBody,
 } from "./container-spec.ts";
-import { type Docker, isEngineAway } from "./docker.ts";
+import { isEngineAway } from "../engine/errors.ts";
+import type { Docker } from "./docker.ts";
 import type { Images } from "./image.ts";
 import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
 import type { ObservedContainer } from "./observed.ts";

@@ -23,7 +23,8 @@ import { ClusterError } from "../../core/errors.ts";
 import type { ContainerSpec } from "../../core/objects/task.ts";
 import { OPTION_LABEL_PREFIX } from "../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
-import { type Docker, isEngineAway } from "./docker.ts";
+import { isEngineAway } from "../engine/errors.ts";
+import type { Docker } from "./docker.ts";
 import type { Seed } from "./site-seeds.ts";
 
 export type Images = {

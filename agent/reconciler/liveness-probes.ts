@@ -1,7 +1,7 @@
 /** Probes that work without the engine's help: a ping of its socket, and the state of container processes in /proc. */
 import { readFileSync } from "node:fs";
-import { reasonOf } from "../../core/errors.ts";
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
+import { pingEngine } from "../engine/probes.ts";
 
 /** A container's first process. `startedAt` distinguishes it from a later process with the same PID. */
 export type ContainerProcess = { pid: number; startedAt: string };
@@ -17,7 +17,6 @@ export type LivenessProbes = {
   hasExited(process: ContainerProcess): boolean;
 };
 
-const PING_TIMEOUT_MS = 5_000;
 /** Field numbers in /proc/PID/stat, counted from the field after the command name. Source: proc(5). */
 const STAT = { state: 0, threads: 17, startTime: 19 };
 
@@ -25,7 +24,7 @@ export function createLivenessProbes(engineSocket: string): LivenessProbes {
   const bootId = readOrUndefined("/proc/sys/kernel/random/boot_id")?.trim() ?? "";
   const startOf = (fields: string[]) => `${bootId}/${fields[STAT.startTime]}`;
   return {
-    pingEngine: () => ping(engineSocket),
+    pingEngine: () => pingEngine(engineSocket),
     findProcess: ({ id, pid }) => {
       const stat = readOrUndefined(`/proc/${pid}/stat`);
       // Read second, so that it also proves whose start time was read.
@@ -50,22 +49,6 @@ export function createLivenessProbes(engineSocket: string): LivenessProbes {
       }
     },
   };
-}
-
-async function ping(socket: string): Promise<EngineOutage | undefined> {
-  const signal = AbortSignal.timeout(PING_TIMEOUT_MS);
-  try {
-    // An engine that is shutting down still serves its open connections, so each ping needs a new one.
-    const response = await fetch("http://engine/_ping", { unix: socket, signal, keepalive: false });
-    await response.arrayBuffer();
-    return undefined;
-  } catch (error) {
-    // The message of a failed fetch is about URLs, and would mislead.
-    const cause = (error as NodeJS.ErrnoException).code ?? reasonOf(error);
-    return signal.aborted
-      ? { reason: "unresponsive", detail: `no response on unix://${socket}` }
-      : { reason: "unreachable", detail: `cannot connect to unix://${socket}: ${cause}` };
-  }
 }
 
 function statFields(stat: string): string[] {

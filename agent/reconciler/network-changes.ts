@@ -3,7 +3,7 @@ import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NetworkId, UnixMs } from "../../core/ids.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { isEngineAway } from "./docker.ts";
+import { isEngineAway } from "../engine/errors.ts";
 import type { Observed } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 

@@ -17,14 +17,8 @@ import {
   TASK_ID_LABEL,
   TASK_NAME_LABEL,
 } from "../host/engine-labels.ts";
-import {
-  type ContainerDetails,
-  type ContainerEnd,
-  type Docker,
-  isEngineAway,
-  isEngineSlow,
-  type NetworkSummary,
-} from "./docker.ts";
+import { isEngineAway, isEngineSlow } from "../engine/errors.ts";
+import type { ContainerDetails, ContainerEnd, Docker, NetworkSummary } from "./docker.ts";
 import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts";
 
 /** How many containers are inspected at once. */

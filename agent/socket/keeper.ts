@@ -4,8 +4,9 @@
  * it once nobody needs the socket.
  */
 import { writeFileSync } from "node:fs";
-import type { ContainerCall } from "../api/remote/container-calls.ts";
 import { createFront } from "../api/proxy/listener.ts";
+import type { ContainerCall } from "../api/remote/container-calls.ts";
+import { isUnknownToEngine } from "../engine/probes.ts";
 import { createLogger } from "../host/logger.ts";
 import { isMounted, removeName } from "./file-id.ts";
 import { type HostSocket, keepHostSocket } from "./host-socket.ts";
@@ -14,7 +15,6 @@ import { createStandIn } from "./fallback-proxy.ts";
 
 const LOOK_PERIOD_MS = 5_000;
 const NEED_PERIOD_MS = 30_000;
-const ENGINE_TIMEOUT_MS = 5_000;
 
 export type KeeperFlags = {
   /** The socket's file (file-id.ts). */
@@ -40,7 +40,10 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
   if (!host && !isMounted(flags.file)) process.exit(0);
 
   const engineSocket = () => host?.engineSocket() ?? flags.engine ?? "";
-  const standIn = createStandIn(flags.agent, undefined, (call) => isInEngine(engineSocket(), call));
+  // If the engine is down, route the call to it anyway, so that the client sees the connection error.
+  const isInEngine = async (call: ContainerCall) =>
+    !(await isUnknownToEngine(engineSocket(), call));
+  const standIn = createStandIn(flags.agent, undefined, isInEngine);
   const front = createFront({
     innerSocketPath: flags.agent,
     get engineSocket() {
@@ -59,19 +62,4 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
     log.info("Nobody needs the socket any more");
     process.exit(0);
   }, NEED_PERIOD_MS);
-}
-
-/** An engine that does not answer says so to the client itself. */
-async function isInEngine(engineSocket: string, { kind, ref }: ContainerCall): Promise<boolean> {
-  try {
-    const path = `/${kind}/${encodeURIComponent(ref)}/json`;
-    const answer = await fetch(`http://engine${path}`, {
-      unix: engineSocket,
-      signal: AbortSignal.timeout(ENGINE_TIMEOUT_MS),
-    });
-    await answer.arrayBuffer();
-    return answer.status !== 404;
-  } catch {
-    return true;
-  }
 }

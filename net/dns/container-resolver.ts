@@ -6,8 +6,6 @@ import { existsSync } from "node:fs";
 import { inNamespace } from "../mesh/kernel/netlink.ts";
 
 const NAMESPACES_MAX = 4_096;
-/** The engine does not answer an inspection until the container's start has finished. */
-const INSPECT_TIMEOUT_MS = 3_000;
 /** The engine's resolver waits 4 s for an upstream server before it tries the next. */
 const QUERY_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
@@ -23,12 +21,24 @@ export type ContainerQuery = {
 /** Resolves to undefined if the container is not running or its server does not answer. */
 export type AskInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
 
-/** Finds namespaces by asking the engine at `engineSocket`. */
-export function createContainerResolver(engineSocket: () => string | undefined): AskInContainer {
+/** Returns the path of a container's network namespace, or undefined if it is unknown. Never rejects. */
+export type FindNamespace = (
+  engineSocket: string,
+  container: string,
+) => Promise<string | undefined>;
+
+/** Caches the namespace paths that `findNamespace` reads from the Docker Engine at `engineSocket`. */
+export function createContainerResolver(
+  engineSocket: () => string | undefined,
+  findNamespace?: FindNamespace,
+): AskInContainer {
   const namespaces = new Map<string, Promise<string | undefined>>();
   const lookUp = (container: string) => {
     if (namespaces.size >= NAMESPACES_MAX) namespaces.clear();
-    const found = inspectNamespace(engineSocket(), container);
+    const socket = engineSocket();
+    const found = Promise.resolve(
+      socket === undefined ? undefined : findNamespace?.(socket, container),
+    );
     namespaces.set(container, found);
     return found;
   };
@@ -41,25 +51,6 @@ export function createContainerResolver(engineSocket: () => string | undefined):
     const namespace = await namespaceOf(question.container);
     return namespace === undefined ? undefined : exchange(namespace, question);
   };
-}
-
-async function inspectNamespace(
-  unix: string | undefined,
-  container: string,
-): Promise<string | undefined> {
-  if (unix === undefined) return undefined;
-  try {
-    const response = await fetch(`http://engine/containers/${encodeURIComponent(container)}/json`, {
-      unix,
-      signal: AbortSignal.timeout(INSPECT_TIMEOUT_MS),
-    });
-    // The engine's own response.
-    const found = (await response.json()) as { NetworkSettings?: { SandboxKey?: string } };
-    return found.NetworkSettings?.SandboxKey || undefined;
-  } catch {
-    // The engine is down, and its resolver with it.
-    return undefined;
-  }
 }
 
 async function exchange(

@@ -11,7 +11,7 @@ import { createServer, type Server, type Socket } from "node:net";
 import type { NameTable } from "../endpoints/name-table.ts";
 import { answerQuestion } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
-import { createContainerResolver } from "./container-resolver.ts";
+import { createContainerResolver, type FindNamespace } from "./container-resolver.ts";
 import { allowedResolvers, askerAt, engineResolver, isForEngine } from "./forwarding.ts";
 import type { PlainContainers } from "./plain-containers.ts";
 import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
@@ -44,6 +44,7 @@ export type DnsServerOptions = {
   /** May change at any time. */
   names: NameTable;
   containers?: Pick<PlainContainers, "at" | "engineSocket" | "engineServers">;
+  findNamespace?: FindNamespace;
   resolvers?: () => Promise<Resolver[]>;
 };
 
@@ -65,7 +66,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
         ? configured.map((address) => ({ address, port: 53 }))
         : ofHost();
     },
-    createContainerResolver(() => containers?.engineSocket()),
+    createContainerResolver(() => containers?.engineSocket(), options.findNamespace),
   );
   const counts: DnsCounts = { asked: 0, forwarded: 0, malformed: 0, failed: 0 };
   let retryTimer: Timer | undefined;

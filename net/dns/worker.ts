@@ -12,6 +12,7 @@ import { DNS_SERVER_PORT } from "../mesh/plan/names.ts";
 import { loadTable, type MeshTable } from "../endpoints/table.ts";
 import { changeNames, createNameTable, type NameChange } from "../endpoints/name-table.ts";
 import { nameItems } from "../endpoints/name-change.ts";
+import type { FindNamespace } from "./container-resolver.ts";
 import { openPlainContainers, type PlainContainers } from "./plain-containers.ts";
 import { preferThisThread } from "./priority.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
@@ -23,7 +24,7 @@ const TURN_MS = 1;
 const NICE = -15;
 
 /** Serves the thread it is called in; call it once, from the worker's entry file. */
-export function startDnsWorker(): void {
+export function startDnsWorker(findNamespace: FindNamespace): void {
   preferThisThread(NICE);
   const names = createNameTable();
   let server: ReturnType<typeof startDnsServer> | undefined;
@@ -73,7 +74,7 @@ export function startDnsWorker(): void {
     const table = await loadTable(dir);
     changeNames(names, { put: nameItems(table), removed: [] });
     containers = openPlainContainers(dir);
-    server = startDnsServer({ port, names, containers });
+    server = startDnsServer({ port, names, containers, findNamespace });
     server.setAddresses(gatewaysHere(table));
     if (waiting.length > 0) soon();
     return { type: "ready", nameCount: names.services.size + names.endpoints.size };

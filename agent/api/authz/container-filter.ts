@@ -7,7 +7,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../host/engine-labels.ts";
-import type { EngineStream } from "../../logs/engine-stream.ts";
+import type { EngineStream } from "../../engine/stream.ts";
 import type { ClusterEvent } from "../../manager/cluster-events.ts";
 import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
 import { type Caller, isOfStacks } from "../../specs/access.ts";

@@ -2,7 +2,7 @@
 import net from "node:net";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import type { Engine } from "../../host/engine.ts";
+import type { Engine } from "../../engine/client.ts";
 import { checkShape } from "../../host/shape.ts";
 import type { Route } from "../proxy/connection.ts";
 

@@ -7,7 +7,7 @@
  */
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
-import { createEngine } from "../../host/engine.ts";
+import { createEngine } from "../../engine/client.ts";
 import { createRecent } from "../../host/recent.ts";
 import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
 import {

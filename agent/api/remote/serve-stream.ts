@@ -5,8 +5,8 @@
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import type { RequestHead } from "../../../net/http/framing.ts";
-import { createEngine, type EngineVersion } from "../../host/engine.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import { createEngine, type EngineVersion } from "../../engine/client.ts";
+import { isOlder } from "../../engine/api-version.ts";
 import type { Logger } from "../../host/logger.ts";
 import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";

@@ -1,6 +1,6 @@
 /** API versions of clients: `/v1.41/…`, between our least and the engine's own. */
 import { ClusterError } from "../../../core/errors.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import { isOlder } from "../../engine/api-version.ts";
 
 /** The oldest API version that is served. Source: moby, the least version that any daemon has served since 2017. */
 export const API_VERSION_MIN = "1.24";

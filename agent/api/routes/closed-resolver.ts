@@ -4,7 +4,7 @@
  */
 import { z } from "zod";
 import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import { isOlder } from "../../engine/api-version.ts";
 import { checkShape } from "../../host/shape.ts";
 import { RESOLV_CONF, resolvConf } from "../../specs/render/resolv-conf.ts";
 import type { ApiContext } from "./context.ts";

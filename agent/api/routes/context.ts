@@ -4,7 +4,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Turns } from "../../host/serial-queue.ts";
-import type { Engine } from "../../host/engine.ts";
+import type { Engine } from "../../engine/client.ts";
 import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";

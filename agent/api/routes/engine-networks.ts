@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { checkShape } from "../../host/shape.ts";
-import type { Engine } from "../../host/engine.ts";
+import type { Engine } from "../../engine/client.ts";
 import { createRecent } from "../../host/recent.ts";
 
 const NETWORK_IDS_MAX = 10_000;

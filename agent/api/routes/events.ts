@@ -9,7 +9,7 @@
 import { Hono } from "hono";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { ClusterError } from "../../../core/errors.ts";
-import { type EngineStream, openEngineStream } from "../../logs/engine-stream.ts";
+import { type EngineStream, openEngineStream } from "../../engine/stream.ts";
 import type { ClusterEvent } from "../../manager/cluster-events.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
@@ -50,6 +50,7 @@ export function eventRoutes(context: ApiContext): Hono {
       engine = await openEngineStream({
         socketPath: ports.engineSocket,
         target: c.req.url.replace(/^https?:\/\/[^/]*/, ""),
+        isProxied: true,
         headers: accept === undefined ? {} : { Accept: accept },
         timeoutMs: ENGINE_TIMEOUT_MS,
       });

@@ -14,8 +14,8 @@ import type { LocalNode } from "../../node/lifecycle/node-api.ts";
 import type { Json } from "../../specs/render/render.ts";
 import { clusterInfo } from "./swarm.ts";
 import { engineConfigWarnings, readEngineConfig } from "../../host/engine-config.ts";
-import { firewallProblem } from "../../host/engine-firewall.ts";
-import { ENGINE_API_TESTED, isOlder } from "../../host/engine-api.ts";
+import { firewallProblem } from "../../engine/firewall.ts";
+import { ENGINE_API_TESTED, isOlder } from "../../engine/api-version.ts";
 import { versionPrefix } from "../request/paths.ts";
 import { API_VERSION_MIN } from "../request/version.ts";
 

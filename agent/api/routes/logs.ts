@@ -11,7 +11,7 @@ import type { ApiContext } from "./context.ts";
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { findOwnService, findOwnTask } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import { isOlder } from "../../engine/api-version.ts";
 
 /** How many log requests one manager serves at once. */
 export const LOG_REQUESTS_MAX = 64;

@@ -19,8 +19,8 @@ import { parseBody } from "../../specs/request/body.ts";
 import { checkShape } from "../../host/shape.ts";
 import { refuseLimited } from "../request/caller.ts";
 import { type ApiContext, propose, readIfManager } from "./context.ts";
-import type { EngineRequest } from "../../host/engine.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import type { EngineRequest } from "../../engine/client.ts";
+import { isOlder } from "../../engine/api-version.ts";
 import {
   type Filters,
   matchesExactly,

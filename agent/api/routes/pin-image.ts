@@ -8,7 +8,7 @@ import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { imageReference } from "../../reconciler/container-spec.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
-import type { Engine } from "../../host/engine.ts";
+import type { Engine } from "../../engine/client.ts";
 
 /** The first API version whose clients pin images themselves. */
 export const CLIENT_PINS_SINCE = "1.30";

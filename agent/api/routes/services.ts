@@ -44,7 +44,7 @@ import {
   validateServiceSpec,
 } from "../../specs/validate/validate.ts";
 import { droppedFieldWarnings, specWarnings } from "../../specs/validate/spec-warnings.ts";
-import { isOlder } from "../../host/engine-api.ts";
+import { isOlder } from "../../engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;

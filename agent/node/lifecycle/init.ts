@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import type { NodeId } from "../../../core/ids.ts";
 import { chooseAddresses, formatHostPort, localAddresses, orNothing } from "../../host/address.ts";
-import { refuseFirewall } from "../../host/engine-firewall.ts";
+import { refuseFirewall } from "../../engine/firewall.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { sealFounding, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
 import { loadStorageKey } from "../../sealing/storage-key.ts";

@@ -18,7 +18,7 @@ import {
   type NodeAddresses,
   parseHostPort,
 } from "../../host/address.ts";
-import { refuseFirewall } from "../../host/engine-firewall.ts";
+import { refuseFirewall } from "../../engine/firewall.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";
 import type { Life } from "./context.ts";

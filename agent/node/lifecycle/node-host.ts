@@ -16,7 +16,7 @@ import type { PortConnections } from "../../../net/rpc/methods.ts";
 import { createConnectionCount } from "../../doctor/connections.ts";
 import type { NodeDoctor } from "../../doctor/doctor.ts";
 import type { Formation } from "../../bootstrap/bootstrap.ts";
-import { createEngine } from "../../host/engine.ts";
+import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";

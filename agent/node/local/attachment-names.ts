@@ -12,7 +12,7 @@ import type { AttachmentNames } from "../../../core/objects/attachment.ts";
 import { SHORT_ID_LENGTH } from "../../../core/objects/task-hostnames.ts";
 import { ATTACHMENT_NAMES_MAX } from "../../../net/rpc/schemas.ts";
 import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
-import { type Engine, inspectIfPresent } from "../../host/engine.ts";
+import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";
 

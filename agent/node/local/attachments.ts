@@ -12,7 +12,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import { DETACH_MAX } from "../../../net/rpc/schemas.ts";
-import { apiPrefix } from "../../host/engine-api.ts";
+import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
 import type { ResolvConfs } from "./resolv-confs.ts";
@@ -21,7 +21,6 @@ const CHECK_PERIOD_MS = 20_000;
 const GRACE_MS = 60_000;
 /** Wait this long after a removal, so that one check covers several. */
 const GONE_DELAY_MS = 200;
-const ENGINE_TIMEOUT_MS = 20_000;
 const RPC_TIMEOUT_MS = 10_000;
 /** A fixed address is released shortly after its container's removal, which may have been on another node. */
 const RELEASE_WAIT_MS = 3_000;
@@ -217,8 +216,9 @@ type EngineNetwork = { Id: string; Name: string; Labels?: Record<string, string>
 
 /** Addresses of containers, what they have mounted, and ids of the cluster's networks that users' containers are on. */
 async function usesOf(engineSocket: string): Promise<Set<string>> {
-  const containers = await list<EngineContainer>(engineSocket, "/containers/json?all=1");
-  const networks = await list<EngineNetwork>(engineSocket, "/networks");
+  const engine = createEngine(engineSocket);
+  const containers = (await engine.getJson("/containers/json?all=1")) as EngineContainer[];
+  const networks = (await engine.getJson("/networks")) as EngineNetwork[];
   const uses = new Set<string>();
   const clusterIds = new Map<string, string>();
   for (const { Id, Name, Labels } of networks) {
@@ -235,18 +235,4 @@ async function usesOf(engineSocket: string): Promise<Set<string>> {
     }
   }
   return uses;
-}
-
-async function list<T>(engineSocket: string, path: string): Promise<T[]> {
-  try {
-    const answer = await fetch(`http://engine${await apiPrefix(engineSocket)}${path}`, {
-      unix: engineSocket,
-      signal: AbortSignal.timeout(ENGINE_TIMEOUT_MS),
-    });
-    if (!answer.ok) throw new Error(`status ${answer.status}`);
-    // The engine's own answer.
-    return (await answer.json()) as T[];
-  } catch (cause) {
-    throw new ClusterError("unavailable", `The engine does not answer ${path}`, { cause });
-  }
 }

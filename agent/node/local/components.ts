@@ -35,7 +35,7 @@ import { meshShare, reconcilerShare } from "../session/assignment-filter.ts";
 import { createPassageThread } from "./nat-tunnel-thread.ts";
 import { createSite } from "./site.ts";
 import { readEngineDns } from "../../host/engine-dns.ts";
-import { createEngine } from "../../host/engine.ts";
+import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import type {
   ReconcilerAnswer,

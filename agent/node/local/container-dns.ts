@@ -11,7 +11,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
-import { type Engine, inspectIfPresent } from "../../host/engine.ts";
+import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host/engine-labels.ts";
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";

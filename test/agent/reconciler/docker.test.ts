@@ -3,9 +3,10 @@ import { afterEach, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ENGINE_API_TESTED } from "../../../agent/host/engine-api.ts";
+import { ENGINE_API_TESTED } from "../../../agent/engine/api-version.ts";
 import type { ContainerBody } from "../../../agent/reconciler/container-spec.ts";
-import { createDocker, isEngineAway } from "../../../agent/reconciler/docker.ts";
+import { isEngineAway } from "../../../agent/engine/errors.ts";
+import { createDocker } from "../../../agent/reconciler/docker.ts";
 
 const SILENCE_MS = 1_000;
 const ends: (() => void)[] = [];

@@ -1,3 +1,4 @@
+import { findNetworkNamespace } from "../../../agent/engine/probes.ts";
 import { startDnsWorker } from "../../../net/dns/worker.ts";
 
-startDnsWorker();
+startDnsWorker(findNetworkNamespace);

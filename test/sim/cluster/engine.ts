@@ -72,7 +72,7 @@ export function createSimEngine(options: {
 
   const isAway = () => awayUntilMs > world.nowMs;
   const away = () =>
-    new ClusterError("unavailable", "Cannot ask the Docker Engine: connection refused", {
+    new ClusterError("unavailable", "Docker Engine request failed: connection refused", {
       retry: "later",
     });
   const failure = (status: number, text: string) =>

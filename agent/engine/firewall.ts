@@ -5,7 +5,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
-import { createEngine } from "./engine.ts";
+import { createEngine } from "./client.ts";
 
 /** Source: moby, libnetwork/drivers/bridge/internal/nftabler. */
 const ENGINE_TABLE = /^table ip6? docker-bridges$/m;
@@ -41,7 +41,7 @@ export async function firewallProblem(
 export async function refuseFirewall(engineSocket: string): Promise<void> {
   let info: unknown;
   try {
-    info = await createEngine(engineSocket, () => Date.now()).getJson("/info");
+    info = await createEngine(engineSocket).getJson("/info");
   } catch (error) {
     // An engine that is away may come later; `docker info` tells it then.
     if (error instanceof ClusterError) return;

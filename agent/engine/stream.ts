@@ -6,8 +6,10 @@
  * Back-pressure: what is not taken stays in the socket, beyond READ_AHEAD_BYTES.
  */
 import net from "node:net";
-import { ClusterError } from "../../core/errors.ts";
+import type { ClusterError } from "../../core/errors.ts";
 import { createHeadReader, HEAD_BYTES_MAX, parseResponseHead } from "../../net/http/framing.ts";
+import { apiPrefix } from "./api-version.ts";
+import { engineUnreachable } from "./errors.ts";
 
 const READ_AHEAD_BYTES = 64 * 1024;
 
@@ -26,14 +28,17 @@ export type EngineStreamOptions = {
   socketPath: string;
   /** Path and query. */
   target: string;
+  /** Sends a client's request with the API version that the client chose, instead of the negotiated version. */
+  isProxied?: boolean;
   headers?: Record<string, string>;
   /** For the answer's head. */
   timeoutMs: number;
 };
 
 /** @throws {ClusterError} unavailable when the engine cannot be reached or does not answer in time. */
-export function openEngineStream(options: EngineStreamOptions): Promise<EngineStream> {
-  const { socketPath, target, timeoutMs } = options;
+export async function openEngineStream(options: EngineStreamOptions): Promise<EngineStream> {
+  const { socketPath, timeoutMs } = options;
+  const target = `${options.isProxied ? "" : await apiPrefix(socketPath)}${options.target}`;
   const socket = net.connect({ path: socketPath });
   const head = createHeadReader();
   let answer: { status: number; contentType: string | undefined } | undefined;
@@ -44,19 +49,13 @@ export function openEngineStream(options: EngineStreamOptions): Promise<EngineSt
   let wake: (() => void) | undefined;
   const opened = Promise.withResolvers<EngineStream>();
 
-  const away = (reason: string) =>
-    new ClusterError(
-      "unavailable",
-      `Cannot connect to the Docker Engine at unix://${socketPath}: ${reason}. Is dockerd running on this node?`,
-      { retry: "later" },
-    );
   const timer = setTimeout(() => {
-    fail(`no answer in ${timeoutMs} ms`);
+    fail(`no response within ${timeoutMs} ms`);
     socket.destroy();
   }, timeoutMs);
   const fail = (reason: string) => {
     clearTimeout(timer);
-    failure ??= away(reason);
+    failure ??= engineUnreachable(socketPath, reason);
     hasEnded = true;
     opened.reject(failure);
     wake?.();
@@ -77,14 +76,14 @@ export function openEngineStream(options: EngineStreamOptions): Promise<EngineSt
     const found = head.push(bytes, 0);
     if (!found.head) {
       if (head.heldBytes() > HEAD_BYTES_MAX) {
-        fail("its answer's head is too long");
+        fail("the response headers are too large");
         socket.destroy();
       }
       return;
     }
     const parsed = parseResponseHead(found.head, "GET");
     if (!parsed) {
-      fail("its answer is not HTTP");
+      fail("the response is not valid HTTP");
       socket.destroy();
       return;
     }
@@ -99,7 +98,7 @@ export function openEngineStream(options: EngineStreamOptions): Promise<EngineSt
   });
   socket.on("error", (error: NodeJS.ErrnoException) => fail(error.code ?? error.message));
   const end = () => {
-    if (!answer) fail("it closed the connection");
+    if (!answer) fail("the engine closed the connection");
     hasEnded = true;
     wake?.();
   };
@@ -135,7 +134,7 @@ export function openEngineStream(options: EngineStreamOptions): Promise<EngineSt
         idleMs === undefined
           ? undefined
           : setTimeout(() => {
-              fail(`it has sent nothing for ${idleMs} ms`);
+              fail(`no data received for ${idleMs} ms`);
               socket.destroy();
             }, idleMs);
       wake = () => {

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { firewallProblem } from "../../../agent/host/engine-firewall.ts";
+import { firewallProblem } from "../../../agent/engine/firewall.ts";
 
 const tables = (stdout: string) => async () => ({ code: 0, stdout, stderr: "" });
 const OWN = "table ip shoal\n";
