@@ -10,7 +10,7 @@ import {
   type ApiTlsFiles,
   apiListenOf,
   keepTlsFront,
-} from "./api/authz/tls-listener.ts";
+} from "./api/tls-listener.ts";
 import { serveApp } from "./api/inner-server.ts";
 import { createReach } from "./api/remote/remote-containers.ts";
 import { createLineServer } from "./api/remote/serve-stream.ts";

@@ -20,7 +20,7 @@ import { ownResponses } from "./routes/response-filter.ts";
 import { SLOTS_PATH, STACKS_PATH } from "./request/paths.ts";
 import { pictureRoutes } from "./routes/overview.ts";
 import { programRoutes } from "./remote/upgrade.ts";
-import { createContext, createRouted } from "./routed.ts";
+import { createContext, createRouted } from "./router.ts";
 import { serviceRoutes } from "./routes/services.ts";
 import { shoalRoutes } from "./routes/shoal.ts";
 import { slotRoutes } from "./routes/slots.ts";

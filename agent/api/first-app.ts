@@ -6,7 +6,7 @@ import type { ApiPorts } from "../node/lifecycle/node-api.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
 import { infoRoutes } from "./routes/info.ts";
 import { splitVersion } from "./request/paths.ts";
-import { createContext, createRouted } from "./routed.ts";
+import { createContext, createRouted } from "./router.ts";
 import { swarmRoutes } from "./routes/swarm.ts";
 
 export type App = { fetch(request: Request): Response | Promise<Response> };

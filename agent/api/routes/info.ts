@@ -8,7 +8,7 @@ import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels
 import type { ClusterView } from "../../../core/store/view.ts";
 import { checkShape } from "../../host/shape.ts";
 import type { ApiContext } from "./context.ts";
-import { certificateEndWarning } from "../authz/tls-listener.ts";
+import { certificateEndWarning } from "../tls-listener.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import type { LocalNode } from "../../node/lifecycle/node-api.ts";
 import type { Json } from "../../specs/render/render.ts";

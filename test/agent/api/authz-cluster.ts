@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { connect } from "node:tls";
-import { startTlsFront } from "../../../agent/api/authz/tls-listener.ts";
+import { startTlsFront } from "../../../agent/api/tls-listener.ts";
 import { createReach } from "../../../agent/api/remote/remote-containers.ts";
 import { createVisits } from "../../../agent/api/remote/audit.ts";
 import { serveApp } from "../../../agent/api/inner-server.ts";

@@ -5,7 +5,7 @@ import { createServer, type Server } from "node:http";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startTlsFront } from "../../../../agent/api/authz/tls-listener.ts";
+import { startTlsFront } from "../../../../agent/api/tls-listener.ts";
 import { startFront } from "../../../../agent/api/proxy/listener.ts";
 import { createReach } from "../../../../agent/api/remote/remote-containers.ts";
 import { createVisits } from "../../../../agent/api/remote/audit.ts";

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startTlsFront } from "../../../../agent/api/authz/tls-listener.ts";
+import { startTlsFront } from "../../../../agent/api/tls-listener.ts";
 import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";

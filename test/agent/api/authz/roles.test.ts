@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { callerOfCertificate } from "../../../../agent/api/request/user-certificate.ts";
-import { startTlsFront, type TlsFront } from "../../../../agent/api/authz/tls-listener.ts";
+import { startTlsFront, type TlsFront } from "../../../../agent/api/tls-listener.ts";
 import { accessNeeded, ROUTE_ACCESS } from "../../../../agent/api/authz/route-access.ts";
 import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import {

@@ -12,16 +12,16 @@
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createServer, type TLSSocket } from "node:tls";
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import { decodeCertificates } from "../../../net/pki/pem.ts";
-import { isChainOf } from "../../../net/pki/read.ts";
-import { certificateOf, shownChain } from "../../../net/rpc/tls.ts";
-import type { Logger } from "../../host/logger.ts";
-import type { ApiCertificateEnd } from "../../node/lifecycle/node-api.ts";
-import { callerOfCertificate } from "../request/user-certificate.ts";
-import { createClientRoom } from "../proxy/connection-limit.ts";
-import { createLimits, type LimitPorts } from "./enforce.ts";
-import { type FrontUpstreams, serveClient } from "../proxy/connection.ts";
+import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { decodeCertificates } from "../../net/pki/pem.ts";
+import { isChainOf } from "../../net/pki/read.ts";
+import { certificateOf, shownChain } from "../../net/rpc/tls.ts";
+import type { Logger } from "../host/logger.ts";
+import type { ApiCertificateEnd } from "../node/lifecycle/node-api.ts";
+import { callerOfCertificate } from "./request/user-certificate.ts";
+import { createClientRoom } from "./proxy/connection-limit.ts";
+import { createLimits, type LimitPorts } from "./authz/enforce.ts";
+import { type FrontUpstreams, serveClient } from "./proxy/connection.ts";
 
 /** How many connections may be in their handshake; then the oldest ends, so that nobody can fill the room. */
 const HANDSHAKES_MAX = 256;
@@ -42,7 +42,7 @@ export type ApiTlsFiles = { tlscacert: string; tlscert: string; tlskey: string }
 export type ApiListen = { host: string; port: number; files: ApiTlsFiles };
 export type TlsFrontOptions = ApiListen & {
   upstreams: FrontUpstreams;
-  /** For users who may not do everything (enforce.ts). */
+  /** For users who may not do everything (authz/enforce.ts). */
   limits?: LimitPorts;
   /** Refused clients and files that cannot be used, for the log. */
   onProblem?: (message: string) => void;

@@ -11,9 +11,9 @@ import {
   certificateEndWarning,
   startTlsFront,
   type TlsFront,
-} from "../../../../agent/api/authz/tls-listener.ts";
-import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
-import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../../net/pki/issue.ts";
+} from "../../../agent/api/tls-listener.ts";
+import { makeApiCertificates } from "../../../agent/client/cli/api-certs.ts";
+import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../net/pki/issue.ts";
 
 const BODY_BYTES = 4 * 1024 * 1024;
 const openssl = Bun.which("openssl");
