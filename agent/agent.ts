@@ -5,12 +5,7 @@ import { ClusterError, reasonOf } from "../core/errors.ts";
 import type { BackendName } from "../net/mesh/backends/backend.ts";
 import { createFirstApp } from "./api/first-app.ts";
 import { startFront } from "./api/proxy/listener.ts";
-import {
-  type ApiListen,
-  type ApiTlsFiles,
-  apiListenOf,
-  keepTlsFront,
-} from "./api/tls-listener.ts";
+import { type ApiListen, type ApiTlsFiles, apiListenOf, keepTlsFront } from "./api/tls-listener.ts";
 import { serveApp } from "./api/inner-server.ts";
 import { createReach } from "./api/remote/remote-containers.ts";
 import { createLineServer } from "./api/remote/serve-stream.ts";

@@ -2,7 +2,7 @@
  * What all answers of the API have in common, whichever routes an app has: headers, limits, who may answer, and errors
  * as `{"message"}` (problem.ts).
  */
-import { Hono } from "hono";
+import { Hono, type MiddlewareHandler } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { AssertionError } from "../../core/assert.ts";
@@ -13,33 +13,35 @@ import { createTurns } from "../host/serial-queue.ts";
 import { type ReadMark, runMayBeStale, STALE_HEADER, staleHeader } from "../manager/stale.ts";
 import type { ApiPorts } from "../node/lifecycle/node-api.ts";
 import { renderProblem } from "../specs/request/problem.ts";
-import { CALLER_HEADER, runForCaller } from "./request/caller.ts";
+import { CALLER_HEADER, requireOwnStack, runForCaller } from "./request/caller.ts";
 import type { ApiContext } from "./routes/context.ts";
-import { isContainerRead, SLOTS_PATH, splitVersion, STACKS_PATH } from "./request/paths.ts";
+import { isContainerRead, rootOf, splitVersion, withoutListSlash } from "./request/paths.ts";
 import { checkVersion } from "./request/version.ts";
+import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
+import { createRouteMatcher } from "./request/declaration.ts";
+import type { ServedRoute } from "./routes/route.ts";
 
 /** A spec that the managers can store has 4 MiB at most. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;
-/** The largest request with a stack: it has the contents of all files, also of those stored already. */
-const STACK_BYTES_MAX = 16 * 1024 * 1024;
 /** Paths below these are answered by managers only. */
 const MANAGER_ROOTS = new Set(["nodes", "services", "tasks", "secrets", "configs"]);
-const RESTORE_PATH = "/shoal/v1/restore";
+const MANAGER_PREFIXES = ["/shoal/v1/stacks", "/shoal/v1/services"];
 
-export function createContext(ports: ApiPorts): ApiContext {
+export function createContext(ports: ApiPorts, upgrade?: HostUpgrade): ApiContext {
   const engine = createEngine(ports.engineSocket, () => ports.nowMs());
-  return { ports, engine, inTurn: createTurns() };
+  return { ports, engine, upgrade, inTurn: createTurns() };
 }
 
-/** An app with the routes that `addRoutes` gives it. */
-export function createRouted({ ports, engine }: ApiContext, addRoutes: (app: Hono) => void): Hono {
+/** Creates an app that serves `routes`. `filter` is middleware that runs around their handlers. */
+export function createRouter(
+  context: ApiContext,
+  routes: readonly ServedRoute[],
+  filter?: Hono,
+): Hono {
+  const { ports, engine } = context;
   // Routes are written without the version prefix, which is optional.
   const app = new Hono({
-    getPath: (request) => {
-      const { path } = splitVersion(request.url);
-      // The one list that stock also gives with a slash behind it.
-      return path === "/networks/" ? "/networks" : path;
-    },
+    getPath: (request) => withoutListSlash(splitVersion(request.url).path),
   });
 
   app.use(async (c, next) => {
@@ -75,32 +77,27 @@ export function createRouted({ ports, engine }: ApiContext, addRoutes: (app: Hon
     if (mark.stale) c.header(STALE_HEADER, staleHeader(mark.stale));
   });
 
-  const limitTo = (maxSize: number) =>
-    bodyLimit({
-      maxSize,
-      onError: (c) => c.json({ message: `the body is larger than ${maxSize} bytes` }, 413),
-    });
-  const [limit, stackLimit] = [limitTo(BODY_BYTES_MAX), limitTo(STACK_BYTES_MAX)];
-  app.use((c, next) => {
-    const { path } = splitVersion(c.req.url);
-    if (path === RESTORE_PATH) return next();
-    return (path.startsWith(STACKS_PATH) ? stackLimit : limit)(c, next);
-  });
+  app.use(limitBodies(routes));
 
   // A node that cannot see the cluster says so first, whatever else is wrong with the call.
   app.use(async (c, next) => {
     const local = ports.localNode();
     const { path } = splitVersion(c.req.url);
     const isManagers =
-      MANAGER_ROOTS.has(path.split("/")[1] ?? "") ||
-      [STACKS_PATH, SLOTS_PATH].some((one) => path.startsWith(one));
+      MANAGER_ROOTS.has(rootOf(path)) || MANAGER_PREFIXES.some((prefix) => path.startsWith(prefix));
     if ((!local.isManager || local.state !== "active") && isManagers) {
       await ports.read((view) => view.index);
     }
     await next();
   });
 
-  addRoutes(app);
+  if (filter) app.route("/", filter);
+  for (const route of routes) {
+    app.on(route.method, route.path, (c) => {
+      if (route.scope === "stack") requireOwnStack(c.req.param("name"));
+      return route.handler(c, context);
+    });
+  }
 
   // Stock answers this everywhere, also where nothing is.
   app.options("*", (c) => c.body(null, 200));
@@ -113,4 +110,17 @@ export function createRouted({ ports, engine }: ApiContext, addRoutes: (app: Hon
     return c.json({ message }, status);
   });
   return app;
+}
+
+/** Returns middleware that responds with 413 if a request body exceeds its route's limit. */
+function limitBodies(routes: readonly ServedRoute[]): MiddlewareHandler {
+  const findOverride = createRouteMatcher(
+    routes.filter((route) => route.bodyBytesMax !== undefined),
+  );
+  return (c, next) => {
+    const maxSize = findOverride(c.req.method, c.req.path)?.bodyBytesMax ?? BODY_BYTES_MAX;
+    if (maxSize === Number.POSITIVE_INFINITY) return next();
+    const onError = () => c.json({ message: `the body is larger than ${maxSize} bytes` }, 413);
+    return bodyLimit({ maxSize, onError })(c, next);
+  };
 }

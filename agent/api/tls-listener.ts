@@ -22,6 +22,8 @@ import { callerOfCertificate } from "./request/user-certificate.ts";
 import { createClientRoom } from "./proxy/connection-limit.ts";
 import { createLimits, type LimitPorts } from "./authz/enforce.ts";
 import { type FrontUpstreams, serveClient } from "./proxy/connection.ts";
+import { certificateEndWarning } from "./authz/certificate-expiry.ts";
+import { requiredRole } from "./routes/required-role.ts";
 
 /** How many connections may be in their handshake; then the oldest ends, so that nobody can fill the room. */
 const HANDSHAKES_MAX = 256;
@@ -29,8 +31,6 @@ const HANDSHAKE_TIMEOUT_MS = 10_000;
 const RELOAD_PERIOD_MS = 60_000;
 /** How many addresses are remembered whose refusal was logged lately. */
 const TOLD_MAX = 1_000;
-/** How long before their end the files are warned of, each day: nobody renews them by themselves. */
-const END_NEAR_MS = 30 * 86_400_000;
 const END_TOLD_PERIOD_MS = 86_400_000;
 /** How long a client may be silent before TCP asks for it: one that vanished is found within a few minutes. */
 const KEEP_ALIVE_MS = 30_000;
@@ -121,7 +121,7 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
     refused.add(address);
     options.onProblem?.(`Refused API client ${address}: ${why}`);
   };
-  const frontFor = createLimits(upstreams, options.limits);
+  const frontFor = createLimits(upstreams, requiredRole, options.limits);
   const room = createClientRoom();
   const sockets = new Set<TLSSocket>();
   const handshakes = new Map<TLSSocket, Timer>();
@@ -315,14 +315,6 @@ function firstEnd(
   const server = { notAfterMs: endOf(own), path: files.tlscert };
   const ca = { notAfterMs: Math.max(...authorities.map(endOf)), path: files.tlscacert };
   return ca.notAfterMs < server.notAfterMs ? ca : server;
-}
-
-/** What to say of a certificate that ends soon, or has ended; undefined while there is time. */
-export function certificateEndWarning(end: ApiCertificateEnd, nowMs: number): string | undefined {
-  if (end.notAfterMs - nowMs > END_NEAR_MS) return undefined;
-  const verb = end.notAfterMs > nowMs ? "ends" : "has ended";
-  const day = new Date(end.notAfterMs).toISOString().slice(0, 10);
-  return `The API's certificate ${end.path} ${verb} on ${day}, and other machines cannot use the API from then on: replace the file ("shoal api-certs" makes certificates); it is read within a minute`;
 }
 
 function unusable(option: string, path: string, why: string, cause?: unknown): ClusterError {

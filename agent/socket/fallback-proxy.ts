@@ -18,9 +18,9 @@ import {
   isContainerRead,
   isShoalPath,
   splitVersion,
-  type UpstreamName,
   upstreamOf,
 } from "../api/request/paths.ts";
+import type { UpstreamName } from "../api/request/proxy-routes.ts";
 import { connectTo, isAlive, peerPidOf } from "../host/socket-peer.ts";
 
 /** How long calls wait for an agent, from the end of the one before. */

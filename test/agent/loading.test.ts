@@ -25,6 +25,8 @@ test("an agent starts without what only managers need, or those who ask for it",
   expect(loaded).toContain("agent/node/lifecycle/join.ts");
   const rare = [
     "agent/api/app.ts",
+    "agent/api/routes/all.ts",
+    "agent/api/routes/services.ts",
     "agent/doctor/doctor.ts",
     "agent/images/site-images.ts",
     "agent/manager/manager.ts",

@@ -21,9 +21,9 @@ import {
 } from "../remote/container-calls.ts";
 import { findById, findByName, type FoundContainer } from "../remote/find-container.ts";
 import { ownView } from "./stack-scope.ts";
-import { routedPath, type UpstreamName, upstreamOf } from "../request/paths.ts";
+import { routedPath, upstreamOf } from "../request/paths.ts";
+import type { UpstreamName } from "../request/proxy-routes.ts";
 import { readExecId } from "../remote/remote-containers.ts";
-import { accessNeeded } from "./route-access.ts";
 import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
 import type { Visits } from "../remote/audit.ts";
 
@@ -41,6 +41,7 @@ export type LimitPorts = { node: Pick<ApiPorts, "logs" | "note">; visits: Visits
 /** Gives the front for each user of it. Without `ports` nobody who is limited works in containers. */
 export function createLimits(
   upstreams: FrontUpstreams,
+  requiredRole: (request: RequestHead) => Promise<Access>,
   ports?: LimitPorts,
 ): (caller: Caller) => FrontUpstreams {
   /** By id: whose program it is. Whoever may look sees the ids of all. */
@@ -94,17 +95,16 @@ export function createLimits(
   return (caller) => {
     const named = { ...upstreams, callerOf: () => caller };
     if (!isLimited(caller)) return named;
-    const choose: Choose = (...args) => {
+    const choose: Choose = async (...args) => {
       const [request] = args;
-      if (isAmbiguous(request.target)) return Promise.resolve(AMBIGUOUS_PATH);
-      const needed = accessNeeded(request);
-      if (!isAtLeast(caller.access, needed))
-        return Promise.resolve(refuseRoute(caller, request, needed));
+      if (isAmbiguous(request.target)) return AMBIGUOUS_PATH;
+      const needed = await requiredRole(request);
+      if (!isAtLeast(caller.access, needed)) return refuseRoute(caller, request, needed);
       // HEAD is granted with GET, and its status alone would show that a container exists.
       const method = request.method === "HEAD" ? "GET" : request.method;
       const call = containerCall(method, request.target);
       if (call) return work(caller, call, args, needed === "look");
-      return Promise.resolve(filteringUpstream(request));
+      return filteringUpstream(request);
     };
     return { ...named, choose };
   };

@@ -30,15 +30,17 @@ import type { Caller } from "../../specs/access.ts";
 import { withCaller } from "../request/caller.ts";
 import { type AnswerReader, createAnswerReader } from "./response-reader.ts";
 import type { ClientRoom } from "./connection-limit.ts";
-import { canHijack, isFollowing, type UpstreamName, upstreamOf } from "../request/paths.ts";
-import { createUpstreamLines } from "./upstreams.ts";
+import { canHijack, isFollowing, upstreamOf } from "../request/paths.ts";
+import type { UpstreamName } from "../request/proxy-routes.ts";
+import { createUpstreamLines, type UpstreamLines } from "./upstreams.ts";
+import { ClientInput } from "./client-input.ts";
 
 /** How long a refused client may still send before it is cut off. */
 const REFUSED_LINGER_MS = 5_000;
 /** How long a body may be that decides where its request goes. */
 const READ_BODY_BYTES_MAX = 64 * 1024;
 /** How often a request goes to a server again that has closed without a word. */
-const REPETITIONS_MAX = 5;
+const RETRIES_MAX = 5;
 
 /** The front's own answer, in place of any server's. */
 export type Refusal = { status: number; message: string };
@@ -80,370 +82,376 @@ export type FrontUpstreams = {
     readBody: () => Promise<string | undefined>,
   ): Promise<UpstreamName | Refusal | Route> | undefined;
 };
+
+/** One request and its response. */
 type Exchange = {
-  /** It follows a log or the events until it leaves. */
+  /** The client follows logs or events, so the response has no end. */
   isEndless: boolean;
-  /** What asks for it once more; absent when that could do something twice. */
-  again?: () => void;
+  /** Sends the request again. Absent if a retry is unsafe or the retries are used up. */
+  retry?: () => void;
   upstream: net.Socket;
   mayHijack: boolean;
-  answer: AnswerReader;
-  hasAnswerBegun: boolean;
+  response: AnswerReader;
+  hasResponseBegun: boolean;
   isRequestDone: boolean;
-  isAnswerDone: boolean;
+  isResponseDone: boolean;
 };
+
 /**
- * What the next bytes of the client are. `choosing`: held until it is known who answers. `waiting`: held until
- * the answer says if they are raw. `closing`: nothing; our side of the connection has ended and what still comes
- * is dropped.
+ * How the client's next bytes are treated.
+ * - `head`, `body`: parsed as that part of a request.
+ * - `choosing`: buffered until the upstream is chosen.
+ * - `waiting`: buffered until the response shows whether the connection is hijacked.
+ * - `raw`: forwarded without parsing.
+ * - `closing`: dropped, because the proxy has closed its side.
  */
 type Stage = "head" | "choosing" | "body" | "waiting" | "raw" | "closing";
 
 export type ServedClient = {
-  /** Ends the connection after the answer that is due; at once when none is, or it has no end. */
+  /** Closes the connection after the pending response, or at once if it is idle or streaming. */
   retire(): void;
 };
 
-/** Serves one connection until its end. */
+/** Proxies one client connection until it closes. */
 export function serveClient(
   client: net.Socket,
   options: FrontUpstreams,
   room: ClientRoom,
 ): ServedClient {
-  const requestHeads = createHeadReader();
-  let stage: Stage = "head";
-  let requestBody: BodyScanner | undefined;
-  let exchange: Exchange | undefined;
-  let input: Uint8Array = new Uint8Array(0);
-  let hasClientEnded = false;
-  let isRetiring = false;
-  let isClientPaused = false;
-  /** Who waits for the body of the request that is being chosen for. */
-  let reader: { bytes: number; take(body?: Uint8Array): void } | undefined;
+  const connection = new ClientConnection(client, options, room);
+  connection.start();
+  return connection;
+}
 
-  const pauseClient = () => {
-    if (isClientPaused) return;
-    isClientPaused = true;
-    client.pause();
-  };
-  const resumeClient = () => {
-    if (!isClientPaused) return;
-    isClientPaused = false;
-    client.resume();
-  };
+class ClientConnection implements ServedClient {
+  readonly #client: net.Socket;
+  readonly #options: FrontUpstreams;
+  readonly #limit: ClientRoom;
+  readonly #input: ClientInput;
+  readonly #upstreams: UpstreamLines;
+  readonly #heads = createHeadReader();
+  #stage: Stage = "head";
+  #requestBody: BodyScanner | undefined;
+  #exchange: Exchange | undefined;
+  #lastUpstream: net.Socket | undefined;
+  #isRetiring = false;
+  /** Runs while a request head is incomplete. */
+  #headTimer: Timer | undefined;
 
-  /** Ends our side after the bytes written so far. Unread input at close() would be a reset there. */
-  const endClient = (lastWords?: string) => {
-    stage = "closing";
-    input = new Uint8Array(0);
-    if (lastWords === undefined) client.end();
-    else client.end(lastWords);
-    resumeClient();
-  };
-
-  const refuse = (status: number, message: string) => {
-    if (stage === "closing") return;
-    endHead();
-    exchange = undefined;
-    lines.destroy();
-    endClient(problemAnswer(status, message));
-    const timer = setTimeout(() => client.destroy(), REFUSED_LINGER_MS);
-    client.once("close", () => clearTimeout(timer));
-  };
-
-  const send = (upstream: net.Socket, bytes: Uint8Array) => {
-    if (bytes.length > 0 && !upstream.write(bytes)) pauseClient();
-  };
-
-  /** Ours take a half-closed connection for an abort; engines are told, as they would be without us. */
-  const isInner = (upstream: net.Socket) =>
-    lines.isTo("inner", upstream) || lines.isTo("streams", upstream);
-
-  /** Runs while a head has begun and is not complete. */
-  let headTimer: Timer | undefined;
-  const endHead = () => {
-    clearTimeout(headTimer);
-    headTimer = undefined;
-  };
-
-  const finishIfDone = () => {
-    if (!exchange?.isRequestDone || !exchange.isAnswerDone) return;
-    exchange = undefined;
-    lines.rest();
-    room.setIdle(client, true);
-    if (isRetiring) {
-      endClient();
-      return;
-    }
-    if (stage === "waiting") stage = "head";
-    resumeClient();
-    pump();
-  };
-
-  const becomeRaw = () => {
-    stage = "raw";
-    resumeClient();
-    pump();
-  };
-
-  /** Follows the answer's bytes; they are already on their way to the client. */
-  const trackAnswer = (bytes: Uint8Array) => {
-    if (stage === "raw" || !exchange || exchange.isAnswerDone) return;
-    const end = exchange.answer.read(bytes);
-    if (end === "endless-head") client.destroy();
-    else if (end === "raw") becomeRaw();
-    else if (end === "done") {
-      exchange.isAnswerDone = true;
-      finishIfDone();
-    }
-  };
-
-  const isCurrent = (upstream: net.Socket) => exchange?.upstream === upstream;
-  const lines = createUpstreamLines(options, {
-    onData: (upstream, bytes) => {
-      if (!isCurrent(upstream)) return;
-      if (exchange) exchange.hasAnswerBegun = true;
-      if (!client.write(bytes)) upstream.pause();
-      trackAnswer(bytes);
-    },
-    onDrain: () => {
-      if (stage !== "waiting") resumeClient();
-    },
-    onEnd: (upstream) => {
-      if (isCurrent(upstream) && repeat()) {
-        upstream.destroy();
-        return;
-      }
-      if (stage === "raw") {
-        client.end();
-        return;
-      }
-      upstream.end();
-      // An idle connection that its server has closed is as if the server had closed ours; one that
-      // waits beside the current one is just forgotten.
-      const isIdle = exchange === undefined && lastUpstream === upstream;
-      if (isCurrent(upstream) || isIdle) endClient();
-    },
-    onError: (upstream, answer) => {
-      if (!isCurrent(upstream) || repeat()) return;
-      if (exchange?.hasAnswerBegun) client.destroy();
-      else refuse(...answer);
-    },
-    onClose: (upstream) => {
-      if (isCurrent(upstream) && !repeat()) endClient();
-    },
-  });
-  let lastUpstream: net.Socket | undefined;
-
-  /** Whether the current request, whose server has ended without a word, was asked for again. */
-  const repeat = (): boolean => {
-    const again = exchange?.hasAnswerBegun === false ? exchange.again : undefined;
-    if (!again || stage === "closing") return false;
-    exchange = undefined;
-    again();
-    return true;
-  };
-
-  const beginExchange = (head: Uint8Array) => {
-    const request = parseRequestHead(head);
-    if (!request) {
-      refuse(400, "Cannot read the request: its head is not valid HTTP/1.1");
-      return;
-    }
-    room.setIdle(client, false);
-    lines.wake();
-    if (options.choose) choose(head, request, options.choose, 0);
-    else forwardByPath(head, request);
-  };
-
-  const forwardByPath = (head: Uint8Array, request: RequestHead) => {
-    const isManager = options.isManager?.() ?? false;
-    forward(head, request, lines.to(upstreamOf(request.method, request.target, isManager)));
-  };
-
-  const readBody = ({ body }: RequestHead) =>
-    new Promise<string | undefined>((resolve) => {
-      if (body.type === "none") resolve("");
-      else if (body.type !== "length" || body.bytes > READ_BODY_BYTES_MAX) resolve(undefined);
-      else {
-        const take = (bytes?: Uint8Array) => {
-          reader = undefined;
-          resolve(bytes && new TextDecoder().decode(bytes));
-        };
-        reader = { bytes: body.bytes, take };
-        resumeClient();
-        // What has come with the head is here already; the request is being chosen for from then on.
-        queueMicrotask(pump);
-      }
+  constructor(client: net.Socket, options: FrontUpstreams, limit: ClientRoom) {
+    this.#client = client;
+    this.#options = options;
+    this.#limit = limit;
+    this.#input = new ClientInput(client);
+    this.#upstreams = createUpstreamLines(options, {
+      onData: (upstream, bytes) => this.#onUpstreamData(upstream, bytes),
+      onDrain: () => {
+        if (this.#stage !== "waiting") this.#input.resume();
+      },
+      onEnd: (upstream) => this.#onUpstreamEnd(upstream),
+      onError: (upstream, problem) => {
+        if (!this.#isCurrent(upstream) || this.#retry()) return;
+        if (this.#exchange?.hasResponseBegun) client.destroy();
+        else this.#reject(...problem);
+      },
+      onClose: (upstream) => {
+        if (this.#isCurrent(upstream) && !this.#retry()) this.#endClient();
+      },
     });
+  }
 
-  const choose = (
-    head: Uint8Array,
-    request: RequestHead,
-    by: NonNullable<FrontUpstreams["choose"]>,
-    repetitions: number,
-  ) => {
-    const chosen = by(request, client, head, () => readBody(request));
-    if (!chosen) {
-      forwardByPath(head, request);
-      return;
-    }
-    stage = "choosing";
-    const mayRepeat =
-      repetitions < REPETITIONS_MAX &&
-      (request.method === "GET" || request.method === "HEAD") &&
-      request.body.type === "none";
-    const again = () => choose(head, request, by, repetitions + 1);
-    const follow = async () => {
-      const choice = await chosen;
-      if (stage !== "choosing") return;
-      if (typeof choice !== "string" && "status" in choice) {
-        refuse(choice.status, choice.message);
-        return;
-      }
-      const route: Route = typeof choice === "string" ? { upstream: choice, head } : choice;
-      const upstream = await lines.reach(route, () => stage === "choosing");
-      if (!upstream) return;
-      route.watch?.(upstream);
-      forward(route.head, request, upstream, mayRepeat ? again : undefined);
-      pump();
-    };
-    follow().catch((error: unknown) => refuse(503, reasonOf(error)));
-  };
+  start(): void {
+    const client = this.#client;
+    client.on("data", (bytes: Uint8Array) => {
+      this.#input.append(bytes);
+      this.#pump();
+    });
+    client.on("drain", () => this.#upstreams.resume());
+    client.on("end", () => {
+      this.#input.hasEnded = true;
+      this.#pump();
+    });
+    client.on("error", () => client.destroy());
+    client.on("close", () => {
+      this.#stage = "closing";
+      this.#input.cancelPeek();
+      this.#stopHeadTimer();
+      this.#upstreams.destroy();
+      this.#exchange?.upstream.destroy();
+    });
+    if (this.#limit.enter(client)) this.#limit.setIdle(client, true);
+    else this.#reject(503, "Too many connections: all have requests in flight. Try again later");
+  }
 
-  const forward = (
-    head: Uint8Array,
-    request: RequestHead,
-    upstream: net.Socket,
-    again?: () => void,
-  ) => {
-    lastUpstream = upstream;
-    const mayHijack = request.wantsUpgrade || canHijack(request.method, request.target);
-    exchange = {
-      isEndless: lines.isTo("streams", upstream) && isFollowing(request.target),
-      upstream,
-      mayHijack,
-      answer: createAnswerReader(request.method, mayHijack),
-      hasAnswerBegun: false,
-      isRequestDone: false,
-      isAnswerDone: false,
-      ...(again ? { again } : {}),
-    };
-    requestBody = createBodyScanner(request.body);
-    stage = "body";
-    resumeClient();
-    const isOurs = options.callerOf !== undefined && isInner(upstream);
-    send(upstream, isOurs ? withCaller(head, options.callerOf?.(client)) : head);
-    if (request.body.type === "none") endRequest();
-  };
+  retire(): void {
+    this.#isRetiring = true;
+    const exchange = this.#exchange;
+    // A new connection is not idle: its first request is about to arrive.
+    const isIdle = !exchange && this.#lastUpstream !== undefined;
+    const isStreaming =
+      exchange && (this.#stage === "raw" || this.#upstreams.isTo("streams", exchange.upstream));
+    if (isIdle || isStreaming) this.#client.destroy();
+  }
 
-  const endRequest = () => {
-    if (!exchange) return;
-    exchange.isRequestDone = true;
-    requestBody = undefined;
-    stage = exchange.mayHijack && !exchange.isAnswerDone ? "waiting" : "head";
-    finishIfDone();
-  };
-
-  /** The client has ended in the middle of its request: nobody is to wait for the rest of it. */
-  const endBrokenOff = (broken: Exchange) => {
-    if (broken.hasAnswerBegun) {
-      broken.isRequestDone = true;
-      stage = "waiting";
-      finishIfDone();
-    } else refuse(400, "Cannot read the request: it ends before its body does");
-  };
-
-  /** Takes what the client has sent as far as the stage allows; the rest waits with the client paused. */
-  function pump(): void {
-    while (input.length > 0) {
+  /** Processes buffered client bytes as far as the stage allows. The client is paused while bytes have to wait. */
+  #pump(): void {
+    const input = this.#input;
+    while (input.bytes.length > 0) {
+      const stage = this.#stage;
+      const exchange = this.#exchange;
       if (stage === "closing") {
-        input = new Uint8Array(0);
+        input.take();
       } else if (stage === "raw") {
-        const bytes = input;
-        input = new Uint8Array(0);
-        if (exchange) send(exchange.upstream, bytes);
-      } else if (stage === "body" && requestBody && exchange) {
-        const { end, isDone, isMalformed } = requestBody.scan(input, 0);
+        const bytes = input.take();
+        if (exchange) this.#send(exchange.upstream, bytes);
+      } else if (stage === "body" && this.#requestBody && exchange) {
+        const { end, isDone, isMalformed } = this.#requestBody.scan(input.bytes, 0);
         if (isMalformed) {
-          refuse(400, "Cannot read the request: its chunked body is malformed");
+          this.#reject(400, "Cannot read the request: its chunked body is malformed");
           return;
         }
-        const bytes = input.subarray(0, end);
-        input = input.subarray(end);
-        send(exchange.upstream, bytes);
-        if (isDone) endRequest();
-      } else if (stage === "choosing" && reader) {
-        if (input.length < reader.bytes) break;
-        reader.take(input.slice(0, reader.bytes));
+        this.#send(exchange.upstream, input.take(end));
+        if (isDone) this.#endRequest();
+      } else if (stage === "choosing" && input.isPeeking) {
+        if (!input.completePeek()) break;
       } else if (stage === "waiting" || stage === "choosing" || exchange) {
-        pauseClient();
+        input.pause();
         return;
-      } else {
-        const { head, end } = requestHeads.push(input, 0);
-        input = input.subarray(end);
-        if (head) {
-          endHead();
-          beginExchange(head);
-        } else if (requestHeads.heldBytes() > HEAD_BYTES_MAX) {
-          refuse(431, `Cannot read the request: its head is longer than ${HEAD_BYTES_MAX} bytes`);
-        } else {
-          headTimer ??= setTimeout(() => {
-            const seconds = room.headTimeoutMs / 1_000;
-            refuse(408, `Cannot read the request: its head was not complete after ${seconds} s`);
-          }, room.headTimeoutMs);
-        }
-      }
+      } else this.#readHead();
     }
-    if (hasClientEnded) reader?.take();
-    if (!hasClientEnded || stage === "closing" || stage === "choosing") return;
-    if (!exchange) client.end();
-    else if (stage === "body") endBrokenOff(exchange);
-    else if (exchange.isEndless && !exchange.isAnswerDone) {
-      // As with dockerd: whoever says nothing more follows nothing more. One that is gone looks the same.
-      const { upstream } = exchange;
-      exchange = undefined;
-      upstream.destroy();
-      endClient();
-    } else if (stage === "raw" || !isInner(exchange.upstream)) {
+    if (input.hasEnded) this.#onClientEnd();
+  }
+
+  #readHead(): void {
+    const { head, end } = this.#heads.push(this.#input.bytes, 0);
+    this.#input.take(end);
+    if (head) {
+      this.#stopHeadTimer();
+      this.#beginExchange(head);
+    } else if (this.#heads.heldBytes() > HEAD_BYTES_MAX) {
+      this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
+    } else {
+      const { headTimeoutMs } = this.#limit;
+      this.#headTimer ??= setTimeout(() => {
+        this.#reject(408, `Timed out after ${headTimeoutMs / 1_000} s reading the request headers`);
+      }, headTimeoutMs);
+    }
+  }
+
+  #stopHeadTimer(): void {
+    clearTimeout(this.#headTimer);
+    this.#headTimer = undefined;
+  }
+
+  /** Handles the client's half-close, once the bytes before it are processed. */
+  #onClientEnd(): void {
+    this.#input.cancelPeek();
+    if (this.#stage === "closing" || this.#stage === "choosing") return;
+    const exchange = this.#exchange;
+    if (!exchange) this.#client.end();
+    else if (this.#stage === "body") this.#endTruncatedRequest(exchange);
+    else if (exchange.isEndless && !exchange.isResponseDone) {
+      // As in dockerd, a half-close ends a followed stream: it looks the same as a client that has gone.
+      this.#exchange = undefined;
+      exchange.upstream.destroy();
+      this.#endClient();
+    } else if (this.#stage === "raw" || !this.#isInner(exchange.upstream)) {
+      // Engines see the half-close as they would without the proxy. Shoal's servers would treat it as an abort.
       exchange.upstream.end();
     }
   }
 
-  client.on("data", (bytes: Uint8Array) => {
-    // Bytes can still come in the moment after pause(); they queue behind those that are held.
-    input = input.length === 0 ? bytes : Buffer.concat([input, bytes]);
-    pump();
-  });
-  client.on("drain", () => {
-    lines.resume();
-  });
-  client.on("end", () => {
-    hasClientEnded = true;
-    pump();
-  });
-  client.on("error", () => client.destroy());
-  client.on("close", () => {
-    stage = "closing";
-    reader?.take();
-    endHead();
-    lines.destroy();
-    if (exchange) exchange.upstream.destroy();
-  });
-  if (room.enter(client)) room.setIdle(client, true);
-  else refuse(503, "Cannot serve the connection: as many as are possible have requests under way");
-  return {
-    retire: () => {
-      isRetiring = true;
-      // A client that has asked nothing yet is about to.
-      const isIdle = !exchange && lastUpstream !== undefined;
-      const isEndless = exchange && (stage === "raw" || lines.isTo("streams", exchange.upstream));
-      if (isIdle || isEndless) client.destroy();
-    },
-  };
+  /** Stops waiting for the rest of a request body that the client will never send. */
+  #endTruncatedRequest(exchange: Exchange): void {
+    if (!exchange.hasResponseBegun) {
+      this.#reject(
+        400,
+        "Cannot read the request: the connection closed before the end of the body",
+      );
+      return;
+    }
+    exchange.isRequestDone = true;
+    this.#stage = "waiting";
+    this.#finishIfDone();
+  }
+
+  #beginExchange(head: Uint8Array): void {
+    const request = parseRequestHead(head);
+    if (!request) {
+      this.#reject(400, "Cannot read the request: its headers are not valid HTTP/1.1");
+      return;
+    }
+    this.#limit.setIdle(this.#client, false);
+    this.#upstreams.wake();
+    this.#dispatch(head, request, 0);
+  }
+
+  /** Chooses the upstream and sends the request to it. */
+  #dispatch(head: Uint8Array, request: RequestHead, retryCount: number): void {
+    const { method, target, body } = request;
+    const chosen = this.#options.choose?.(request, this.#client, head, () => this.#peekBody(body));
+    if (!chosen) {
+      const name = upstreamOf(method, target, this.#options.isManager?.() ?? false);
+      this.#forward(head, request, this.#upstreams.to(name));
+      return;
+    }
+    this.#stage = "choosing";
+    const isChoosing = () => this.#stage === "choosing";
+    const mayRetry =
+      retryCount < RETRIES_MAX && (method === "GET" || method === "HEAD") && body.type === "none";
+    const retry = () => this.#dispatch(head, request, retryCount + 1);
+    const follow = async () => {
+      const choice = await chosen;
+      if (!isChoosing()) return;
+      if (typeof choice !== "string" && "status" in choice) {
+        this.#reject(choice.status, choice.message);
+        return;
+      }
+      const route: Route = typeof choice === "string" ? { upstream: choice, head } : choice;
+      const upstream = await this.#upstreams.reach(route, isChoosing);
+      if (!upstream) return;
+      route.watch?.(upstream);
+      this.#forward(route.head, request, upstream, mayRetry ? retry : undefined);
+      this.#pump();
+    };
+    follow().catch((error: unknown) => this.#reject(503, reasonOf(error)));
+  }
+
+  /** Reads the request body without consuming it. Returns undefined if it is too long, chunked or truncated. */
+  async #peekBody(body: RequestHead["body"]): Promise<string | undefined> {
+    if (body.type === "none") return "";
+    if (body.type !== "length" || body.bytes > READ_BODY_BYTES_MAX) return undefined;
+    const peeked = this.#input.peek(body.bytes);
+    this.#input.resume();
+    // The body may already be buffered. The pump is deferred because `choose` can run before the stage is "choosing".
+    queueMicrotask(() => this.#pump());
+    const bytes = await peeked;
+    return bytes && new TextDecoder().decode(bytes);
+  }
+
+  #forward(head: Uint8Array, request: RequestHead, upstream: net.Socket, retry?: () => void): void {
+    this.#lastUpstream = upstream;
+    const mayHijack = request.wantsUpgrade || canHijack(request.method, request.target);
+    this.#exchange = {
+      isEndless: this.#upstreams.isTo("streams", upstream) && isFollowing(request.target),
+      upstream,
+      mayHijack,
+      response: createAnswerReader(request.method, mayHijack),
+      hasResponseBegun: false,
+      isRequestDone: false,
+      isResponseDone: false,
+      ...(retry ? { retry } : {}),
+    };
+    this.#requestBody = createBodyScanner(request.body);
+    this.#stage = "body";
+    this.#input.resume();
+    const options = this.#options;
+    const hasCaller = options.callerOf !== undefined && this.#isInner(upstream);
+    this.#send(upstream, hasCaller ? withCaller(head, options.callerOf?.(this.#client)) : head);
+    if (request.body.type === "none") this.#endRequest();
+  }
+
+  #send(upstream: net.Socket, bytes: Uint8Array): void {
+    if (bytes.length > 0 && !upstream.write(bytes)) this.#input.pause();
+  }
+
+  #endRequest(): void {
+    const exchange = this.#exchange;
+    if (!exchange) return;
+    exchange.isRequestDone = true;
+    this.#requestBody = undefined;
+    this.#stage = exchange.mayHijack && !exchange.isResponseDone ? "waiting" : "head";
+    this.#finishIfDone();
+  }
+
+  /** Forwards response bytes to the client, and tracks where the response ends. */
+  #onUpstreamData(upstream: net.Socket, bytes: Uint8Array): void {
+    const exchange = this.#exchange;
+    if (exchange?.upstream !== upstream) return;
+    exchange.hasResponseBegun = true;
+    if (!this.#client.write(bytes)) upstream.pause();
+    if (this.#stage === "raw" || exchange.isResponseDone) return;
+    const progress = exchange.response.read(bytes);
+    if (progress === "endless-head") this.#client.destroy();
+    else if (progress === "raw") {
+      this.#stage = "raw";
+      this.#input.resume();
+      this.#pump();
+    } else if (progress === "done") {
+      exchange.isResponseDone = true;
+      this.#finishIfDone();
+    }
+  }
+
+  #onUpstreamEnd(upstream: net.Socket): void {
+    if (this.#isCurrent(upstream) && this.#retry()) {
+      upstream.destroy();
+      return;
+    }
+    if (this.#stage === "raw") {
+      this.#client.end();
+      return;
+    }
+    upstream.end();
+    // Pass on the close of an idle connection only if it served the client's last request. Others are just dropped.
+    const wasLast = this.#exchange === undefined && this.#lastUpstream === upstream;
+    if (this.#isCurrent(upstream) || wasLast) this.#endClient();
+  }
+
+  /** Retries the current request after its upstream closed without responding. Returns false if that is not allowed. */
+  #retry(): boolean {
+    const retry = this.#exchange?.hasResponseBegun === false ? this.#exchange.retry : undefined;
+    if (!retry || this.#stage === "closing") return false;
+    this.#exchange = undefined;
+    retry();
+    return true;
+  }
+
+  #finishIfDone(): void {
+    if (!this.#exchange?.isRequestDone || !this.#exchange.isResponseDone) return;
+    this.#exchange = undefined;
+    this.#upstreams.rest();
+    this.#limit.setIdle(this.#client, true);
+    if (this.#isRetiring) {
+      this.#endClient();
+      return;
+    }
+    if (this.#stage === "waiting") this.#stage = "head";
+    this.#input.resume();
+    this.#pump();
+  }
+
+  /** Sends an error response and closes the connection. */
+  #reject(status: number, message: string): void {
+    if (this.#stage === "closing") return;
+    this.#stopHeadTimer();
+    this.#exchange = undefined;
+    this.#upstreams.destroy();
+    this.#endClient(errorResponse(status, message));
+    const timer = setTimeout(() => this.#client.destroy(), REFUSED_LINGER_MS);
+    this.#client.once("close", () => clearTimeout(timer));
+  }
+
+  /** Half-closes the connection and keeps draining it: closing with unread input would reset the client. */
+  #endClient(finalBytes?: string): void {
+    this.#stage = "closing";
+    this.#input.take();
+    if (finalBytes === undefined) this.#client.end();
+    else this.#client.end(finalBytes);
+    this.#input.resume();
+  }
+
+  #isCurrent(upstream: net.Socket): boolean {
+    return this.#exchange?.upstream === upstream;
+  }
+
+  /** Returns whether the connection leads to one of shoal's own servers. */
+  #isInner(upstream: net.Socket): boolean {
+    return this.#upstreams.isTo("inner", upstream) || this.#upstreams.isTo("streams", upstream);
+  }
 }
 
-function problemAnswer(status: number, message: string): string {
+function errorResponse(status: number, message: string): string {
   const body = `${JSON.stringify({ message })}\n`;
   const phrase = {
     400: "Bad Request",

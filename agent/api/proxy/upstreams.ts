@@ -3,7 +3,7 @@
  * another node. They stay for the client's next requests; what comes over them is the front's matter.
  */
 import net from "node:net";
-import type { UpstreamName } from "../request/paths.ts";
+import type { UpstreamName } from "../request/proxy-routes.ts";
 import type { FrontUpstreams, Route } from "./connection.ts";
 
 type Key = Route["upstream"];

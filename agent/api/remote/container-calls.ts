@@ -1,5 +1,5 @@
 /** Which calls of the Docker API reach containers of the cluster's tasks on other nodes. Pure. */
-import { routedPath, splitVersion } from "../request/paths.ts";
+import { findProxyRoute, routedPath, splitVersion } from "../request/paths.ts";
 
 /**
  * By name or id of a container, or by the id of an exec. `rest` begins with a slash. `forward` is shoal's own: a
@@ -14,21 +14,6 @@ const ROOTS: Record<Kind, string> = {
   forward: "/shoal/v1/forward",
 };
 
-/**
- * What looks into a container, or works in it. What changes the container itself (stop, rename, remove) is the
- * cluster's to do: the service says what runs.
- */
-const CALLS: Record<ContainerCall["kind"], Record<string, RegExp>> = {
-  containers: {
-    GET: /^\/(?:json|logs|top|stats|changes|archive|attach\/ws)$/,
-    HEAD: /^\/archive$/,
-    PUT: /^\/archive$/,
-    POST: /^\/(?:attach|exec|resize|wait)$/,
-  },
-  exec: { GET: /^\/json$/, POST: /^\/(?:start|resize)$/ },
-  forward: { POST: /^\/\d{1,5}$/ },
-};
-
 /** Undefined for all other calls. */
 export function containerCall(method: string, target: string): ContainerCall | undefined {
   const match = /^(\/containers|\/exec|\/shoal\/v1\/forward)\/([^/]+)(\/.+)$/.exec(
@@ -37,7 +22,12 @@ export function containerCall(method: string, target: string): ContainerCall | u
   if (!match) return undefined;
   const [, root, ref = "", rest = ""] = match;
   const kind = root === "/exec" ? "exec" : root === "/containers" ? "containers" : "forward";
-  return CALLS[kind][method]?.test(rest) ? { kind, ref, rest } : undefined;
+  const scope = findProxyRoute(method, target)?.scope;
+  const isCall =
+    kind === "forward"
+      ? method === "POST" && /^\/\d{1,5}$/.test(rest)
+      : scope === "container" || scope === "exec";
+  return isCall ? { kind, ref, rest } : undefined;
 }
 
 /**

@@ -5,7 +5,14 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import { ACCESSES, type Caller, isLimited, isOfStacks, refusalFor } from "../../specs/access.ts";
+import {
+  ACCESSES,
+  type Caller,
+  isLimited,
+  isOfStacks,
+  refusalFor,
+  scopeRefusalFor,
+} from "../../specs/access.ts";
 
 export const CALLER_HEADER = "shoal-caller";
 const OWN_FIELD = /^shoal-caller[ \t]*:/i;
@@ -49,6 +56,13 @@ export function refuseLimited(what: string): void {
 /** Whether who asks may see the objects of this stack. */
 export function isOwnStack(stack: string | undefined): boolean {
   return isOfStacks(stack, currentCaller()?.stacks);
+}
+
+/** @throws {ClusterError} forbidden if the stack is outside the caller's scope. */
+export function requireOwnStack(stack: string | undefined): void {
+  const caller = currentCaller();
+  if (!caller || isOwnStack(stack)) return;
+  throw new ClusterError("forbidden", scopeRefusalFor(caller, `you cannot access stack ${stack}`));
 }
 
 function readCaller(field: string): Caller {

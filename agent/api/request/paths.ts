@@ -1,5 +1,7 @@
 /** Which calls of the Docker API are shoal's; all others are the local engine's. Pure. */
 import { isTruthy } from "../../specs/request/go-values.ts";
+import { createRouteMatcher } from "./declaration.ts";
+import { PROXY_ROUTES, type ProxyRoute, type UpstreamName } from "./proxy-routes.ts";
 
 /** Objects whose every path is the cluster's, and no engine knows anything of. */
 const CLUSTER_ROOTS = new Set([
@@ -11,11 +13,10 @@ const CLUSTER_ROOTS = new Set([
   "configs",
   "shoal",
 ]);
-/** Below these are shoal's own objects, which managers have. */
-export const STACKS_PATH = "/shoal/v1/stacks";
-export const SLOTS_PATH = "/shoal/v1/services";
 /** Paths that the engine answers, with the cluster's part put in. */
 const MERGED_ROOTS = new Set(["info", "version", "_ping"]);
+
+const matchProxyRoute = createRouteMatcher<ProxyRoute>(Object.values(PROXY_ROUTES));
 
 /**
  * `/v1.41/services?x=1` → version "1.41", path "/services". The version is absent without prefix. The path is in its
@@ -68,32 +69,27 @@ export function routedPath(target: string): string {
   }
 }
 
-/**
- * True when the inner server answers this request. Networks are shared: their list, inspection,
- * creation and removal are merged by us, and a container that is put on one may need an address of the
- * cluster. The engine has other ids for them.
- */
+/** Returns the first segment of a path. */
+export function rootOf(path: string): string {
+  return path.split("/")[1] ?? "";
+}
+
+/** Maps `/networks/` to `/networks`, the only list that Docker also serves with a trailing slash. */
+export function withoutListSlash(path: string): string {
+  return path === "/networks/" ? "/networks" : path;
+}
+
+/** Returns the request's entry in proxy-routes.ts. */
+export function findProxyRoute(method: string, target: string): ProxyRoute | undefined {
+  return matchProxyRoute(method, withoutListSlash(routedPath(target)));
+}
+
+/** Returns whether the request needs shoal's API server on every node, so that the engine alone cannot respond. */
 export function isShoalPath(method: string, target: string): boolean {
-  const segments = routedPath(target).split("/").slice(1);
-  const [root, second, third] = segments;
-  if (root === undefined) return false;
+  const root = rootOf(routedPath(target));
   if (CLUSTER_ROOTS.has(root) || MERGED_ROOTS.has(root)) return true;
-  if (root === "containers" && third === undefined) {
-    // By what only the cluster knows: tasks, and ids of its networks (routes/container-list.ts).
-    if (method === "GET" && second === "json") return /is-task|network/.test(target);
-    // They may name a network of the cluster (routes/attach.ts).
-    return method === "POST" && second === "create";
-  }
-  // A cluster volume is refused (routes/volumes.ts).
-  if (root === "volumes") return method === "POST" && second === "create" && third === undefined;
-  if (root !== "networks") return false;
-  if (second === undefined) return method === "GET";
-  if (third !== undefined) {
-    const isOurs = third === "connect" || third === "disconnect";
-    return method === "POST" && isOurs && segments.length === 3;
-  }
-  if (second === "create" || second === "prune") return method === "POST";
-  return method === "GET" || method === "DELETE";
+  const route = findProxyRoute(method, target);
+  return route?.upstream === "inner" && !route.canEngineRespond?.(target);
 }
 
 /**
@@ -101,24 +97,17 @@ export function isShoalPath(method: string, target: string): boolean {
  * overlay networks (routes/container-list.ts), so the engine may answer alone while the agent is down.
  */
 export function isContainerRead(method: string, target: string): boolean {
-  return method === "GET" && /^\/containers\/(?:[^/]+\/)?json$/.test(routedPath(target));
+  return findProxyRoute(method, target)?.canEngineRespond !== undefined;
 }
 
 /** Whether only the cluster has an answer: to all else the engine has one of its own. */
 export function isClusterOnly(target: string): boolean {
-  return CLUSTER_ROOTS.has(splitVersion(target).path.split("/")[1] ?? "");
+  return CLUSTER_ROOTS.has(rootOf(splitVersion(target).path));
 }
 
 /** Requests after which the stream can become raw without an Upgrade header (older clients). */
 export function canHijack(method: string, target: string): boolean {
-  if (method !== "POST") return false;
-  const path = splitVersion(target).path;
-  return (
-    /^\/containers\/[^/]+\/attach$/.test(path) ||
-    /^\/exec\/[^/]+\/start$/.test(path) ||
-    path === "/session" ||
-    path === "/grpc"
-  );
+  return matchProxyRoute(method, splitVersion(target).path)?.canHijack === true;
 }
 
 /** Whether a log, or the events, are asked for without an end. */
@@ -128,15 +117,9 @@ export function isFollowing(target: string): boolean {
   return isTruthy(query.get("follow") ?? undefined);
 }
 
-/** Which server answers: the engine, ours, or ours for answers that go on for long. */
-export type UpstreamName = "engine" | "inner" | "streams";
-
-/** Only a manager knows the cluster's events; elsewhere they are the engine's alone. */
+/** Returns the server that handles the request. */
 export function upstreamOf(method: string, target: string, isManager: boolean): UpstreamName {
-  const path = routedPath(target);
-  if (method === "GET") {
-    if (path === "/events") return isManager ? "streams" : "engine";
-    if (/^\/(?:services|tasks)\/[^/]+\/logs$/.test(path)) return "streams";
-  }
-  return isShoalPath(method, target) || isContainerRead(method, target) ? "inner" : "engine";
+  const route = findProxyRoute(method, target);
+  if (route) return route.isEngineOnWorkers && !isManager ? "engine" : route.upstream;
+  return isShoalPath(method, target) ? "inner" : "engine";
 }

@@ -6,7 +6,6 @@
  * The engine alone could not: it neither knows the network before a task is here, nor which addresses
  * other nodes use.
  */
-import { Hono } from "hono";
 import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -21,6 +20,8 @@ import type { ApiContext } from "./context.ts";
 import { engineNetworkNames } from "./engine-networks.ts";
 import { passOn } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { route } from "./route.ts";
 
 /** How long the engine's bridge may take once the address is there: the assignment, then one engine call. */
 const BRIDGE_WAIT_MS = 15_000;
@@ -51,94 +52,101 @@ const engineNetworkSchema = z.looseObject({
   Labels: z.record(z.string(), z.string()).nullish(),
 });
 
-export function attachRoutes(context: ApiContext): Hono {
-  const app = new Hono();
-
-  app.post("/containers/create", async (c) => {
-    const text = await c.req.text();
-    const body = readOrUndefined(text, createSchema);
-    const names = body ? networksOf(body) : [];
-    if (!body || names.length === 0) return forward(context, c, text);
-    const container = c.req.query("name") ?? "";
-    let host = { ...body.HostConfig };
-    const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
-    let { Labels } = body;
-    // Tools that recreate a container copy its settings, and the new one may be on other networks.
-    if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
-    const ids: string[] = [];
-    let answering: { id: string; gateway: string } | undefined;
-    try {
-      for (const ref of names) {
-        const network = await clusterRef(context, ref);
-        if (network === undefined) continue;
-        const given = await attach(context, { ref, ...network }, container, config[ref] ?? {});
-        if (!given) continue;
-        ids.push(given.id);
-        delete config[ref];
-        config[given.networkName] = given.endpoint;
-        if (host.NetworkMode === ref) host.NetworkMode = given.networkName;
-        if (given.gateway !== "") answering ??= given;
-      }
-      if (answering) {
-        // The engine's resolver forwards names that it does not know to this node's DNS server, at the gateway. It
-        // cannot do so with other servers or with an ndots option: such containers are redirected (container-dns.ts).
-        const options = host.DnsOptions?.length
-          ? host.DnsOptions
-          : readEngineDns(context.ports.engineSocket).options;
-        if (!host.Dns?.length && !options.some(isNdotsOption)) {
-          host.Dns = [answering.gateway];
-          Labels = { ...Labels, [DNS_GATEWAY_LABEL]: answering.gateway };
+export const ATTACH_ROUTES = [
+  route({
+    ...PROXY_ROUTES.createContainer,
+    handler: async (c, context) => {
+      const text = await c.req.text();
+      const body = readOrUndefined(text, createSchema);
+      const names = body ? networksOf(body) : [];
+      if (!body || names.length === 0) return forward(context, c, text);
+      const container = c.req.query("name") ?? "";
+      let host = { ...body.HostConfig };
+      const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
+      let { Labels } = body;
+      // Tools that recreate a container copy its settings, and the new one may be on other networks.
+      if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
+      const ids: string[] = [];
+      let answering: { id: string; gateway: string } | undefined;
+      try {
+        for (const ref of names) {
+          const network = await clusterRef(context, ref);
+          if (network === undefined) continue;
+          const given = await attach(context, { ref, ...network }, container, config[ref] ?? {});
+          if (!given) continue;
+          ids.push(given.id);
+          delete config[ref];
+          config[given.networkName] = given.endpoint;
+          if (host.NetworkMode === ref) host.NetworkMode = given.networkName;
+          if (given.gateway !== "") answering ??= given;
         }
-        const mode = [host.NetworkMode ?? ""].filter((name) => name !== "" && name !== "default");
-        const all = new Set([...Object.keys(config), ...mode]);
-        host = await withResolvConf(context, host, answering, [...all]);
+        if (answering) {
+          // The engine's resolver forwards names that it does not know to this node's DNS server, at the gateway. It
+          // cannot do so with other servers or with an ndots option: such containers are redirected (container-dns.ts).
+          const options = host.DnsOptions?.length
+            ? host.DnsOptions
+            : readEngineDns(context.ports.engineSocket).options;
+          if (!host.Dns?.length && !options.some(isNdotsOption)) {
+            host.Dns = [answering.gateway];
+            Labels = { ...Labels, [DNS_GATEWAY_LABEL]: answering.gateway };
+          }
+          const mode = [host.NetworkMode ?? ""].filter((name) => name !== "" && name !== "default");
+          const all = new Set([...Object.keys(config), ...mode]);
+          host = await withResolvConf(context, host, answering, [...all]);
+        }
+      } catch (error) {
+        // There will be no container: what its other networks gave goes back at once.
+        for (const id of ids) context.ports.attached(id, false);
+        if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
+        // To the CLI a 404 is an image that is missing: it would pull it, and ask again.
+        throw new ClusterError("invalid-argument", error.message);
       }
-    } catch (error) {
-      // There will be no container: what its other networks gave goes back at once.
-      for (const id of ids) context.ports.attached(id, false);
-      if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
-      // To the CLI a 404 is an image that is missing: it would pull it, and ask again.
-      throw new ClusterError("invalid-argument", error.message);
-    }
-    if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
-      return settled(context, ids, forward(context, c, text), false);
-    }
-    const next = {
-      ...body,
-      Labels,
-      HostConfig: host,
-      NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
-    };
-    return settled(context, ids, forward(context, c, JSON.stringify(next)));
-  });
+      if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
+        return settled(context, ids, forward(context, c, text), false);
+      }
+      const next = {
+        ...body,
+        Labels,
+        HostConfig: host,
+        NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
+      };
+      return settled(context, ids, forward(context, c, JSON.stringify(next)));
+    },
+  }),
 
-  app.post("/networks/:id/connect", async (c) => {
-    const text = await c.req.text();
-    const body = readOrUndefined(text, connectSchema);
-    const ref = c.req.param("id");
-    const network = body && !BUILT_IN.has(ref) ? await clusterRef(context, ref) : undefined;
-    if (!body || network === undefined) return settled(context, [], forward(context, c, text));
-    const name = await containerName(context, body.Container);
-    const given =
-      name === undefined
-        ? undefined
-        : await attach(context, { ref, ...network }, name, body.EndpointConfig ?? {});
-    if (!given) return forward(context, c, text);
-    const next = { ...body, EndpointConfig: given.endpoint };
-    const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(given.networkName)}/connect`;
-    return settled(context, [given.id], forward(context, c, JSON.stringify(next), path));
-  });
+  route({
+    ...PROXY_ROUTES.connectNetwork,
+    handler: async (c, context) => {
+      const text = await c.req.text();
+      const body = readOrUndefined(text, connectSchema);
+      const ref = c.req.param("id");
+      const network = body && !BUILT_IN.has(ref) ? await clusterRef(context, ref) : undefined;
+      if (!body || network === undefined) return settled(context, [], forward(context, c, text));
+      const name = await containerName(context, body.Container);
+      const given =
+        name === undefined
+          ? undefined
+          : await attach(context, { ref, ...network }, name, body.EndpointConfig ?? {});
+      if (!given) return forward(context, c, text);
+      const next = { ...body, EndpointConfig: given.endpoint };
+      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(given.networkName)}/connect`;
+      return settled(context, [given.id], forward(context, c, JSON.stringify(next), path));
+    },
+  }),
+
   // Only the node's own containers are concerned; but the engine knows the network by another id.
-  app.post("/networks/:id/disconnect", async (c) => {
-    const ref = c.req.param("id");
-    const [name = ref] = BUILT_IN.has(ref)
-      ? [ref]
-      : await engineNetworkNames(context.engine, [ref]);
-    const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(name)}/disconnect`;
-    return settled(context, [], forward(context, c, await c.req.text(), path));
-  });
-  return app;
-}
+  route({
+    ...PROXY_ROUTES.disconnectNetwork,
+    handler: async (c, context) => {
+      const ref = c.req.param("id");
+      const [name = ref] = BUILT_IN.has(ref)
+        ? [ref]
+        : await engineNetworkNames(context.engine, [ref]);
+      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(name)}/disconnect`;
+      return settled(context, [], forward(context, c, await c.req.text(), path));
+    },
+  }),
+];
 
 /** What the engine shall refuse, it refuses in its own words. */
 function readOrUndefined<T>(text: string, schema: z.ZodType<T>): T | undefined {

@@ -2,7 +2,7 @@
  * Lists and inspections of containers, adjusted where the engine knows less than the cluster: the filter `is-task`
  * (tasks' containers have a label), and the IDs of the cluster's networks, in filters and in responses.
  */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { z } from "zod";
 import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
 import { checkShape } from "../../host/shape.ts";
@@ -11,46 +11,64 @@ import { createNetworkIdTranslator, engineNetworkNames } from "./engine-networks
 import { type Filters, parseAnyFilters } from "../../specs/request/filters.ts";
 import { passOn } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { perApp, route } from "./route.ts";
 
 /** With `size=1` the engine measures each container's files. */
 const READ_TIMEOUT_MS = 600_000;
 
 const listSchema = z.array(z.looseObject({ Labels: z.record(z.string(), z.string()).nullish() }));
 
-export function containerListRoutes(context: ApiContext): Hono {
-  const app = new Hono();
-  const translate = createNetworkIdTranslator(context.engine);
-  const read = (target: string) => context.engine.request(target, { timeoutMs: READ_TIMEOUT_MS });
-  const respond = async (c: Context, response: Response) =>
-    response.status === 200
-      ? c.body(await translate(response), 200, { "Content-Type": "application/json" })
-      : passOn(c, response);
+const translatorOf = perApp(({ engine }) => createNetworkIdTranslator(engine));
 
-  app.get("/containers/:id/json", async (c) => {
-    const { search } = new URL(c.req.url);
-    return respond(c, await read(`${versionPrefix(c.req.url)}${c.req.path}${search}`));
-  });
-  app.get("/containers/json", async (c) => {
-    const { searchParams } = new URL(c.req.url);
-    // What is no filter at all, the engine refuses in its own words.
-    const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
-    const isTask = wantedKind(filters);
-    const known = new Map(filters);
-    if (isTask !== undefined) known.delete("is-task");
-    if (isTask) known.set("label", [...(filters.get("label") ?? []), TASK_ID_LABEL]);
-    const networks = filters.get("network") ?? [];
-    if (networks.length > 0) {
-      known.set("network", await engineNetworkNames(context.engine, networks));
-    }
-    if (filters.size > 0) searchParams.set("filters", JSON.stringify(Object.fromEntries(known)));
-    const answer = await read(
-      `${versionPrefix(c.req.url)}${c.req.path}?${searchParams.toString()}`,
-    );
-    if (isTask !== false || answer.status !== 200) return respond(c, answer);
-    const all = checkShape(JSON.parse(await translate(answer)), listSchema);
-    return c.json(all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined));
-  });
-  return app;
+export const CONTAINER_LIST_ROUTES = [
+  route({
+    ...PROXY_ROUTES.inspectContainer,
+    handler: async (c, context) => {
+      const { search } = new URL(c.req.url);
+      return respond(
+        c,
+        context,
+        await readEngine(context, `${versionPrefix(c.req.url)}${c.req.path}${search}`),
+      );
+    },
+  }),
+
+  route({
+    ...PROXY_ROUTES.listContainers,
+    handler: async (c, context) => {
+      const { searchParams } = new URL(c.req.url);
+      // What is no filter at all, the engine refuses in its own words.
+      const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
+      const isTask = wantedKind(filters);
+      const known = new Map(filters);
+      if (isTask !== undefined) known.delete("is-task");
+      if (isTask) known.set("label", [...(filters.get("label") ?? []), TASK_ID_LABEL]);
+      const networks = filters.get("network") ?? [];
+      if (networks.length > 0) {
+        known.set("network", await engineNetworkNames(context.engine, networks));
+      }
+      if (filters.size > 0) searchParams.set("filters", JSON.stringify(Object.fromEntries(known)));
+      const answer = await readEngine(
+        context,
+        `${versionPrefix(c.req.url)}${c.req.path}?${searchParams.toString()}`,
+      );
+      if (isTask !== false || answer.status !== 200) return respond(c, context, answer);
+      const all = checkShape(JSON.parse(await translatorOf(context)(answer)), listSchema);
+      return c.json(all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined));
+    },
+  }),
+];
+
+function readEngine({ engine }: ApiContext, target: string): Promise<Response> {
+  return engine.request(target, { timeoutMs: READ_TIMEOUT_MS });
+}
+
+/** Returns the engine's response with the cluster's network IDs. */
+async function respond(c: Context, context: ApiContext, response: Response): Promise<Response> {
+  if (response.status !== 200) return passOn(c, response);
+  const body = await translatorOf(context)(response);
+  return c.body(body, 200, { "Content-Type": "application/json" });
 }
 
 /** Undefined when it is not asked for, or by a word that is none. */

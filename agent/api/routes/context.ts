@@ -10,10 +10,13 @@ import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
 import { refuseBeyond } from "../authz/write-policy.ts";
 import { asControlError } from "../../specs/request/problem.ts";
+import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 
 export type ApiContext = {
   ports: ApiPorts;
   engine: Engine;
+  /** Undefined if this agent cannot replace its own binary. */
+  upgrade: HostUpgrade | undefined;
   /** For changes that choose a subnet. */
   inTurn: Turns;
 };

@@ -2,7 +2,6 @@
  * GET /shoal/v1/journal: what has happened in the cluster (../../event-log), as this manager has applied it; and
  * /shoal/v1/journal/at/<time>: what the cluster was like then, as far as that tells.
  */
-import { Hono } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { JournalEntry } from "../../event-log/entry.ts";
 import { lastingFacts, type NowObject, type PastCluster, pastOf } from "../../event-log/history.ts";
@@ -11,61 +10,106 @@ import { currentCaller } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
 import { isOwnEntry, isOwnService } from "../authz/stack-scope.ts";
 import { parseTime } from "./events.ts";
+import { json } from "./openapi.ts";
+import { route } from "./route.ts";
 
 /** How many entries an answer has at most: the newest ones of those that were asked for. */
 const ENTRIES_MAX = 5_000;
 const SINCE_DEFAULT = "24h";
 
-export function journalRoutes({ ports }: ApiContext): Hono {
-  const app = new Hono();
-  const time = (name: string, text: string) => {
-    const atMs = parseTime(text, ports.nowMs());
-    if (atMs !== undefined) return atMs;
-    throw new ClusterError(
-      "invalid-argument",
-      `Cannot read ${name} "${text}": give a date, seconds since 1970, or a time before now such as 90m`,
-    );
-  };
-  /** Without what is of other stacks than the caller's. */
-  const own = async (written: JournalEntry[]) => {
-    if (!currentCaller()?.stacks) return written;
-    return ports.read((view) => written.filter((entry) => isOwnEntry(view, entry)));
-  };
+export const EVENT_LOG_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/journal",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getJournal",
+      summary: "Read this manager's copy of the cluster's event log (managers only)",
+      query: {
+        since: "A date, a Unix timestamp, or a duration before now such as 90m (default: 24h)",
+        until: "Same format as since (default: now)",
+        about:
+          "Include only entries about this object (ID or name). For a service, includes its tasks",
+      },
+      responses: {
+        200: json(
+          "Entries, oldest first: atMs, type, id, name, text, stack (the object's stack) and by (the user who made the change).",
+          { type: "array" },
+        ),
+      },
+    },
+    handler: async (c, { ports }) => {
+      const sinceMs = readTime(ports, "since", c.req.query("since") || SINCE_DEFAULT);
+      const until = c.req.query("until");
+      const untilMs = until ? readTime(ports, "until", until) : Number.POSITIVE_INFINITY;
+      const about = c.req.query("about") || undefined;
+      const entries = await visibleEntries(ports, await ports.journal({ sinceMs, untilMs }));
+      const wanted = entries.filter(
+        ({ id, name }) =>
+          about === undefined || id === about || name === about || name.startsWith(`${about}.`),
+      );
+      return c.json(wanted.slice(-ENTRIES_MAX));
+    },
+  }),
 
-  app.get("/", async (c) => {
-    const sinceMs = time("since", c.req.query("since") || SINCE_DEFAULT);
-    const until = c.req.query("until");
-    const untilMs = until ? time("until", until) : Number.POSITIVE_INFINITY;
-    const about = c.req.query("about") || undefined;
-    const entries = await own(await ports.journal({ sinceMs, untilMs }));
-    const wanted = entries.filter(
-      ({ id, name }) =>
-        about === undefined || id === about || name === about || name.startsWith(`${about}.`),
-    );
-    return c.json(wanted.slice(-ENTRIES_MAX));
-  });
+  route({
+    method: "GET",
+    path: "/shoal/v1/journal/at/:time",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getPast",
+      summary:
+        "Reconstruct the state of services and nodes at an earlier time from the event log (managers only)",
+      params: {
+        time: { description: "A date, a Unix timestamp, or a duration before now such as 90m" },
+      },
+      responses: {
+        200: json(
+          "atMs: the requested time. beginMs: start of the event log. nodes and services: id, name, was (image, replicas, state, availability and role at that time, where known), is (the same fields now; absent if removed), changes (entries since then), failure (the last one in the hour before).",
+        ),
+      },
+    },
+    handler: async (c, { ports }) => {
+      const atMs = readTime(ports, "time", c.req.param("time"));
+      const written = await ports.journal({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
+      const entries = await visibleEntries(ports, written);
+      const { nodes, services } = await ports.read((view) => ({
+        nodes: view.nodes().map((node) => nowObject(node.id, describeNode(node))),
+        services: view
+          .services()
+          .filter(isOwnService)
+          .map((service) => nowObject(service.id, describeService(service))),
+      }));
+      // Of all: that nothing of theirs has changed is known, too.
+      const [first] = written;
+      return c.json({
+        atMs,
+        ...(first ? { beginMs: first.atMs } : {}),
+        nodes: pastOf("node", atMs, { entries, now: nodes }),
+        services: pastOf("service", atMs, { entries, now: services }),
+      } satisfies PastCluster);
+    },
+  }),
+];
 
-  app.get("/at/:time", async (c) => {
-    const atMs = time("the time", c.req.param("time"));
-    const written = await ports.journal({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
-    const entries = await own(written);
-    const { nodes, services } = await ports.read((view) => ({
-      nodes: view.nodes().map((node) => nowObject(node.id, describeNode(node))),
-      services: view
-        .services()
-        .filter(isOwnService)
-        .map((service) => nowObject(service.id, describeService(service))),
-    }));
-    // Of all: that nothing of theirs has changed is known, too.
-    const [first] = written;
-    return c.json({
-      atMs,
-      ...(first ? { beginMs: first.atMs } : {}),
-      nodes: pastOf("node", atMs, { entries, now: nodes }),
-      services: pastOf("service", atMs, { entries, now: services }),
-    } satisfies PastCluster);
-  });
-  return app;
+function readTime(ports: ApiContext["ports"], name: string, text: string): number {
+  const atMs = parseTime(text, ports.nowMs());
+  if (atMs !== undefined) return atMs;
+  throw new ClusterError(
+    "invalid-argument",
+    `Invalid value "${text}" for ${name}: use a date, a Unix timestamp, or a duration before now such as 90m`,
+  );
+}
+
+/** Drops the entries of stacks that the caller may not see. */
+async function visibleEntries(
+  ports: ApiContext["ports"],
+  entries: JournalEntry[],
+): Promise<JournalEntry[]> {
+  if (!currentCaller()?.stacks) return entries;
+  return ports.read((view) => entries.filter((entry) => isOwnEntry(view, entry)));
 }
 
 function nowObject(id: string, { name, told }: ReturnType<typeof describeNode>): NowObject {

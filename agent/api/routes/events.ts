@@ -6,7 +6,6 @@
  * Past events (`since`) of both are put in the order of their times.
  * Source: Docker Engine API, SystemEvents; moby daemon/events/filter.go.
  */
-import { Hono } from "hono";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { ClusterError } from "../../../core/errors.ts";
 import { type EngineStream, openEngineStream } from "../../engine/stream.ts";
@@ -14,8 +13,9 @@ import type { ClusterEvent } from "../../manager/cluster-events.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
 import { isVisibleEvent, visibleEngineEvents } from "../authz/container-filter.ts";
-import type { ApiContext } from "./context.ts";
 import { type Filters, parseAnyFilters } from "../../specs/request/filters.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { perApp, route } from "./route.ts";
 
 const ENGINE_TIMEOUT_MS = 20_000;
 /** How many event streams one manager serves at once. */
@@ -30,70 +30,72 @@ const LF = 0x0a;
 /** The character that begins each record of application/json-seq (RFC 7464), which newer clients ask for. */
 const RECORD_SEPARATOR = "\u001E";
 
-export function eventRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
-  let openCount = 0;
+const openStreamsOf = perApp(() => ({ count: 0 }));
 
-  app.get("/events", async (c) => {
-    if (openCount >= EVENT_STREAMS_MAX) {
-      throw new ClusterError(
-        "busy",
-        `Cannot open one more event stream: ${openCount} are open, at most ${EVENT_STREAMS_MAX} are possible`,
-        { retry: "later" },
-      );
-    }
-    openCount += 1;
-    let engine: EngineStream;
-    try {
-      const accept = c.req.header("accept");
-      engine = await openEngineStream({
-        socketPath: ports.engineSocket,
-        target: c.req.url.replace(/^https?:\/\/[^/]*/, ""),
-        isProxied: true,
-        headers: accept === undefined ? {} : { Accept: accept },
-        timeoutMs: ENGINE_TIMEOUT_MS,
-      });
-    } catch (error) {
-      openCount -= 1;
-      throw error;
-    }
-    const caller = currentCaller();
-    if (caller && isLimited(caller) && engine.status === 200) {
-      engine = visibleEngineEvents(ports, caller, engine);
-    }
-    const { contentType } = engine;
-    const headers: Record<string, string> = contentType ? { "Content-Type": contentType } : {};
-    const onEnd = () => {
-      openCount -= 1;
-    };
-    const isUntil = isBefore(c.req.query("until"), ports.nowMs());
-    const isStream = engine.status === 200 && ports.localNode().isManager;
-    const filters: Filters = (isStream && parseAnyFilters(c.req.query("filters"))) || new Map();
-    const body =
-      isStream && mayMatch(filters)
-        ? mergedBody({
-            engine,
-            onEnd,
-            past: ports.clusterEvents.past().filter(isSince(c.req.query("since"), ports.nowMs())),
-            listen: (handler) => ports.clusterEvents.listen(handler),
-            includes: (event) =>
-              isUntil(event) && matches(event, filters) && isVisibleEvent(event, caller?.stacks),
-            mark: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
-          })
-        : mergedBody({
-            engine,
-            onEnd,
-            past: [],
-            listen: () => () => undefined,
-            includes: () => false,
-            mark: "",
-          });
-    // Whatever the engine says, its body is with it.
-    return c.body(body, engine.status as ContentfulStatusCode, headers);
-  });
-  return app;
-}
+export const EVENT_ROUTES = [
+  route({
+    ...PROXY_ROUTES.listEvents,
+    handler: async (c, context) => {
+      const { ports } = context;
+      const open = openStreamsOf(context);
+      if (open.count >= EVENT_STREAMS_MAX) {
+        throw new ClusterError(
+          "busy",
+          `Cannot open one more event stream: ${open.count} are open, at most ${EVENT_STREAMS_MAX} are possible`,
+          { retry: "later" },
+        );
+      }
+      open.count += 1;
+      let engine: EngineStream;
+      try {
+        const accept = c.req.header("accept");
+        engine = await openEngineStream({
+          socketPath: ports.engineSocket,
+          target: c.req.url.replace(/^https?:\/\/[^/]*/, ""),
+          isProxied: true,
+          headers: accept === undefined ? {} : { Accept: accept },
+          timeoutMs: ENGINE_TIMEOUT_MS,
+        });
+      } catch (error) {
+        open.count -= 1;
+        throw error;
+      }
+      const caller = currentCaller();
+      if (caller && isLimited(caller) && engine.status === 200) {
+        engine = visibleEngineEvents(ports, caller, engine);
+      }
+      const { contentType } = engine;
+      const headers: Record<string, string> = contentType ? { "Content-Type": contentType } : {};
+      const onEnd = () => {
+        open.count -= 1;
+      };
+      const isUntil = isBefore(c.req.query("until"), ports.nowMs());
+      const isStream = engine.status === 200 && ports.localNode().isManager;
+      const filters: Filters = (isStream && parseAnyFilters(c.req.query("filters"))) || new Map();
+      const body =
+        isStream && mayMatch(filters)
+          ? mergedBody({
+              engine,
+              onEnd,
+              past: ports.clusterEvents.past().filter(isSince(c.req.query("since"), ports.nowMs())),
+              listen: (handler) => ports.clusterEvents.listen(handler),
+              includes: (event) =>
+                isUntil(event) && matches(event, filters) && isVisibleEvent(event, caller?.stacks),
+              mark: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
+            })
+          : mergedBody({
+              engine,
+              onEnd,
+              past: [],
+              listen: () => () => undefined,
+              includes: () => false,
+              mark: "",
+            });
+      // Whatever the engine says, its body is with it.
+      return c.body(body, engine.status as ContentfulStatusCode, headers);
+    },
+  }),
+];
 
 /** One event in the engine's JSON, with its line end. */
 export function renderEvent(event: ClusterEvent): string {

@@ -1,5 +1,5 @@
 /** /_ping, /version and /info: the engine's answers with the cluster's part put in. */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { z } from "zod";
 import { nodesInWave, WAVE_HOLD_MS } from "../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -8,7 +8,7 @@ import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels
 import type { ClusterView } from "../../../core/store/view.ts";
 import { checkShape } from "../../host/shape.ts";
 import type { ApiContext } from "./context.ts";
-import { certificateEndWarning } from "../tls-listener.ts";
+import { certificateEndWarning } from "../authz/certificate-expiry.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import type { LocalNode } from "../../node/lifecycle/node-api.ts";
 import type { Json } from "../../specs/render/render.ts";
@@ -18,6 +18,7 @@ import { firewallProblem } from "../../engine/firewall.ts";
 import { ENGINE_API_TESTED, isOlder } from "../../engine/api-version.ts";
 import { versionPrefix } from "../request/paths.ts";
 import { API_VERSION_MIN } from "../request/version.ts";
+import { route } from "./route.ts";
 
 const objectSchema = z.looseObject({});
 const infoSchema = z.looseObject({ Warnings: z.array(z.string()).nullish() });
@@ -26,59 +27,75 @@ const versionSchema = z.looseObject({
   Components: z.array(objectSchema).nullish(),
 });
 
-export function infoRoutes(context: ApiContext): Hono {
-  const { ports, engine } = context;
-  const app = new Hono();
-
-  const ping = async (c: Context) => {
-    // The cluster's part works while the engine is away, and clients decide by this answer how they speak to it.
-    const answer = await engine.request("/_ping").catch((error: unknown) => {
-      if (error instanceof ClusterError) return undefined;
-      throw error;
-    });
-    c.header("Cache-Control", "no-cache, no-store, must-revalidate");
-    c.header("Pragma", "no-cache");
-    c.header("Content-Type", "text/plain; charset=utf-8");
-    const builder = answer?.headers.get("builder-version");
-    if (builder) c.header("Builder-Version", builder);
-    if (!c.res.headers.has("Api-Version")) c.header("Api-Version", ENGINE_API_TESTED);
-    c.header("Swarm", swarmHeader(ports.localNode()));
-    return c.body("OK", 200);
-  };
+export const INFO_ROUTES = [
   // Hono answers HEAD by the handler of GET, without its body.
-  app.get("/_ping", ping);
+  route({
+    method: "GET",
+    path: "/_ping",
+    role: "look",
+    scope: "filtered",
+    handler: ping,
+  }),
 
-  app.get("/version", async (c) => {
-    const version = checkShape(await engine.getJson("/version"), versionSchema);
-    const min = version.MinAPIVersion;
-    const own = {
-      Name: "shoal",
-      Version: ports.version,
-      Details: { "Feature level": String(OWN_LEVEL) },
-    };
-    return c.json({
-      ...version,
-      Components: [...(version.Components ?? []), own],
-      MinAPIVersion: min !== undefined && isOlder(API_VERSION_MIN, min) ? min : API_VERSION_MIN,
-    });
-  });
+  route({
+    method: "GET",
+    path: "/version",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, { ports, engine }) => {
+      const version = checkShape(await engine.getJson("/version"), versionSchema);
+      const min = version.MinAPIVersion;
+      const own = {
+        Name: "shoal",
+        Version: ports.version,
+        Details: { "Feature level": String(OWN_LEVEL) },
+      };
+      return c.json({
+        ...version,
+        Components: [...(version.Components ?? []), own],
+        MinAPIVersion: min !== undefined && isOlder(API_VERSION_MIN, min) ? min : API_VERSION_MIN,
+      });
+    },
+  }),
 
-  app.get("/info", async (c) => {
-    const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
-    const swarm = await swarmInfo(context);
-    // The CLI prints those of the engine's own list.
-    const { Warnings: own } = swarm;
-    const firewall = await firewallProblem(info);
-    const added = [
-      ...(Array.isArray(own) ? own : []),
-      ...apiWarnings(context),
-      ...engineWarnings(context, info),
-      ...(firewall === undefined ? [] : [`WARNING: ${firewall}`]),
-    ];
-    const warnings = [...(info.Warnings ?? []), ...added];
-    return c.json({ ...info, ...(added.length > 0 ? { Warnings: warnings } : {}), Swarm: swarm });
+  route({
+    method: "GET",
+    path: "/info",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, context) => {
+      const { engine } = context;
+      const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
+      const swarm = await swarmInfo(context);
+      // The CLI prints those of the engine's own list.
+      const { Warnings: own } = swarm;
+      const firewall = await firewallProblem(info);
+      const added = [
+        ...(Array.isArray(own) ? own : []),
+        ...apiWarnings(context),
+        ...engineWarnings(context, info),
+        ...(firewall === undefined ? [] : [`WARNING: ${firewall}`]),
+      ];
+      const warnings = [...(info.Warnings ?? []), ...added];
+      return c.json({ ...info, ...(added.length > 0 ? { Warnings: warnings } : {}), Swarm: swarm });
+    },
+  }),
+];
+
+async function ping(c: Context, { ports, engine }: ApiContext): Promise<Response> {
+  // The cluster's part works while the engine is away, and clients decide by this answer how they speak to it.
+  const answer = await engine.request("/_ping").catch((error: unknown) => {
+    if (error instanceof ClusterError) return undefined;
+    throw error;
   });
-  return app;
+  c.header("Cache-Control", "no-cache, no-store, must-revalidate");
+  c.header("Pragma", "no-cache");
+  c.header("Content-Type", "text/plain; charset=utf-8");
+  const builder = answer?.headers.get("builder-version");
+  if (builder) c.header("Builder-Version", builder);
+  if (!c.res.headers.has("Api-Version")) c.header("Api-Version", ENGINE_API_TESTED);
+  c.header("Swarm", swarmHeader(ports.localNode()));
+  return c.body("OK", 200);
 }
 
 function engineWarnings({ ports }: ApiContext, info: unknown): string[] {

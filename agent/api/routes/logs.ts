@@ -2,7 +2,7 @@
  * GET /services/{id}/logs and /tasks/{id}/logs. What is read and how is agent/logs' business.
  * Source: Docker Engine API, ServiceLogs, TaskLogs; moby api/server/router/swarm/helpers.go.
  */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
 import { collectLogs, type LogCollection, type LogWish } from "../../logs/collect.ts";
@@ -12,71 +12,82 @@ import { isTruthy } from "../../specs/request/go-values.ts";
 import { findOwnService, findOwnTask } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
 import { isOlder } from "../../engine/api-version.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { perApp, route } from "./route.ts";
 
 /** How many log requests one manager serves at once. */
 export const LOG_REQUESTS_MAX = 64;
 /** The first API version in which frames have a content type of their own. */
 const MULTIPLEXED_SINCE = "1.42";
 
-export function logRoutes(context: ApiContext): Hono {
+const openRequestsOf = perApp(() => ({ count: 0 }));
+
+export const LOG_ROUTES = [
+  route({
+    ...PROXY_ROUTES.serviceLogs,
+    handler: async (c, context) => {
+      const { ports } = context;
+      const options = logOptions((name) => c.req.query(name));
+      const target = await ports.read((view) => {
+        const { id, spec } = findOwnService(view, c.req.param("id"));
+        return { id, isTty: isTtyOf(spec.TaskTemplate) };
+      });
+      return streamLogs(c, context, "service", target, options);
+    },
+  }),
+
+  route({
+    ...PROXY_ROUTES.taskLogs,
+    handler: async (c, context) => {
+      const { ports } = context;
+      const options = logOptions((name) => c.req.query(name));
+      const target = await ports.read((view) => {
+        const { id, spec } = findOwnTask(view, c.req.param("id"));
+        return { id, isTty: isTtyOf(spec) };
+      });
+      return streamLogs(c, context, "task", target, options);
+    },
+  }),
+];
+
+async function streamLogs(
+  c: Context,
+  context: ApiContext,
+  kind: LogWish["kind"],
+  target: { id: string; isTty: boolean },
+  options: LogOptions,
+): Promise<Response> {
   const { ports } = context;
-  const app = new Hono();
-  let openCount = 0;
-
-  const answer = async (
-    c: Context,
-    kind: LogWish["kind"],
-    target: { id: string; isTty: boolean },
-    options: LogOptions,
-  ): Promise<Response> => {
-    if (openCount >= LOG_REQUESTS_MAX) {
-      throw new ClusterError(
-        "busy",
-        `Cannot follow one more log: ${openCount} are being read through this manager, at most ${LOG_REQUESTS_MAX} are possible; ask another manager`,
-        { retry: "later" },
-      );
-    }
-    const isMultiplexed = !target.isTty && (await hasMultiplexedType(context, c.req.url));
-    openCount += 1;
-    let collection: LogCollection;
-    try {
-      const { timestamps: _, ...wish } = options;
-      collection = await collectLogs(ports.logs, { ...wish, kind, id: target.id });
-    } catch (error) {
-      openCount -= 1;
-      throw error;
-    }
-    const format = { ...options, isTty: target.isTty };
-    const body = logBody(
-      collection,
-      format,
-      () => ports.nowMs(),
-      () => {
-        openCount -= 1;
-      },
+  const open = openRequestsOf(context);
+  if (open.count >= LOG_REQUESTS_MAX) {
+    throw new ClusterError(
+      "busy",
+      `Cannot follow one more log: ${open.count} are being read through this manager, at most ${LOG_REQUESTS_MAX} are possible; ask another manager`,
+      { retry: "later" },
     );
-    return c.body(body, 200, {
-      "Content-Type": `application/vnd.docker.${isMultiplexed ? "multiplexed" : "raw"}-stream`,
-    });
-  };
-
-  app.get("/services/:id/logs", async (c) => {
-    const options = logOptions((name) => c.req.query(name));
-    const target = await ports.read((view) => {
-      const { id, spec } = findOwnService(view, c.req.param("id"));
-      return { id, isTty: isTtyOf(spec.TaskTemplate) };
-    });
-    return answer(c, "service", target, options);
+  }
+  const isMultiplexed = !target.isTty && (await hasMultiplexedType(context, c.req.url));
+  open.count += 1;
+  let collection: LogCollection;
+  try {
+    const { timestamps: _, ...wish } = options;
+    collection = await collectLogs(ports.logs, { ...wish, kind, id: target.id });
+  } catch (error) {
+    open.count -= 1;
+    throw error;
+  }
+  const format = { ...options, isTty: target.isTty };
+  const body = logBody(
+    collection,
+    format,
+    () => ports.nowMs(),
+    () => {
+      open.count -= 1;
+    },
+  );
+  return c.body(body, 200, {
+    "Content-Type": `application/vnd.docker.${isMultiplexed ? "multiplexed" : "raw"}-stream`,
   });
-  app.get("/tasks/:id/logs", async (c) => {
-    const options = logOptions((name) => c.req.query(name));
-    const target = await ports.read((view) => {
-      const { id, spec } = findOwnTask(view, c.req.param("id"));
-      return { id, isTty: isTtyOf(spec) };
-    });
-    return answer(c, "task", target, options);
-  });
-  return app;
 }
 
 /** @throws {ClusterError} invalid-argument for a plugin, which has no logs. */

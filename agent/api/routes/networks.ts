@@ -6,7 +6,7 @@
  *
  * Source: Docker Engine API, tag Network; moby daemon/server/router/network.
  */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
@@ -50,6 +50,8 @@ import { splitVersion, versionPrefix } from "../request/paths.ts";
 import { pruneNetworks } from "./prune-networks.ts";
 import { type Json, renderNetwork } from "../../specs/render/render.ts";
 import { networkCreateSchema } from "../../specs/request/spec-schema.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { route } from "./route.ts";
 
 const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] as const;
 /** Two creations at one time choose the same subnet or number; the second one chooses again. */
@@ -65,108 +67,123 @@ const engineInfoSchema = z.looseObject({
 });
 type EngineNetwork = z.infer<typeof engineNetworkSchema>;
 
-export function networkRoutes(context: ApiContext): Hono {
-  const { ports, engine } = context;
-  const app = new Hono();
-
-  app.get("/", async (c) => {
-    const text = c.req.query("filters");
-    const filters = parseFilters(text, FILTERS);
-    const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
-    const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
-    // Values that the engine refuses, it refuses in its own words.
-    if (answer.status !== 200) return passOn(c, answer);
-    const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
-    const cluster = await readIfManager(context, (view) =>
-      view
-        .networks()
-        .filter((network) => !network.predefined && matches(view, network, filters))
-        .map((network) => {
-          const here = local.find((one) => clusterIdOf(one) === network.id);
-          return withFamilies(c, renderAny(network, here));
-        }),
-    );
-    const own = local.filter((network) => clusterIdOf(network) === undefined);
-    if (cluster) return c.json([...cluster, ...own]);
-    return c.json(local.map(asSeenByWorker));
-  });
-
-  app.post("/create", async (c) => {
-    const text = await c.req.text();
-    const request = parseBody(text, networkCreateSchema);
-    if (!isClusterNetwork(request)) {
-      refuseLimited("creating a local network");
-      const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
-      if (taken && !taken.predefined) throw nameTaken(request.Name);
-      const answer = await forward(context, c, "/networks/create", text);
-      const isAgain = answer.status === 409 && (await dropRemoved(context, request.Name));
-      return isAgain ? forward(context, c, "/networks/create", text) : answer;
-    }
-    refusePredefinedName(request.Name);
-    // First of all whether this node can, as in stock.
-    await ports.read((view) => view.index);
-    checkNetworkRequest(request);
-    if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
-    await refuseLocalName(context, request.Name);
-    const id = newId(ports.random);
-    return context.inTurn(async () => {
-      for (let tries = 1; ; tries += 1) {
-        const object = await ports.read((view) => planNetwork(view, request, id));
-        try {
-          await propose(context, [{ type: "create", table: "network", object }]);
-          return c.json({ Id: id, Warning: networkRequestWarnings(request).join("\n") }, 201);
-        } catch (error) {
-          if (!isCollision(error) || tries >= CREATE_TRIES_MAX) throw error;
-        }
-      }
-    });
-  });
-
-  app.post("/prune", (c) => pruneNetworks(context, c));
-
-  app.get("/:id", async (c) => {
-    const scope = c.req.query("scope") ?? "";
-    const isVerbose = parseFlag("verbose", c.req.query("verbose"));
-    if (!["", "swarm", "local", "global"].includes(scope)) throw notFound(c.req.param("id"));
-    const found = await findAny(context, c.req.param("id"), scope);
-    if (found.type === "local") {
-      const query = new URL(c.req.url).search;
-      const answer = await engine.request(
-        `${versionPrefix(c.req.url)}/networks/${found.network.Id}${query}`,
+export const NETWORK_ROUTES = [
+  route({
+    ...PROXY_ROUTES.listNetworks,
+    handler: async (c, context) => {
+      const { engine } = context;
+      const text = c.req.query("filters");
+      const filters = parseFilters(text, FILTERS);
+      const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
+      const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
+      // Values that the engine refuses, it refuses in its own words.
+      if (answer.status !== 200) return passOn(c, answer);
+      const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
+      const cluster = await readIfManager(context, (view) =>
+        view
+          .networks()
+          .filter((network) => !network.predefined && matches(view, network, filters))
+          .map((network) => {
+            const here = local.find((one) => clusterIdOf(one) === network.id);
+            return withFamilies(c, renderAny(network, here));
+          }),
       );
-      if (answer.status !== 200 || clusterIdOf(found.network) === undefined) {
-        return passOn(c, answer);
-      }
-      return c.json(asSeenByWorker(checkShape(await answer.json(), engineNetworkSchema)));
-    }
-    const bridge = found.bridge;
-    if (isNodeLocal(found.network)) {
-      const answer = bridge && (await engine.request(`/networks/${bridge.Id}`));
-      const here =
-        answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
-      return c.json(withFamilies(c, renderAny(found.network, here)));
-    }
-    const status = await statusOf(context, c, found.network);
-    if (!bridge) return c.json({ ...withFamilies(c, renderNetwork(found.network)), ...status });
-    const containers = await localContainers(context, bridge.Id);
-    const shown = await renderHere(context, found.network, containers, isVerbose);
-    return c.json({ ...withFamilies(c, shown), ...status });
-  });
+      const own = local.filter((network) => clusterIdOf(network) === undefined);
+      if (cluster) return c.json([...cluster, ...own]);
+      return c.json(local.map(asSeenByWorker));
+    },
+  }),
 
-  app.delete("/:id", async (c) => {
-    const found = await findAny(context, c.req.param("id"), "");
-    if (found.type === "local") {
-      refuseLimited("removing a local network");
-      // Without a manager's word a bridge of the cluster must not go from under its containers.
-      if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
-      await refuseConfigInUse(context, found.network);
-      return forward(context, c, `/networks/${found.network.Id}`);
-    }
-    await propose(context, [{ type: "remove", table: "network", id: found.network.id }]);
-    return c.body(null, 204);
-  });
-  return app;
-}
+  route({
+    ...PROXY_ROUTES.createNetwork,
+    handler: async (c, context) => {
+      const { ports } = context;
+      const text = await c.req.text();
+      const request = parseBody(text, networkCreateSchema);
+      if (!isClusterNetwork(request)) {
+        refuseLimited("creating a local network");
+        const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
+        if (taken && !taken.predefined) throw nameTaken(request.Name);
+        const answer = await forward(context, c, "/networks/create", text);
+        const isAgain = answer.status === 409 && (await dropRemoved(context, request.Name));
+        return isAgain ? forward(context, c, "/networks/create", text) : answer;
+      }
+      refusePredefinedName(request.Name);
+      // First of all whether this node can, as in stock.
+      await ports.read((view) => view.index);
+      checkNetworkRequest(request);
+      if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
+      await refuseLocalName(context, request.Name);
+      const id = newId(ports.random);
+      return context.inTurn(async () => {
+        for (let tries = 1; ; tries += 1) {
+          const object = await ports.read((view) => planNetwork(view, request, id));
+          try {
+            await propose(context, [{ type: "create", table: "network", object }]);
+            return c.json({ Id: id, Warning: networkRequestWarnings(request).join("\n") }, 201);
+          } catch (error) {
+            if (!isCollision(error) || tries >= CREATE_TRIES_MAX) throw error;
+          }
+        }
+      });
+    },
+  }),
+
+  route({
+    ...PROXY_ROUTES.pruneNetworks,
+    handler: (c, context) => pruneNetworks(context, c),
+  }),
+
+  route({
+    ...PROXY_ROUTES.inspectNetwork,
+    handler: async (c, context) => {
+      const { engine } = context;
+      const scope = c.req.query("scope") ?? "";
+      const isVerbose = parseFlag("verbose", c.req.query("verbose"));
+      if (!["", "swarm", "local", "global"].includes(scope)) throw notFound(c.req.param("id"));
+      const found = await findAny(context, c.req.param("id"), scope);
+      if (found.type === "local") {
+        const query = new URL(c.req.url).search;
+        const answer = await engine.request(
+          `${versionPrefix(c.req.url)}/networks/${found.network.Id}${query}`,
+        );
+        if (answer.status !== 200 || clusterIdOf(found.network) === undefined) {
+          return passOn(c, answer);
+        }
+        return c.json(asSeenByWorker(checkShape(await answer.json(), engineNetworkSchema)));
+      }
+      const bridge = found.bridge;
+      if (isNodeLocal(found.network)) {
+        const answer = bridge && (await engine.request(`/networks/${bridge.Id}`));
+        const here =
+          answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
+        return c.json(withFamilies(c, renderAny(found.network, here)));
+      }
+      const status = await statusOf(context, c, found.network);
+      if (!bridge) return c.json({ ...withFamilies(c, renderNetwork(found.network)), ...status });
+      const containers = await localContainers(context, bridge.Id);
+      const shown = await renderHere(context, found.network, containers, isVerbose);
+      return c.json({ ...withFamilies(c, shown), ...status });
+    },
+  }),
+
+  route({
+    ...PROXY_ROUTES.removeNetwork,
+    handler: async (c, context) => {
+      const { ports } = context;
+      const found = await findAny(context, c.req.param("id"), "");
+      if (found.type === "local") {
+        refuseLimited("removing a local network");
+        // Without a manager's word a bridge of the cluster must not go from under its containers.
+        if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
+        await refuseConfigInUse(context, found.network);
+        return forward(context, c, `/networks/${found.network.Id}`);
+      }
+      await propose(context, [{ type: "remove", table: "network", id: found.network.id }]);
+      return c.body(null, 204);
+    },
+  }),
+];
 
 function clusterIdOf(network: Pick<EngineNetwork, "Labels">): string | undefined {
   return network.Labels?.[NETWORK_ID_LABEL];

@@ -1,5 +1,4 @@
 /** /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
-import { Hono } from "hono";
 import { clusterLevel, nodeLevel } from "../../../core/store/levels.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { absenceProblem } from "../../../core/objects/node-absence.ts";
@@ -23,96 +22,124 @@ import { requireLabels } from "../../specs/validate/new-labels.ts";
 import { controlError } from "../../specs/request/problem.ts";
 import { renderNode } from "../../specs/render/render.ts";
 import { nodeSpecSchema } from "../../specs/request/spec-schema.ts";
+import { route } from "./route.ts";
 
 const FILTERS = ["id", "label", "node.label", "membership", "name", "role"] as const;
 
-export function nodeRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+export const NODE_ROUTES = [
+  route({
+    method: "GET",
+    path: "/nodes",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const given = parseFilters(c.req.query("filters"), FILTERS);
+      const filters = new Map([
+        ...given,
+        ...wordsOf(given, "role", ["worker", "manager"]),
+        ...wordsOf(given, "membership", ["accepted", "pending"]),
+      ]);
+      const nodes = await ports.read((view) =>
+        view.nodes().filter((node) => matches(node, filters)),
+      );
+      const raft = await raftStatus(context);
+      return c.json(nodes.map((node) => renderNode(node, raft)));
+    },
+  }),
 
-  app.get("/", async (c) => {
-    const given = parseFilters(c.req.query("filters"), FILTERS);
-    const filters = new Map([
-      ...given,
-      ...wordsOf(given, "role", ["worker", "manager"]),
-      ...wordsOf(given, "membership", ["accepted", "pending"]),
-    ]);
-    const nodes = await ports.read((view) => view.nodes().filter((node) => matches(node, filters)));
-    const raft = await raftStatus(context);
-    return c.json(nodes.map((node) => renderNode(node, raft)));
-  });
-
-  app.get("/:id", async (c) => {
-    const node = await ports.read((view) => findNode(view, c.req.param("id")));
-    return c.json(renderNode(node, await raftStatus(context)));
-  });
-
-  app.post("/:id/update", async (c) => {
-    const version = parseVersion("node", c.req.query("version"));
-    const parsed = await readBody(c, nodeSpecSchema);
-    const spec: NodeSpec = {
-      ...(parsed.Name ? { Name: parsed.Name } : {}),
-      Labels: parsed.Labels,
-      Role: oneOf("Role", parsed.Role, ["worker", "manager"]),
-      Availability: oneOf("Availability", parsed.Availability, ["active", "pause", "drain"]),
-    };
-    const problem = absenceProblem(spec.Labels);
-    if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
-    let isOwnDemotion = false;
-    const proposed = proposeInSequence(context, async () => {
-      const node = await ports.read((view) => {
-        const found = findNode(view, c.req.param("id"));
-        if (found.spec.Role === "manager" && spec.Role === "worker") refuseLastManager(view, found);
-        if (found.spec.Role === "worker" && spec.Role === "manager") {
-          refuseOldManager(view, found);
-          refuseUnreached(found);
-        }
-        requireLabels(view, spec.Labels, found.spec.Labels);
-        return found;
-      });
-      if (node.spec.Role === "manager" && spec.Role === "worker") {
-        refuseQuorumLoss(node, await ports.clusterStatus());
-        isOwnDemotion = node.id === ports.localNode().nodeId;
-      }
-      const ifVersion = ports.specVersions.seen(node, version);
-      return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
-    });
-    await proposed.catch((error: unknown) => {
-      // The manager that was to answer may have ended by what it was asked for.
-      if (!isOwnDemotion || ports.localNode().isManager) throw error;
-    });
-    return c.body(null, 200);
-  });
-
-  app.delete("/:id", async (c) => {
-    const force = isTruthy(c.req.query("force"));
-    await proposeInSequence(context, async () => {
+  route({
+    method: "GET",
+    path: "/nodes/:id",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, context) => {
+      const { ports } = context;
       const node = await ports.read((view) => findNode(view, c.req.param("id")));
-      if (
-        node.role === "manager" ||
-        node.managerAddr !== undefined ||
-        node.spec.Role === "manager"
-      ) {
-        throw controlError(
-          "failed-precondition",
-          `node ${node.id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal`,
-        );
-      }
-      const isInOutage = node.status.state === "unknown" && engineOutageOf(node) !== undefined;
-      if (!force && (node.status.state === "ready" || isInOutage)) {
-        throw controlError(
-          "failed-precondition",
-          `node ${node.id} is not down and can't be removed`,
-        );
-      }
-      // With the version, so that a promotion or a return in between is not lost.
-      const { id, version } = node;
-      return { type: "remove", table: "node", id, ...(force ? {} : { ifVersion: version }) };
-    });
-    return c.body(null, 200);
-  });
-  return app;
-}
+      return c.json(renderNode(node, await raftStatus(context)));
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/nodes/:id/update",
+    role: "steer",
+    scope: "cluster",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const version = parseVersion("node", c.req.query("version"));
+      const parsed = await readBody(c, nodeSpecSchema);
+      const spec: NodeSpec = {
+        ...(parsed.Name ? { Name: parsed.Name } : {}),
+        Labels: parsed.Labels,
+        Role: oneOf("Role", parsed.Role, ["worker", "manager"]),
+        Availability: oneOf("Availability", parsed.Availability, ["active", "pause", "drain"]),
+      };
+      const problem = absenceProblem(spec.Labels);
+      if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
+      let isOwnDemotion = false;
+      const proposed = proposeInSequence(context, async () => {
+        const node = await ports.read((view) => {
+          const found = findNode(view, c.req.param("id"));
+          if (found.spec.Role === "manager" && spec.Role === "worker")
+            refuseLastManager(view, found);
+          if (found.spec.Role === "worker" && spec.Role === "manager") {
+            refuseOldManager(view, found);
+            refuseUnreached(found);
+          }
+          requireLabels(view, spec.Labels, found.spec.Labels);
+          return found;
+        });
+        if (node.spec.Role === "manager" && spec.Role === "worker") {
+          refuseQuorumLoss(node, await ports.clusterStatus());
+          isOwnDemotion = node.id === ports.localNode().nodeId;
+        }
+        const ifVersion = ports.specVersions.seen(node, version);
+        return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
+      });
+      await proposed.catch((error: unknown) => {
+        // The manager that was to answer may have ended by what it was asked for.
+        if (!isOwnDemotion || ports.localNode().isManager) throw error;
+      });
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "DELETE",
+    path: "/nodes/:id",
+    role: "steer",
+    scope: "cluster",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const force = isTruthy(c.req.query("force"));
+      await proposeInSequence(context, async () => {
+        const node = await ports.read((view) => findNode(view, c.req.param("id")));
+        if (
+          node.role === "manager" ||
+          node.managerAddr !== undefined ||
+          node.spec.Role === "manager"
+        ) {
+          throw controlError(
+            "failed-precondition",
+            `node ${node.id} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal`,
+          );
+        }
+        const isInOutage = node.status.state === "unknown" && engineOutageOf(node) !== undefined;
+        if (!force && (node.status.state === "ready" || isInOutage)) {
+          throw controlError(
+            "failed-precondition",
+            `node ${node.id} is not down and can't be removed`,
+          );
+        }
+        // With the version, so that a promotion or a return in between is not lost.
+        const { id, version } = node;
+        return { type: "remove", table: "node", id, ...(force ? {} : { ifVersion: version }) };
+      });
+      return c.body(null, 200);
+    },
+  }),
+];
 
 /** Reachability of managers; without a leader the nodes are still listed. */
 async function raftStatus(context: ApiContext): Promise<RaftStatus | undefined> {

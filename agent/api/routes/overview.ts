@@ -1,7 +1,6 @@
 /**
  * GET /shoal/v1/picture: the whole cluster in few words (../../specs/overview.ts), and nothing while it is the same.
  */
-import { Hono } from "hono";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import { isJob, modeOf, type Service } from "../../../core/objects/service.ts";
@@ -24,26 +23,42 @@ import type {
   PictureUpdate,
 } from "../../specs/overview.ts";
 import { type CopiedView, createClusterCopy } from "./cluster-copy.ts";
-import type { ApiContext } from "./context.ts";
 import { isOwnService } from "../authz/stack-scope.ts";
+import { json } from "./openapi.ts";
+import { perApp, route } from "./route.ts";
 
 /** How many failures are shown of one service. */
 const FAILURES_MAX = 5;
 const BATCHES_MAX = 10;
 const BATCH_TASKS_MAX = 20;
 
-export function pictureRoutes({ ports }: ApiContext): Hono {
-  const app = new Hono();
-  const copy = createClusterCopy(ports);
-  app.get("/", async (c) => {
-    const known = c.req.header("if-none-match");
-    const view = await copy();
-    const tag = `"${view.index}"`;
-    c.header("ETag", tag);
-    return tag === known ? c.body(null, 304) : c.json(pictureOf(view));
-  });
-  return app;
-}
+const clusterCopyOf = perApp(({ ports }) => createClusterCopy(ports));
+
+export const OVERVIEW_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/picture",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getPicture",
+      summary:
+        "Get a compact overview of all nodes, services and active tasks, suitable for polling",
+      headers: { "If-None-Match": "The ETag of the previous response" },
+      responses: {
+        200: json("index, nodes, services with their latest failures, and tasks."),
+        304: "Nothing has changed",
+      },
+    },
+    handler: async (c, context) => {
+      const known = c.req.header("if-none-match");
+      const view = await clusterCopyOf(context)();
+      const tag = `"${view.index}"`;
+      c.header("ETag", tag);
+      return tag === known ? c.body(null, 304) : c.json(pictureOf(view));
+    },
+  }),
+];
 
 export function pictureOf(view: CopiedView): Picture {
   const nodes = view.nodes();

@@ -1,5 +1,5 @@
 /** /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
@@ -46,111 +46,141 @@ import {
 import { droppedFieldWarnings, specWarnings } from "../../specs/validate/spec-warnings.ts";
 import { isOlder } from "../../engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
+import { route } from "./route.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
 
-export function serviceRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+export const SERVICE_ROUTES = [
+  route({
+    method: "GET",
+    path: "/services",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, { ports }) => {
+      const filters = parseFilters(c.req.query("filters"), FILTERS);
+      const withStatus = knows(c, "1.41") && parseFlag("status", c.req.query("status"));
+      const services = await ports.read((view) =>
+        view
+          .services()
+          .filter((service) => isOwnService(service) && matches(service, filters))
+          .map((service) => ({
+            ...renderService(service, view, { insertDefaults: false }),
+            ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
+          })),
+      );
+      return c.json(services);
+    },
+  }),
 
-  app.get("/", async (c) => {
-    const filters = parseFilters(c.req.query("filters"), FILTERS);
-    const withStatus = knows(c, "1.41") && parseFlag("status", c.req.query("status"));
-    const services = await ports.read((view) =>
-      view
-        .services()
-        .filter((service) => isOwnService(service) && matches(service, filters))
-        .map((service) => ({
-          ...renderService(service, view, { insertDefaults: false }),
-          ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
-        })),
-    );
-    return c.json(services);
-  });
-
-  app.post("/create", async (c) => {
-    const { spec: given, warnings } = await readPinnedSpec(context, c);
-    const auth = sealedAuth(ports.vault, registryAuth(c));
-    const resolved = await readSpec(context, given, (view, spec) => {
-      const name = spec.Name || freshName(view, context);
-      const named = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
-      validateServiceSpec(view, named);
-      if (view.serviceByName(name)) {
-        throw controlError(
-          "name-conflict",
-          `name conflicts with an existing object: service ${name} already exists`,
+  route({
+    method: "POST",
+    path: "/services/create",
+    role: "steer",
+    scope: "label",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const { spec: given, warnings } = await readPinnedSpec(context, c);
+      const auth = sealedAuth(ports.vault, registryAuth(c));
+      const resolved = await readSpec(context, given, (view, spec) => {
+        const name = spec.Name || freshName(view, context);
+        const named = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
+        validateServiceSpec(view, named);
+        if (view.serviceByName(name)) {
+          throw controlError(
+            "name-conflict",
+            `name conflicts with an existing object: service ${name} already exists`,
+          );
+        }
+        warnings.push(...specWarnings(view, named));
+        return named;
+      });
+      const id = newId(ports.random);
+      const nowMs = ports.nowMs();
+      await propose(context, [createServiceAction(id, resolved, nowMs)]);
+      const firstMs = nextRunAfter(resolved, nowMs);
+      if (firstMs !== undefined) {
+        warnings.push(
+          `${resolved.Name} runs first at ${goTime(firstMs)} (label ${SCHEDULE_LABEL}): a client without --detach waits until then`,
         );
       }
-      warnings.push(...specWarnings(view, named));
-      return named;
-    });
-    const id = newId(ports.random);
-    const nowMs = ports.nowMs();
-    await propose(context, [createServiceAction(id, resolved, nowMs)]);
-    const firstMs = nextRunAfter(resolved, nowMs);
-    if (firstMs !== undefined) {
-      warnings.push(
-        `${resolved.Name} runs first at ${goTime(firstMs)} (label ${SCHEDULE_LABEL}): a client without --detach waits until then`,
-      );
-    }
-    return c.json({ ID: id, ...(warnings.length > 0 ? { Warnings: warnings } : {}) }, 201);
-  });
+      return c.json({ ID: id, ...(warnings.length > 0 ? { Warnings: warnings } : {}) }, 201);
+    },
+  }),
 
-  app.get("/:id", async (c) => {
-    const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
-    const service = await ports.read((view) =>
-      renderService(findOwnService(view, c.req.param("id")), view, { insertDefaults }),
-    );
-    return c.json(service);
-  });
-
-  app.post("/:id/update", async (c) => {
-    const version = parseVersion("service", c.req.query("version"));
-    const rollback = c.req.query("rollback") ?? "";
-    if (!["", "none", "previous"].includes(rollback)) {
-      throw new ClusterError("invalid-argument", `unrecognized rollback option ${rollback}`);
-    }
-    const ref = c.req.param("id");
-    if (rollback === "previous") {
-      await proposeInSequence(context, () =>
-        ports.read((view) =>
-          rollbackAction(view, findOwnService(view, ref), version, ports.nowMs()),
-        ),
+  route({
+    method: "GET",
+    path: "/services/:id",
+    role: "look",
+    scope: "object",
+    handler: async (c, { ports }) => {
+      const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
+      const service = await ports.read((view) =>
+        renderService(findOwnService(view, c.req.param("id")), view, { insertDefaults }),
       );
-      return c.json({ Warnings: null });
-    }
-    const { spec: given, warnings } = await readPinnedSpec(context, c);
-    const givenAuth = registryAuth(c);
-    const auth = sealedAuth(ports.vault, givenAuth);
-    const authFrom = c.req.query("registryAuthFrom") || "spec";
-    let notes: string[] = [];
-    await proposeInSequence(context, () =>
-      readSpec(context, given, (view, spec) => {
-        const service = findOwnService(view, ref);
-        refuseFixedChanges(service.spec, spec);
-        const withKept = keepShoalFields(spec, service.spec);
-        const kept = resolveContainerOptions(
-          withAuth(
-            withKept,
-            sameAuth(ports.vault, service, givenAuth) ?? auth ?? keptAuth(service, authFrom),
+      return c.json(service);
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/services/:id/update",
+    role: "run",
+    scope: "object",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const version = parseVersion("service", c.req.query("version"));
+      const rollback = c.req.query("rollback") ?? "";
+      if (!["", "none", "previous"].includes(rollback)) {
+        throw new ClusterError("invalid-argument", `unrecognized rollback option ${rollback}`);
+      }
+      const ref = c.req.param("id");
+      if (rollback === "previous") {
+        await proposeInSequence(context, () =>
+          ports.read((view) =>
+            rollbackAction(view, findOwnService(view, ref), version, ports.nowMs()),
           ),
         );
-        validateServiceSpec(view, kept, service);
-        notes = specWarnings(view, kept);
-        return updateAction(service, version, kept, ports.nowMs());
-      }),
-    );
-    const all = [...warnings, ...notes];
-    return c.json({ Warnings: all.length > 0 ? all : null });
-  });
+        return c.json({ Warnings: null });
+      }
+      const { spec: given, warnings } = await readPinnedSpec(context, c);
+      const givenAuth = registryAuth(c);
+      const auth = sealedAuth(ports.vault, givenAuth);
+      const authFrom = c.req.query("registryAuthFrom") || "spec";
+      let notes: string[] = [];
+      await proposeInSequence(context, () =>
+        readSpec(context, given, (view, spec) => {
+          const service = findOwnService(view, ref);
+          refuseFixedChanges(service.spec, spec);
+          const withKept = keepShoalFields(spec, service.spec);
+          const kept = resolveContainerOptions(
+            withAuth(
+              withKept,
+              sameAuth(ports.vault, service, givenAuth) ?? auth ?? keptAuth(service, authFrom),
+            ),
+          );
+          validateServiceSpec(view, kept, service);
+          notes = specWarnings(view, kept);
+          return updateAction(service, version, kept, ports.nowMs());
+        }),
+      );
+      const all = [...warnings, ...notes];
+      return c.json({ Warnings: all.length > 0 ? all : null });
+    },
+  }),
 
-  app.delete("/:id", async (c) => {
-    const service = await ports.read((view) => findOwnService(view, c.req.param("id")));
-    await propose(context, [{ type: "remove", table: "service", id: service.id }]);
-    return c.body(null, 200);
-  });
-  return app;
-}
+  route({
+    method: "DELETE",
+    path: "/services/:id",
+    role: "steer",
+    scope: "object",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const service = await ports.read((view) => findOwnService(view, c.req.param("id")));
+      await propose(context, [{ type: "remove", table: "service", id: service.id }]);
+      return c.body(null, 200);
+    },
+  }),
+];
 
 /** Whether the client speaks this version of the API; without one in the path it speaks the newest. */
 function knows(c: Context, version: string): boolean {

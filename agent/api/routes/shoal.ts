@@ -1,5 +1,4 @@
 /** /shoal/v1: what Docker's API has no word for. */
-import { Hono } from "hono";
 import { freeCount, openAddressPools, poolSize } from "../../../core/allocator/ipam.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels.ts";
@@ -9,7 +8,6 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import { vaultStatus } from "../../sealing/data-keys.ts";
 import { currentCaller } from "../request/caller.ts";
-import type { ApiContext } from "./context.ts";
 import { whyReport } from "./why.ts";
 import {
   foreignNames,
@@ -19,178 +17,368 @@ import {
   redact,
 } from "./response-filter.ts";
 import { isVisibleNetwork } from "../authz/stack-scope.ts";
-import { OPENAPI } from "./openapi.ts";
 import { listenerNotes, meshPortsOf } from "./why-network.ts";
+import { json, schemaRef } from "./openapi.ts";
+import { route } from "./route.ts";
 
 /** How long nodes may take to tell what they see of a service's ports; they usually answer within a second. */
 const LISTENERS_WAIT_MS = 4_000;
 
-export function shoalRoutes(context: ApiContext): Hono {
-  const { ports, engine } = context;
-  const app = new Hono();
-
-  app.get("/v1/status", async (c) => {
-    const node = ports.localNode();
-    const raft = node.isManager ? await orError(() => ports.clusterStatus()) : undefined;
-    const version = await orError(() => engine.version());
-    const cluster = node.isManager ? await orError(() => ports.read(levelBody)) : undefined;
-    return c.json({
-      version: ports.version,
-      node,
-      level: {
-        own: OWN_LEVEL,
-        ...(cluster && "value" in cluster ? cluster.value : { cluster: null }),
+export const SHOAL_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/status",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getStatus",
+      summary:
+        "Get the status of this node and of the Raft group, and the shoal and engine versions",
+      responses: {
+        200: json(
+          "The status. A section that is unavailable is null and comes with an error.",
+          schemaRef("Status"),
+        ),
       },
-      raft: raft && "value" in raft ? raftBody(raft.value) : null,
-      raftError: raft && "error" in raft ? raft.error : null,
-      engine:
-        "value" in version
-          ? { version: version.value.Version, apiVersion: version.value.ApiVersion }
-          : { error: version.error },
-    });
-  });
+    },
+    handler: async (c, { ports, engine }) => {
+      const node = ports.localNode();
+      const raft = node.isManager ? await orError(() => ports.clusterStatus()) : undefined;
+      const version = await orError(() => engine.version());
+      const cluster = node.isManager ? await orError(() => ports.read(levelBody)) : undefined;
+      return c.json({
+        version: ports.version,
+        node,
+        level: {
+          own: OWN_LEVEL,
+          ...(cluster && "value" in cluster ? cluster.value : { cluster: null }),
+        },
+        raft: raft && "value" in raft ? raftBody(raft.value) : null,
+        raftError: raft && "error" in raft ? raft.error : null,
+        engine:
+          "value" in version
+            ? { version: version.value.Version, apiVersion: version.value.ApiVersion }
+            : { error: version.error },
+      });
+    },
+  }),
 
-  app.get("/v1/access", (c) => c.json(currentCaller() ?? { name: "root", access: "all" }));
+  route({
+    method: "GET",
+    path: "/shoal/v1/access",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getAccess",
+      summary: "Get the caller's name, role and stacks",
+      responses: {
+        200: json(
+          "name: the user. access: look (viewer), run (operator), steer (deployer) or all (admin). stacks: absent if the user is not limited to some stacks.",
+        ),
+      },
+    },
+    handler: (c) => c.json(currentCaller() ?? { name: "root", access: "all" }),
+  }),
 
-  app.get("/v1/managers", async (c) => {
-    const [{ leaderId, members }, lines] = await Promise.all([
-      ports.clusterStatus(),
-      ports.managers(),
-    ]);
-    const names = await ports.read(
-      (view) => new Map(view.nodes().map((node) => [node.id, nodeName(node)])),
-    );
-    const backedUpAtMs = Math.max(0, ...lines.map(({ status }) => status?.backedUpAtMs ?? 0));
-    const managers = members.map(({ nodeId, isLearner, isReachable }) => ({
-      nodeId,
-      name: names.get(nodeId) ?? nodeId,
-      isLeader: nodeId === leaderId,
-      isLearner,
-      isReachable: nodeId === leaderId || isReachable !== false,
-      ...lines.find((line) => line.nodeId === nodeId),
-    }));
-    return c.json({ managers, ...(backedUpAtMs === 0 ? {} : { backedUpAtMs }) });
-  });
-
-  app.get("/v1/backup", async (c) => {
-    const bytes = await ports.backup();
-    const { clusterId: id = "" } = ports.localNode();
-    const entry = {
-      atMs: ports.nowMs(),
-      type: "cluster",
-      id,
-      name: "default",
-      text: "backup made",
-    };
-    ports.note({ ...entry, by: currentCaller()?.name ?? "root" });
-    c.header("Content-Type", "application/octet-stream");
-    c.header("Cache-Control", "no-store");
-    return c.body(new Uint8Array(bytes));
-  });
-
-  app.post("/v1/restore", async (c) => {
-    if (ports.localNode().state !== "inactive") {
-      throw new ClusterError(
-        "unavailable",
-        'This node is already part of a swarm: a backup is restored on a node that is in none. Leave with "docker swarm leave --force" first',
+  route({
+    method: "GET",
+    path: "/shoal/v1/managers",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getManagers",
+      summary:
+        "List the managers with their versions, disk space and certificates, and the time of the last backup",
+      responses: {
+        200: json(
+          "managers: nodeId, name, isLeader, isLearner, isReachable, and either status or problem (why the manager did not respond). backedUpAtMs: time of the last backup.",
+        ),
+      },
+    },
+    handler: async (c, { ports }) => {
+      const [{ leaderId, members }, lines] = await Promise.all([
+        ports.clusterStatus(),
+        ports.managers(),
+      ]);
+      const names = await ports.read(
+        (view) => new Map(view.nodes().map((node) => [node.id, nodeName(node)])),
       );
-    }
-    const query = (name: string) => c.req.query(name) || undefined;
-    const [ListenAddr, AdvertiseAddr, DataPathAddr] = [
-      query("listen-addr"),
-      query("advertise-addr"),
-      query("data-path-addr"),
-    ];
-    const availability = query("availability") ?? "active";
-    if (!isAvailability(availability)) {
-      throw new ClusterError(
-        "invalid-argument",
-        `invalid availability "${availability}": active, pause and drain are possible`,
-      );
-    }
-    const result = await ports.restore({
-      backup: new Uint8Array(await c.req.arrayBuffer()),
-      ...(ListenAddr ? { ListenAddr } : {}),
-      ...(AdvertiseAddr ? { AdvertiseAddr } : {}),
-      ...(DataPathAddr ? { DataPathAddr } : {}),
-      Availability: availability,
-    });
-    return c.json(result);
-  });
+      const backedUpAtMs = Math.max(0, ...lines.map(({ status }) => status?.backedUpAtMs ?? 0));
+      const managers = members.map(({ nodeId, isLearner, isReachable }) => ({
+        nodeId,
+        name: names.get(nodeId) ?? nodeId,
+        isLeader: nodeId === leaderId,
+        isLearner,
+        isReachable: nodeId === leaderId || isReachable !== false,
+        ...lines.find((line) => line.nodeId === nodeId),
+      }));
+      return c.json({ managers, ...(backedUpAtMs === 0 ? {} : { backedUpAtMs }) });
+    },
+  }),
 
-  app.get("/v1/vault", async (c) => {
-    return c.json(await ports.read((view) => vaultStatus(view, ports.vault)));
-  });
-  app.post("/v1/vault/rotate", async (c) => {
-    await ports.rotateDataKey();
-    return c.body(null, 200);
-  });
+  route({
+    method: "GET",
+    path: "/shoal/v1/backup",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "getBackup",
+      summary:
+        "Download a backup of the cluster, including the CA key, all secrets and their encryption key (managers only)",
+      responses: {
+        200: {
+          description:
+            "The backup file. If the Shoal-Stale header is set, the cluster had no leader and the latest changes may be missing.",
+          content: { "application/octet-stream": {} },
+        },
+      },
+    },
+    handler: async (c, { ports }) => {
+      const bytes = await ports.backup();
+      const { clusterId: id = "" } = ports.localNode();
+      const entry = {
+        atMs: ports.nowMs(),
+        type: "cluster",
+        id,
+        name: "default",
+        text: "backup made",
+      };
+      ports.note({ ...entry, by: currentCaller()?.name ?? "root" });
+      c.header("Content-Type", "application/octet-stream");
+      c.header("Cache-Control", "no-store");
+      return c.body(new Uint8Array(bytes));
+    },
+  }),
 
-  app.get("/v1/why/:ref", async (c) => {
-    const ref = c.req.param("ref");
-    const { report, published } = await ports.read((view) => {
-      const found = whyReport(view, ref, ports.nowMs());
-      // The scheduler names the tasks that hold a node's ports and resources.
-      const foreign = foreignNames(view);
-      for (const reason of found.pending
-        .flatMap(({ nodes }) => nodes)
-        .flatMap(({ reasons }) => reasons)) {
-        reason.text = redact(reason.text, foreign);
+  route({
+    method: "POST",
+    path: "/shoal/v1/restore",
+    role: "all",
+    scope: "cluster",
+    // Only the server's limit applies (inner-server.ts).
+    bodyBytesMax: Number.POSITIVE_INFINITY,
+    openapi: {
+      operationId: "restore",
+      summary:
+        "Restore a backup, making this node the cluster's only manager. The node must not be in a cluster",
+      query: {
+        "listen-addr": "Same as in docker swarm init",
+        "advertise-addr": "Same as in docker swarm init",
+        "data-path-addr": "Same as in docker swarm init",
+        availability: "active (default), pause or drain",
+      },
+      requestBody: { required: true, content: { "application/octet-stream": {} } },
+      responses: {
+        200: "The node ID, the cluster ID and the number of restored objects",
+        400: "The file is not a backup, or is corrupt, encrypted or in a newer format",
+        503: "This node is already in a cluster",
+      },
+    },
+    handler: async (c, { ports }) => {
+      if (ports.localNode().state !== "inactive") {
+        throw new ClusterError(
+          "unavailable",
+          'This node is already part of a swarm: a backup is restored on a node that is in none. Leave with "docker swarm leave --force" first',
+        );
       }
-      const service = found.kind === "service" ? view.service(found.id) : undefined;
-      return { report: found, published: service ? meshPortsOf(service) : [] };
-    });
-    if (published.length > 0) {
-      const late = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
-      // A node that does not answer says nothing of its programs; the rest of the report stands.
-      const seen = await Promise.race([orError(() => ports.netDoctor({})), late]);
-      if (seen && "value" in seen) report.notes.push(...listenerNotes(seen.value, published));
-    }
-    return c.json(report);
-  });
+      const query = (name: string) => c.req.query(name) || undefined;
+      const [ListenAddr, AdvertiseAddr, DataPathAddr] = [
+        query("listen-addr"),
+        query("advertise-addr"),
+        query("data-path-addr"),
+      ];
+      const availability = query("availability") ?? "active";
+      if (!isAvailability(availability)) {
+        throw new ClusterError(
+          "invalid-argument",
+          `invalid availability "${availability}": active, pause and drain are possible`,
+        );
+      }
+      const result = await ports.restore({
+        backup: new Uint8Array(await c.req.arrayBuffer()),
+        ...(ListenAddr ? { ListenAddr } : {}),
+        ...(AdvertiseAddr ? { AdvertiseAddr } : {}),
+        ...(DataPathAddr ? { DataPathAddr } : {}),
+        Availability: availability,
+      });
+      return c.json(result);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/vault",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "getVault",
+      summary:
+        "Get the ID of the key that encrypts secrets, and the progress of a key rotation (managers only)",
+      responses: {
+        200: json("The state of the keys. Contains no key material.", schemaRef("Vault")),
+      },
+    },
+    handler: async (c, { ports }) => {
+      return c.json(await ports.read((view) => vaultStatus(view, ports.vault)));
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/vault/rotate",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "rotateVault",
+      summary: "Start re-encrypting all secrets with a new key (managers only)",
+      responses: { 200: "The rotation has started. GET /shoal/v1/vault reports its progress" },
+    },
+    handler: async (c, { ports }) => {
+      await ports.rotateDataKey();
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/why/:ref",
+    role: "look",
+    scope: "object",
+    openapi: {
+      operationId: "why",
+      summary: "Explain why a task, or the tasks of a service, are not running",
+      params: { ref: { description: "Name, ID or unique ID prefix of a service or task" } },
+      responses: {
+        200: json("The reasons for each node, and the latest failures.", schemaRef("Why")),
+        404: "No such service or task",
+      },
+    },
+    handler: async (c, { ports }) => {
+      const ref = c.req.param("ref");
+      const { report, published } = await ports.read((view) => {
+        const found = whyReport(view, ref, ports.nowMs());
+        // The scheduler names the tasks that hold a node's ports and resources.
+        const foreign = foreignNames(view);
+        for (const reason of found.pending
+          .flatMap(({ nodes }) => nodes)
+          .flatMap(({ reasons }) => reasons)) {
+          reason.text = redact(reason.text, foreign);
+        }
+        const service = found.kind === "service" ? view.service(found.id) : undefined;
+        return { report: found, published: service ? meshPortsOf(service) : [] };
+      });
+      if (published.length > 0) {
+        const late = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
+        // A node that does not answer says nothing of its programs; the rest of the report stands.
+        const seen = await Promise.race([orError(() => ports.netDoctor({})), late]);
+        if (seen && "value" in seen) report.notes.push(...listenerNotes(seen.value, published));
+      }
+      return c.json(report);
+    },
+  }),
 
   // Those that can be are taken before they come here (remote/remote-containers.ts).
-  app.post("/v1/forward/:ref/:port", async () => {
-    await ports.read((view) => view.index);
-    throw new ClusterError(
-      "invalid-argument",
-      "A forwarded port is a number up to 65535, and the connection a stream (Upgrade: tcp): see shoal forward",
-    );
-  });
+  route({
+    method: "POST",
+    path: "/shoal/v1/forward/:ref/:port",
+    role: "steer",
+    scope: "container",
+    openapi: {
+      operationId: "forward",
+      summary: "Open a TCP connection to a port of a task's container on any node (managers only)",
+      responses: {
+        101: "The connection now carries raw bytes to and from the port",
+        503: "The port cannot be reached; the message gives the reason",
+      },
+    },
+    handler: async (_c, { ports }) => {
+      await ports.read((view) => view.index);
+      throw new ClusterError(
+        "invalid-argument",
+        "A forwarded port is a number up to 65535, and the connection a stream (Upgrade: tcp): see shoal forward",
+      );
+    },
+  }),
 
-  app.get("/v1/net/doctor", async (c) => {
-    const node = c.req.query("node");
-    return c.json(await ownNetReport(context, await ports.netDoctor(node ? { node } : {})));
-  });
+  route({
+    method: "GET",
+    path: "/shoal/v1/net/doctor",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "netDoctor",
+      summary:
+        "Check every node's networking and suggest fixes. Takes up to 6 s and changes nothing",
+      query: { node: "Check only this node (name, ID or unique ID prefix)" },
+      responses: {
+        200: json(
+          "The findings. On a worker, or without a leader, only the local node is checked, and `note` says so.",
+          schemaRef("NetReport"),
+        ),
+        404: "No such node",
+      },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      const node = c.req.query("node");
+      return c.json(await ownNetReport(context, await ports.netDoctor(node ? { node } : {})));
+    },
+  }),
 
-  app.get("/v1/net/use", async (c) => {
-    const networks = await ports.read((view) =>
-      [...openAddressPools(view).values()]
-        .filter(({ network }) => isVisibleNetwork(network.spec.Labels))
-        .map((pool) => ({
-          id: pool.network.id,
-          name: pool.network.spec.Name,
-          subnet: pool.network.subnet ?? "",
-          addresses: poolSize(pool),
-          free: freeCount(pool),
-        })),
-    );
-    const nodes = await orError(async () => ownConnections(context, await ports.connections()));
-    return c.json({
-      networks,
-      nodes: "value" in nodes ? nodes.value : [],
-      ...("error" in nodes ? { problem: nodes.error.message } : {}),
-    });
-  });
+  route({
+    method: "GET",
+    path: "/shoal/v1/net/use",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getNetUse",
+      summary:
+        "Get the free addresses of each network, and the open connections to published ports by node and task",
+      responses: {
+        200: json(
+          "networks: id, name, subnet, addresses, free. nodes: nodeId, ports (port, protocol, taskId, count), and problem if the node did not respond.",
+        ),
+      },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      const networks = await ports.read((view) =>
+        [...openAddressPools(view).values()]
+          .filter(({ network }) => isVisibleNetwork(network.spec.Labels))
+          .map((pool) => ({
+            id: pool.network.id,
+            name: pool.network.spec.Name,
+            subnet: pool.network.subnet ?? "",
+            addresses: poolSize(pool),
+            free: freeCount(pool),
+          })),
+      );
+      const nodes = await orError(async () => ownConnections(context, await ports.connections()));
+      return c.json({
+        networks,
+        nodes: "value" in nodes ? nodes.value : [],
+        ...("error" in nodes ? { problem: nodes.error.message } : {}),
+      });
+    },
+  }),
 
-  app.get("/v1/metrics", async (c) => {
-    c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-    return c.body(ownMetrics(context, await ports.metrics()));
-  });
-
-  app.get("/v1/openapi.json", (c) => c.json(OPENAPI));
-  return app;
-}
+  route({
+    method: "GET",
+    path: "/shoal/v1/metrics",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getMetrics",
+      summary: "Get this node's metrics in the Prometheus text format",
+      responses: { 200: { description: "The metrics.", content: { "text/plain": {} } } },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
+      return c.body(ownMetrics(context, await ports.metrics()));
+    },
+  }),
+];
 
 function isAvailability(text: string): text is NodeAvailability {
   return text === "active" || text === "pause" || text === "drain";

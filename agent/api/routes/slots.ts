@@ -1,5 +1,4 @@
 /** /shoal/v1/services/{id}/slots: where the slots of a stateful service live, moving and forgetting them. */
-import { Hono } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -20,9 +19,11 @@ import { moveVerdicts } from "../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { type ApiContext, proposeInSequence } from "./context.ts";
+import { proposeInSequence } from "./context.ts";
 import { findNode, nodeName } from "../../specs/request/lookup.ts";
 import { findOwnService } from "../authz/stack-scope.ts";
+import { json } from "./openapi.ts";
+import { route } from "./route.ts";
 
 const moveSchema = z.strictObject({
   Node: z.string().default(""),
@@ -45,42 +46,98 @@ export type SlotLine = {
   IsUsed: boolean;
 };
 
-export function slotRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+export const SLOT_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/services/:id/slots",
+    role: "look",
+    scope: "object",
+    openapi: {
+      operationId: "listSlots",
+      summary:
+        "List the slots of a stateful service and the nodes they are pinned to (managers only)",
+      responses: {
+        200: "Each slot's name, pinned node, addresses and task state",
+        400: "The service is not stateful",
+      },
+    },
+    handler: async (c, { ports }) =>
+      c.json(await ports.read((view) => slotLines(view, findStateful(view, c.req.param("id"))))),
+  }),
 
-  app.get("/:id/slots", async (c) =>
-    c.json(await ports.read((view) => slotLines(view, findStateful(view, c.req.param("id"))))),
-  );
+  route({
+    method: "POST",
+    path: "/shoal/v1/services/:id/slots/:slot",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "moveSlot",
+      summary:
+        "Pin a slot to another node. Its task stops and a new one starts there. Volumes are not moved",
+      params: { slot: { schema: { type: "integer" } } },
+      requestBody: {
+        required: true,
+        ...json(
+          "Node: name or ID, or empty to let the scheduler choose. Force: move even if the node cannot run the task now",
+          {
+            type: "object",
+            properties: { Node: { type: "string" }, Force: { type: "boolean", default: false } },
+          },
+        ),
+      },
+      responses: {
+        200: "The move has started",
+        400: "The service is not stateful, or the node cannot run the task; the message suggests a fix",
+        404: "No such service, slot or node",
+      },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      const { Node, Force } = await readBody(c, moveSchema);
+      await proposeInSequence(context, () =>
+        ports.read((view) => {
+          const service = findStateful(view, c.req.param("id"));
+          const slot = parseSlot(service, c.req.param("slot"));
+          const node = Node === "" ? undefined : findNode(view, Node);
+          if (!node) refuseGivingUp(view, service, slot);
+          if (!Force) refuseWithoutRoom(view, { service, slot, node, nowMs: ports.nowMs() });
+          return setSlots(service, moveSlot(service, slot, node?.id));
+        }),
+      );
+      return c.body(null, 200);
+    },
+  }),
 
-  app.post("/:id/slots/:slot", async (c) => {
-    const { Node, Force } = await readBody(c, moveSchema);
-    await proposeInSequence(context, () =>
-      ports.read((view) => {
-        const service = findStateful(view, c.req.param("id"));
-        const slot = parseSlot(service, c.req.param("slot"));
-        const node = Node === "" ? undefined : findNode(view, Node);
-        if (!node) refuseGivingUp(view, service, slot);
-        if (!Force) refuseWithoutRoom(view, { service, slot, node, nowMs: ports.nowMs() });
-        return setSlots(service, moveSlot(service, slot, node?.id));
-      }),
-    );
-    return c.body(null, 200);
-  });
-
-  app.delete("/:id/slots/:slot", async (c) => {
-    await proposeInSequence(context, () =>
-      ports.read((view) => {
-        const service = findStateful(view, c.req.param("id"));
-        const slot = parseSlot(service, c.req.param("slot"));
-        refuseForgetting(view, service, slot);
-        return setSlots(service, forgetSlot(service, slot));
-      }),
-    );
-    return c.body(null, 200);
-  });
-  return app;
-}
+  route({
+    method: "DELETE",
+    path: "/shoal/v1/services/:id/slots/:slot",
+    role: "steer",
+    scope: "object",
+    openapi: {
+      operationId: "forgetSlot",
+      summary:
+        "Release the pinned node and addresses of a slot that is unused after scaling down. Volumes are kept",
+      params: { slot: { schema: { type: "integer" } } },
+      responses: {
+        200: "The slot was released",
+        400: "The slot is still in use, or its task has not stopped",
+        404: "No such service or slot",
+      },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      await proposeInSequence(context, () =>
+        ports.read((view) => {
+          const service = findStateful(view, c.req.param("id"));
+          const slot = parseSlot(service, c.req.param("slot"));
+          refuseForgetting(view, service, slot);
+          return setSlots(service, forgetSlot(service, slot));
+        }),
+      );
+      return c.body(null, 200);
+    },
+  }),
+];
 
 function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>): StoreAction {
   return { type: "update", table: "service", id, ifVersion: version, set: { slots } };

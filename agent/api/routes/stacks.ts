@@ -2,7 +2,7 @@
  * /shoal/v1/stacks: stacks as objects of the cluster, from compose files (agent/stacks). Docker's API has no
  * word for them; `docker stack ls, ps, services` see their services by the label that stock uses.
  */
-import { type Context, Hono } from "hono";
+import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
@@ -18,12 +18,13 @@ import { planStack, type StackPlan, type StackWish } from "../../stacks/plan.ts"
 import { type StackState, stackStatus } from "../../stacks/status.ts";
 import { decodeText, NO_TEXT } from "../../stacks/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
-import { scopeRefusalFor } from "../../specs/access.ts";
-import { currentCaller, isOwnStack } from "../request/caller.ts";
+import { isOwnStack } from "../request/caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { goTime, parseFlag } from "../../specs/request/go-values.ts";
 import { pinImage } from "./pin-image.ts";
 import { registryOfImage } from "../../images/image-name.ts";
+import { json, schemaRef } from "./openapi.ts";
+import { route } from "./route.ts";
 
 /** How often a deployment is tried: the allocator writes services meanwhile, another network takes the subnet. */
 const DEPLOY_TRIES_MAX = 10;
@@ -68,94 +69,205 @@ type Wanted = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
   images?: ReadonlyMap<string, string>;
 };
 
-export function stackRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+/** A stack request includes the contents of every file, even of files that are already stored. */
+const STACK_BYTES_MAX = 16 * 1024 * 1024;
 
-  app.use("/:name/*", async (c, next) => {
-    const name = c.req.param("name");
-    const caller = currentCaller();
-    if (caller && !isOwnStack(name)) {
-      throw new ClusterError(
-        "forbidden",
-        scopeRefusalFor(caller, `you cannot access stack ${name}`),
-      );
-    }
-    await next();
-  });
+const DEPLOY_REQUEST = {
+  query: {
+    prune:
+      "0: keep services that are no longer in the file. For YAML bodies; JSON bodies use Prune",
+    "resolve-image": "always, changed or never. For YAML bodies; JSON bodies use ResolveImage",
+    token:
+      "The token of a plan: fail unless the changes still match that plan. For YAML bodies; JSON bodies use Token",
+  },
+  requestBody: {
+    required: true,
+    description:
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token and RegistryAuth (by registry). Other fields are rejected",
+    content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
+  },
+};
+const PLAN_RESPONSE = json("The changes that were made, or would be made", schemaRef("StackPlan"));
 
-  app.get("/", async (c) =>
-    c.json(
-      await ports.read((view) =>
-        view
-          .stacks()
-          .filter(({ spec }) => isOwnStack(spec.Name))
-          .map((one) => summary(view, one)),
+export const STACK_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "listStacks",
+      summary: "List stacks (managers only)",
+      responses: {
+        200: json("The stacks and their states", { type: "array", items: schemaRef("Stack") }),
+      },
+    },
+    handler: async (c, { ports }) =>
+      c.json(
+        await ports.read((view) =>
+          view
+            .stacks()
+            .filter(({ spec }) => isOwnStack(spec.Name))
+            .map((one) => summary(view, one)),
+        ),
       ),
-    ),
-  );
+  }),
 
-  app.get("/:name", async (c) =>
-    c.json(await ports.read((view) => details(view, findStack(view, c.req.param("name"))))),
-  );
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "getStack",
+      summary: "Get a stack with its services, Compose files and revisions",
+      responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
+    },
+    handler: async (c, { ports }) =>
+      c.json(await ports.read((view) => details(view, findStack(view, c.req.param("name"))))),
+  }),
 
-  app.get("/:name/revisions/:number", async (c) =>
-    c.json(
-      await ports.read((view) => {
-        const stack = findStack(view, c.req.param("name"));
-        const found = findRevision(stack, c.req.param("number"));
-        return { ...revisionLine(found), Files: filesOf(found.files), Model: found.model };
-      }),
-    ),
-  );
+  route({
+    method: "GET",
+    path: "/shoal/v1/stacks/:name/revisions/:number",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "getStackRevision",
+      summary: "Get the Compose files of a revision and the specs derived from them",
+      params: { number: { schema: { type: "integer" } } },
+      responses: { 200: "The revision's number, time, files and specs" },
+    },
+    handler: async (c, { ports }) =>
+      c.json(
+        await ports.read((view) => {
+          const stack = findStack(view, c.req.param("name"));
+          const found = findRevision(stack, c.req.param("number"));
+          return { ...revisionLine(found), Files: filesOf(found.files), Model: found.model };
+        }),
+      ),
+  }),
 
-  app.post("/:name/plan", async (c) => {
-    const name = c.req.param("name");
-    const request = await readRequest(c);
-    const wanted = await fromFiles(context, name, request);
-    return c.json(renderPlan(await makePlan(context, name, wanted, request)));
-  });
+  route({
+    method: "POST",
+    path: "/shoal/v1/stacks/:name/plan",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "planStack",
+      summary: "Show what a deployment would change, without applying it",
+      ...DEPLOY_REQUEST,
+      responses: { 200: PLAN_RESPONSE },
+    },
+    handler: async (c, context) => {
+      const name = c.req.param("name");
+      const request = await readRequest(c);
+      const wanted = await fromFiles(context, name, request);
+      return c.json(renderPlan(await makePlan(context, name, wanted, request)));
+    },
+  }),
 
-  app.put("/:name", async (c) => {
-    const name = c.req.param("name");
-    const request = await readRequest(c);
-    const wanted = await fromFiles(context, name, request);
-    return c.json(await deploy(context, name, wanted, request));
-  });
+  route({
+    method: "PUT",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "deployStack",
+      summary: "Deploy Compose files as a stack. The change is atomic and idempotent",
+      ...DEPLOY_REQUEST,
+      responses: {
+        200: PLAN_RESPONSE,
+        400: "The files are invalid. Each line of the message gives a location and a problem",
+        404: "An external network, secret or config does not exist",
+        409: "A name is taken by an object outside the stack, or the plan token is out of date",
+      },
+    },
+    handler: async (c, context) => {
+      const name = c.req.param("name");
+      const request = await readRequest(c);
+      const wanted = await fromFiles(context, name, request);
+      return c.json(await deploy(context, name, wanted, request));
+    },
+  }),
 
-  app.post("/:name/rollback", async (c) => {
-    const name = c.req.param("name");
-    const { RegistryAuth } = parseBody((await c.req.text()) || "{}", rollbackSchema);
-    const wanted = await ports.read((view): Wanted => {
-      const stack = findStack(view, name);
-      const found = findRevision(stack, c.req.query("revision") || previousOf(stack));
-      const { files, model, number: repeats } = found;
-      const data = { secrets: new Map(), configs: new Map() };
-      return {
-        files,
-        model,
-        repeats,
-        data,
-        images: new Map(Object.entries(found.images)),
-        warnings: [],
-      };
-    });
-    const options = { Prune: true, ResolveImage: "changed", Token: "", RegistryAuth } as const;
-    const isPlan = parseFlag("plan", c.req.query("plan"));
-    if (isPlan) return c.json(renderPlan(await makePlan(context, name, wanted, options)));
-    return c.json(await deploy(context, name, wanted, options));
-  });
+  route({
+    method: "POST",
+    path: "/shoal/v1/stacks/:name/rollback",
+    role: "steer",
+    scope: "stack",
+    bodyBytesMax: STACK_BYTES_MAX,
+    openapi: {
+      operationId: "rollBackStack",
+      summary: "Redeploy an earlier revision of a stack as a new revision",
+      query: {
+        revision: "Revision number (default: the latest that differs from the current one)",
+        plan: "1: show the changes without applying them",
+      },
+      requestBody: {
+        required: false,
+        ...json(
+          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. Other fields are rejected",
+          {
+            type: "object",
+            properties: {
+              RegistryAuth: { type: "object", additionalProperties: { type: "string" } },
+            },
+            additionalProperties: false,
+          },
+        ),
+      },
+      responses: { 200: PLAN_RESPONSE },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      const name = c.req.param("name");
+      const { RegistryAuth } = parseBody((await c.req.text()) || "{}", rollbackSchema);
+      const wanted = await ports.read((view): Wanted => {
+        const stack = findStack(view, name);
+        const found = findRevision(stack, c.req.query("revision") || previousOf(stack));
+        const { files, model, number: repeats } = found;
+        const data = { secrets: new Map(), configs: new Map() };
+        return {
+          files,
+          model,
+          repeats,
+          data,
+          images: new Map(Object.entries(found.images)),
+          warnings: [],
+        };
+      });
+      const options = { Prune: true, ResolveImage: "changed", Token: "", RegistryAuth } as const;
+      const isPlan = parseFlag("plan", c.req.query("plan"));
+      if (isPlan) return c.json(renderPlan(await makePlan(context, name, wanted, options)));
+      return c.json(await deploy(context, name, wanted, options));
+    },
+  }),
 
-  app.delete("/:name", async (c) => {
-    const name = c.req.param("name");
-    await proposeUntilTaken(context, async () => async () => ({
-      actions: await ports.read((view) => removal(view, findStack(view, name))),
-      answer: undefined,
-    }));
-    return c.body(null, 204);
-  });
-  return app;
-}
+  route({
+    method: "DELETE",
+    path: "/shoal/v1/stacks/:name",
+    role: "steer",
+    scope: "stack",
+    openapi: {
+      operationId: "removeStack",
+      summary:
+        "Remove a stack and its services. Its networks, secrets and configs are removed once unused",
+      responses: { 204: "The stack was removed" },
+    },
+    handler: async (c, context) => {
+      const { ports } = context;
+      const name = c.req.param("name");
+      await proposeUntilTaken(context, async () => async () => ({
+        actions: await ports.read((view) => removal(view, findStack(view, name))),
+        answer: undefined,
+      }));
+      return c.body(null, 204);
+    },
+  }),
+];
 
 // ---- requests ---------------------------------------------------------------------------------
 

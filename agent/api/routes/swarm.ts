@@ -1,5 +1,4 @@
 /** /swarm: the cluster itself. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
-import { Hono } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import {
   type Cluster,
@@ -20,7 +19,7 @@ import {
 import { makeUnlockKey, parseUnlockKey } from "../../sealing/unlock-key.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { type CaWish, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
-import { type ApiContext, proposeInSequence } from "./context.ts";
+import { proposeInSequence } from "./context.ts";
 import { isTruthy, parseGoBool, parseVersion } from "../../specs/request/go-values.ts";
 import type { ApiPorts, InitRequest, JoinRequest } from "../../node/lifecycle/node-api.ts";
 import { controlError } from "../../specs/request/problem.ts";
@@ -32,6 +31,7 @@ import {
   type ParsedClusterSpec,
   unlockSchema,
 } from "../../specs/request/spec-schema.ts";
+import { route } from "./route.ts";
 
 const CERT_EXPIRY_NS_MIN = 3_600_000_000_000;
 const ALREADY_IN_SWARM =
@@ -46,129 +46,169 @@ export function clusterInfo(cluster: Cluster): Json {
   return renderCluster(cluster, tlsInfo(certificatePem));
 }
 
-export function swarmRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+export const SWARM_ROUTES = [
+  route({
+    method: "POST",
+    path: "/swarm/init",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
+      const { Availability, ...body } = await readBody(c, initSchema);
+      const request: InitRequest = { ...body, ...chosen(Availability) } as InitRequest;
+      if (ports.localNode().state !== "inactive" && !request.ForceNewCluster) {
+        throw new ClusterError("unavailable", ALREADY_IN_SWARM);
+      }
+      if (!request.AdvertiseAddr && !request.ForceNewCluster) {
+        const { defaultAdvertiseAddr } = readEngineConfig(ports.engineSocket);
+        if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
+      }
+      const spec = request.Spec;
+      if (spec?.Name && spec.Name !== "default") {
+        throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
+      }
+      const dataPathPort = request.DataPathPort ?? 0;
+      if (dataPathPort !== 0 && (dataPathPort < 1024 || dataPathPort > 49_151)) {
+        throw new ClusterError(
+          "invalid-argument",
+          `Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`,
+        );
+      }
+      refuseSigningCa(body.Spec?.CAConfig);
+      const ExternalCAs = externalCas(body.Spec?.CAConfig?.ExternalCAs);
+      if (spec?.CAConfig && ExternalCAs.length > 0) {
+        refuseUnknownRoot(ExternalCAs);
+        request.Spec = { ...spec, CAConfig: { ...spec.CAConfig, ExternalCAs } };
+      }
+      return c.json(await ports.init(request));
+    },
+  }),
 
-  app.post("/init", async (c) => {
-    const { Availability, ...body } = await readBody(c, initSchema);
-    const request: InitRequest = { ...body, ...chosen(Availability) } as InitRequest;
-    if (ports.localNode().state !== "inactive" && !request.ForceNewCluster) {
-      throw new ClusterError("unavailable", ALREADY_IN_SWARM);
-    }
-    if (!request.AdvertiseAddr && !request.ForceNewCluster) {
-      const { defaultAdvertiseAddr } = readEngineConfig(ports.engineSocket);
-      if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
-    }
-    const spec = request.Spec;
-    if (spec?.Name && spec.Name !== "default") {
-      throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
-    }
-    const dataPathPort = request.DataPathPort ?? 0;
-    if (dataPathPort !== 0 && (dataPathPort < 1024 || dataPathPort > 49_151)) {
-      throw new ClusterError(
-        "invalid-argument",
-        `Datapath port number is not in valid range (1024-49151) : ${dataPathPort}`,
-      );
-    }
-    refuseSigningCa(body.Spec?.CAConfig);
-    const ExternalCAs = externalCas(body.Spec?.CAConfig?.ExternalCAs);
-    if (spec?.CAConfig && ExternalCAs.length > 0) {
-      refuseUnknownRoot(ExternalCAs);
-      request.Spec = { ...spec, CAConfig: { ...spec.CAConfig, ExternalCAs } };
-    }
-    return c.json(await ports.init(request));
-  });
+  route({
+    method: "POST",
+    path: "/swarm/join",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
+      const { Availability, ...body } = await readBody(c, joinSchema);
+      if (ports.localNode().state !== "inactive") {
+        throw new ClusterError("unavailable", ALREADY_IN_SWARM);
+      }
+      if (body.RemoteAddrs.length === 0) {
+        throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
+      }
+      const request: JoinRequest = { ...body, ...chosen(Availability) };
+      await ports.join(request);
+      return c.body(null, 200);
+    },
+  }),
 
-  app.post("/join", async (c) => {
-    const { Availability, ...body } = await readBody(c, joinSchema);
-    if (ports.localNode().state !== "inactive") {
-      throw new ClusterError("unavailable", ALREADY_IN_SWARM);
-    }
-    if (body.RemoteAddrs.length === 0) {
-      throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
-    }
-    const request: JoinRequest = { ...body, ...chosen(Availability) };
-    await ports.join(request);
-    return c.body(null, 200);
-  });
+  route({
+    method: "POST",
+    path: "/swarm/leave",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
+      await ports.leave({ force: isTruthy(c.req.query("force")) });
+      return c.body(null, 200);
+    },
+  }),
 
-  app.post("/leave", async (c) => {
-    await ports.leave({ force: isTruthy(c.req.query("force")) });
-    return c.body(null, 200);
-  });
-
-  app.get("/", async (c) => {
-    const cluster = await ports.read((view) => view.cluster());
-    if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
-    const tokens = openTokens(ports.vault, cluster);
-    return c.json({
-      ...clusterInfo(cluster),
-      JoinTokens: { Worker: tokens.worker, Manager: tokens.manager },
-    });
-  });
-
-  app.post("/update", async (c) => {
-    const version = parseVersion("swarm", c.req.query("version"));
-    const flag = (name: string) => parseGoBool(name, c.req.query(name));
-    const rotateWorker = flag("rotateWorkerToken");
-    const rotateManager = flag("rotateManagerToken");
-    const rotateUnlockKey = flag("rotateManagerUnlockKey");
-    const parsed = await readBody(c, clusterSpecSchema);
-    await proposeInSequence(context, async () => {
+  route({
+    method: "GET",
+    path: "/swarm",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
       const cluster = await ports.read((view) => view.cluster());
       if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
-      const entries = keptExternalCas(
-        parsed.CAConfig,
-        externalCas(parsed.CAConfig?.ExternalCAs),
-        cluster,
-      );
-      const spec = checkClusterSpec(parsed, cluster.spec, entries);
-      const ca = await planCaChange(parsed.CAConfig, entries, cluster, ports);
-      const token = () => makeJoinToken(cluster.rootCa.certificatePem, ports.random);
-      const joinTokens = () =>
-        sealTokens(ports.vault, {
-          worker: rotateWorker ? token() : cluster.joinTokens.worker,
-          manager: rotateManager ? token() : cluster.joinTokens.manager,
-        });
-      const isLocked = spec.EncryptionConfig.AutoLockManagers;
-      const isNewKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
-      return {
-        type: "update",
-        table: "cluster",
-        id: cluster.id,
-        ifVersion: ports.specVersions.seen(cluster, version),
-        set: {
-          spec,
-          ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
-          ...ca.set,
-          ...(isNewKey ? newUnlockKey(ports, cluster) : {}),
-        },
-        unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
-      };
-    });
-    return c.body(null, 200);
-  });
+      const tokens = openTokens(ports.vault, cluster);
+      return c.json({
+        ...clusterInfo(cluster),
+        JoinTokens: { Worker: tokens.worker, Manager: tokens.manager },
+      });
+    },
+  }),
 
-  app.get("/unlockkey", async (c) => {
-    const cluster = await ports.read((view) => view.cluster());
-    c.header("Cache-Control", "no-store");
-    return c.json({ UnlockKey: (cluster && openUnlockKey(ports.vault, cluster)) ?? "" });
-  });
-  app.post("/unlock", async (c) => {
-    const { UnlockKey } = await readBody(c, unlockSchema);
-    const local = ports.localNode();
-    if (local.state === "inactive") throw new ClusterError("unavailable", NOT_IN_SWARM);
-    if (local.state !== "locked") {
-      // A worker says that it is none.
-      if (!local.isManager) await ports.read((view) => view.index);
-      throw new ClusterError("name-conflict", NOT_LOCKED);
-    }
-    await ports.unlock(parseUnlockKey(UnlockKey ?? ""));
-    return c.body(null, 200);
-  });
-  return app;
-}
+  route({
+    method: "POST",
+    path: "/swarm/update",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, context) => {
+      const { ports } = context;
+      const version = parseVersion("swarm", c.req.query("version"));
+      const flag = (name: string) => parseGoBool(name, c.req.query(name));
+      const rotateWorker = flag("rotateWorkerToken");
+      const rotateManager = flag("rotateManagerToken");
+      const rotateUnlockKey = flag("rotateManagerUnlockKey");
+      const parsed = await readBody(c, clusterSpecSchema);
+      await proposeInSequence(context, async () => {
+        const cluster = await ports.read((view) => view.cluster());
+        if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
+        const entries = keptExternalCas(
+          parsed.CAConfig,
+          externalCas(parsed.CAConfig?.ExternalCAs),
+          cluster,
+        );
+        const spec = checkClusterSpec(parsed, cluster.spec, entries);
+        const ca = await planCaChange(parsed.CAConfig, entries, cluster, ports);
+        const token = () => makeJoinToken(cluster.rootCa.certificatePem, ports.random);
+        const joinTokens = () =>
+          sealTokens(ports.vault, {
+            worker: rotateWorker ? token() : cluster.joinTokens.worker,
+            manager: rotateManager ? token() : cluster.joinTokens.manager,
+          });
+        const isLocked = spec.EncryptionConfig.AutoLockManagers;
+        const isNewKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
+        return {
+          type: "update",
+          table: "cluster",
+          id: cluster.id,
+          ifVersion: ports.specVersions.seen(cluster, version),
+          set: {
+            spec,
+            ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
+            ...ca.set,
+            ...(isNewKey ? newUnlockKey(ports, cluster) : {}),
+          },
+          unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
+        };
+      });
+      return c.body(null, 200);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/swarm/unlockkey",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
+      const cluster = await ports.read((view) => view.cluster());
+      c.header("Cache-Control", "no-store");
+      return c.json({ UnlockKey: (cluster && openUnlockKey(ports.vault, cluster)) ?? "" });
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/swarm/unlock",
+    role: "all",
+    scope: "cluster",
+    handler: async (c, { ports }) => {
+      const { UnlockKey } = await readBody(c, unlockSchema);
+      const local = ports.localNode();
+      if (local.state === "inactive") throw new ClusterError("unavailable", NOT_IN_SWARM);
+      if (local.state !== "locked") {
+        // A worker says that it is none.
+        if (!local.isManager) await ports.read((view) => view.index);
+        throw new ClusterError("name-conflict", NOT_LOCKED);
+      }
+      await ports.unlock(parseUnlockKey(UnlockKey ?? ""));
+      return c.body(null, 200);
+    },
+  }),
+];
 
 function chosen(availability: NodeAvailability | "" | undefined): {
   Availability?: NodeAvailability;

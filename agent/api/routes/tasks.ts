@@ -1,10 +1,8 @@
 /** /tasks. Source: Docker Engine API, tag Task; SwarmKit manager/controlapi/task.go. */
-import { Hono } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import { TASK_STATE_ORDER, type Task, taskName } from "../../../core/objects/task.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { ApiContext } from "./context.ts";
 import { findOwnService, findOwnTask, isOwnTask } from "../authz/stack-scope.ts";
 import {
   type Filters,
@@ -16,6 +14,7 @@ import {
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { findNode } from "../../specs/request/lookup.ts";
 import { renderTask, shownDesiredState } from "../../specs/render/render.ts";
+import { route } from "./route.ts";
 
 const FILTERS = [
   "desired-state",
@@ -28,33 +27,45 @@ const FILTERS = [
   "_up-to-date",
 ] as const;
 
-export function taskRoutes(context: ApiContext): Hono {
-  const { ports } = context;
-  const app = new Hono();
+export const TASK_ROUTES = [
+  route({
+    method: "GET",
+    path: "/tasks",
+    role: "look",
+    scope: "filtered",
+    handler: async (c, { ports }) => {
+      const given = parseFilters(c.req.query("filters"), FILTERS);
+      const states = given.get("desired-state");
+      // Case does not matter, as in stock.
+      const filters = states
+        ? new Map([...given, ["desired-state", states.map((state) => state.toLowerCase())]])
+        : given;
+      const unknown = states?.find(
+        (state) => !Object.hasOwn(TASK_STATE_ORDER, state.toLowerCase()),
+      );
+      if (unknown !== undefined) {
+        throw new ClusterError("invalid-argument", `Invalid desired-state filter: '${unknown}'`);
+      }
+      const tasks = await ports.read((view) =>
+        selectTasks(view, filters).map((task) => renderTask(task, view)),
+      );
+      return c.json(tasks);
+    },
+  }),
 
-  app.get("/", async (c) => {
-    const given = parseFilters(c.req.query("filters"), FILTERS);
-    const states = given.get("desired-state");
-    // Case does not matter, as in stock.
-    const filters = states
-      ? new Map([...given, ["desired-state", states.map((state) => state.toLowerCase())]])
-      : given;
-    const unknown = states?.find((state) => !Object.hasOwn(TASK_STATE_ORDER, state.toLowerCase()));
-    if (unknown !== undefined) {
-      throw new ClusterError("invalid-argument", `Invalid desired-state filter: '${unknown}'`);
-    }
-    const tasks = await ports.read((view) =>
-      selectTasks(view, filters).map((task) => renderTask(task, view)),
-    );
-    return c.json(tasks);
-  });
-
-  app.get("/:id", async (c) => {
-    const task = await ports.read((view) => renderTask(findOwnTask(view, c.req.param("id")), view));
-    return c.json(task);
-  });
-  return app;
-}
+  route({
+    method: "GET",
+    path: "/tasks/:id",
+    role: "look",
+    scope: "object",
+    handler: async (c, { ports }) => {
+      const task = await ports.read((view) =>
+        renderTask(findOwnTask(view, c.req.param("id")), view),
+      );
+      return c.json(task);
+    },
+  }),
+];
 
 /** @throws {ClusterError} not-found when a filter names a service or node that is not there. */
 function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {

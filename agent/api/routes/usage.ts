@@ -1,64 +1,119 @@
 /** What hosts and tasks use, as the hosts say (../../usage): all of them now, or one with its last hours. */
-import { Hono } from "hono";
 import type { NodeUse, TaskUse } from "../../../net/rpc/methods.ts";
 import { findNode } from "../../specs/request/lookup.ts";
 import { currentCaller } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
 import { findOwnService, findOwnTask, isOwnTask } from "../authz/stack-scope.ts";
+import { json } from "./openapi.ts";
+import { route } from "./route.ts";
 
-export function useRoutes({ ports }: ApiContext): Hono {
-  const app = new Hono();
-  /** Those that the caller may see. */
-  const ownTasks = async (tasks: readonly TaskUse[]): Promise<readonly TaskUse[]> => {
-    if (!currentCaller()?.stacks) return tasks;
-    return ports.read((view) =>
-      tasks.filter(({ taskId }) => {
-        const task = view.task(taskId);
-        return task !== undefined && isOwnTask(task);
-      }),
-    );
-  };
+const USAGE_HISTORY = json(
+  "now: current usage, as in /shoal/v1/use. past: two-minute samples, oldest first; atMs is the end of a sample. problem: why the node sent no data.",
+);
 
-  /** Of each node only what tasks of this service use. @throws {ClusterError} as findOwnService */
-  const ofService = (all: readonly NodeUse[], ref: string): Promise<NodeUse[]> =>
-    ports.read((view) => {
-      const { id } = findOwnService(view, ref);
-      const own = new Set(view.tasksByService(id).map((task) => task.id));
-      return all.map((node) => ({
-        ...node,
-        tasks: node.tasks.filter(({ taskId }) => own.has(taskId)),
-      }));
-    });
+export const USAGE_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/use",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getUse",
+      summary: "Get the current resource usage of every node and its tasks (managers only)",
+      query: { service: "Include only the tasks of this service (ID or name)" },
+      responses: {
+        200: json(
+          "One entry per node. nodeId. host: cpus (0.5 is half a CPU), memoryBytes, memoryLimitBytes, diskBytesPerS, networkBytesPerS, space. tasks: the same figures with a taskId. problem: why the node sent no data.",
+          { type: "array" },
+        ),
+      },
+    },
+    handler: async (c, { ports }) => {
+      const all = await ports.use({});
+      const ref = c.req.query("service");
+      const nodes = ref === undefined ? all : await onlyService(ports, all, ref);
+      const own = new Set(
+        await visibleTasks(
+          ports,
+          nodes.flatMap(({ tasks }) => tasks),
+        ),
+      );
+      return c.json(
+        nodes.map((node) => ({ ...node, tasks: node.tasks.filter((task) => own.has(task)) })),
+      );
+    },
+  }),
 
-  app.get("/use", async (c) => {
-    const all = await ports.use({});
-    const ref = c.req.query("service");
-    const nodes = ref === undefined ? all : await ofService(all, ref);
-    const own = new Set(await ownTasks(nodes.flatMap(({ tasks }) => tasks)));
-    return c.json(
-      nodes.map((node) => ({ ...node, tasks: node.tasks.filter((task) => own.has(task)) })),
-    );
+  route({
+    method: "GET",
+    path: "/shoal/v1/nodes/:id/use",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getNodeUse",
+      summary: "Get a node's current resource usage and that of the last hours (managers only)",
+      responses: { 200: USAGE_HISTORY },
+    },
+    handler: async (c, { ports }) => {
+      const { id: nodeId } = await ports.read((view) => findNode(view, c.req.param("id")));
+      const [node] = await ports.use({ nodeId, past: "host" });
+      const own = await visibleTasks(ports, node?.tasks ?? []);
+      return c.json({ ...answerOf(node, node?.host), tasks: own });
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/tasks/:id/use",
+    role: "look",
+    scope: "object",
+    openapi: {
+      operationId: "getTaskUse",
+      summary: "Get a task's current resource usage and that of the last hours (managers only)",
+      responses: { 200: USAGE_HISTORY },
+    },
+    handler: async (c, { ports }) => {
+      const { id, nodeId } = await ports.read((view) => findOwnTask(view, c.req.param("id")));
+      if (nodeId === undefined) return c.json({ past: [], problem: "it is on no node yet" });
+      const [node] = await ports.use({ nodeId, past: id });
+      return c.json(
+        answerOf(
+          node,
+          node?.tasks.find(({ taskId }) => taskId === id),
+        ),
+      );
+    },
+  }),
+];
+
+/** Drops the tasks that the caller may not see. */
+async function visibleTasks(
+  ports: ApiContext["ports"],
+  tasks: readonly TaskUse[],
+): Promise<readonly TaskUse[]> {
+  if (!currentCaller()?.stacks) return tasks;
+  return ports.read((view) =>
+    tasks.filter(({ taskId }) => {
+      const task = view.task(taskId);
+      return task !== undefined && isOwnTask(task);
+    }),
+  );
+}
+
+/** Keeps only the tasks of one service in each node's usage. @throws {ClusterError} as findOwnService */
+function onlyService(
+  ports: ApiContext["ports"],
+  nodes: readonly NodeUse[],
+  ref: string,
+): Promise<NodeUse[]> {
+  return ports.read((view) => {
+    const { id } = findOwnService(view, ref);
+    const taskIds = new Set(view.tasksByService(id).map((task) => task.id));
+    return nodes.map((node) => ({
+      ...node,
+      tasks: node.tasks.filter(({ taskId }) => taskIds.has(taskId)),
+    }));
   });
-
-  app.get("/nodes/:id/use", async (c) => {
-    const { id: nodeId } = await ports.read((view) => findNode(view, c.req.param("id")));
-    const [node] = await ports.use({ nodeId, past: "host" });
-    const own = await ownTasks(node?.tasks ?? []);
-    return c.json({ ...answerOf(node, node?.host), tasks: own });
-  });
-
-  app.get("/tasks/:id/use", async (c) => {
-    const { id, nodeId } = await ports.read((view) => findOwnTask(view, c.req.param("id")));
-    if (nodeId === undefined) return c.json({ past: [], problem: "it is on no node yet" });
-    const [node] = await ports.use({ nodeId, past: id });
-    return c.json(
-      answerOf(
-        node,
-        node?.tasks.find(({ taskId }) => taskId === id),
-      ),
-    );
-  });
-  return app;
 }
 
 /** `now` is absent where there is none: of a task that does not run, or that has only just begun. */

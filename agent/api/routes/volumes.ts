@@ -2,39 +2,40 @@
  * Refuses requests for cluster volumes (CSI), which the engine would answer with "This node is not a swarm manager".
  * All other volumes are the engine's.
  */
-import { Hono } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseBody } from "../../specs/request/body.ts";
-import type { ApiContext } from "./context.ts";
 import { passOn } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { route } from "./route.ts";
 
 /** A volume plugin may have to provision storage before it responds. */
 const CREATE_TIMEOUT_MS = 600_000;
 const createSchema = z.object({ ClusterVolumeSpec: z.unknown().exactOptional() });
 
-export function volumeRoutes({ engine }: ApiContext): Hono {
-  const app = new Hono();
-  app.post("/create", async (c) => {
-    const body = await c.req.text();
-    if (isClusterVolume(body)) {
-      throw new ClusterError(
-        "not-implemented",
-        "cluster volumes (CSI) are not supported: use a volume driver, and leave out options such as --scope, --sharing and --type",
-      );
-    }
-    const type = c.req.header("content-type");
-    const response = await engine.request(`${versionPrefix(c.req.url)}/volumes/create`, {
-      method: "POST",
-      body,
-      headers: type === undefined ? {} : { "content-type": type },
-      timeoutMs: CREATE_TIMEOUT_MS,
-    });
-    return passOn(c, response);
-  });
-  return app;
-}
+export const VOLUME_ROUTES = [
+  route({
+    ...PROXY_ROUTES.createVolume,
+    handler: async (c, { engine }) => {
+      const body = await c.req.text();
+      if (isClusterVolume(body)) {
+        throw new ClusterError(
+          "not-implemented",
+          "cluster volumes (CSI) are not supported: use a volume driver, and leave out options such as --scope, --sharing and --type",
+        );
+      }
+      const type = c.req.header("content-type");
+      const response = await engine.request(`${versionPrefix(c.req.url)}/volumes/create`, {
+        method: "POST",
+        body,
+        headers: type === undefined ? {} : { "content-type": type },
+        timeoutMs: CREATE_TIMEOUT_MS,
+      });
+      return passOn(c, response);
+    },
+  }),
+];
 
 /** The engine reports a malformed body itself. */
 function isClusterVolume(body: string): boolean {

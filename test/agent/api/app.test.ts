@@ -151,7 +151,9 @@ describe("GET /version and /info", () => {
     const apiCertificate = { notAfterMs: lab.ports.nowMs() + 86_400_000, path: "/x/cert.pem" };
     lab.ports.local = { ...lab.ports.local, isManager: false, apiCertificate };
     const { body } = await lab.call("GET", "/info");
-    expect(JSON.stringify(at(body, "Warnings"))).toContain("API's certificate /x/cert.pem ends on");
+    expect(JSON.stringify(at(body, "Warnings"))).toContain(
+      "API certificate /x/cert.pem expires on",
+    );
   });
 
   test("tell of a node without a cluster", async () => {
@@ -210,12 +212,18 @@ describe("GET /shoal/v1", () => {
 
   test("openapi.json names every path of shoal's own", async () => {
     const { body } = await lab.call("GET", "/shoal/v1/openapi.json");
-    const own = lab.app.routes
-      .filter((route) => route.path.startsWith("/shoal/") && ["GET", "POST"].includes(route.method))
+    const served = lab.app.routes
+      .filter(({ method, path }) => path.startsWith("/shoal/") && method !== "ALL")
       // A parameter is `:ref` in Hono and `{ref}` in OpenAPI.
-      .map((route) => route.path.replaceAll(/:(\w+)/g, "{$1}"))
-      .sort();
-    expect(Object.keys(at(body, "paths") ?? {}).sort()).toEqual(own);
+      .map(({ method, path }) => `${method.toLowerCase()} ${path.replaceAll(/:(\w+)/g, "{$1}")}`);
+    const documented = Object.entries(at(body, "paths") ?? {}).flatMap(([path, item]) =>
+      Object.keys(item).map((method) => `${method} ${path}`),
+    );
+    expect(documented.sort()).toEqual(served.sort());
+    expect(at(body, "paths", "/shoal/v1/stacks/{name}", "put")).toMatchObject({
+      "x-required-role": "deployer",
+      parameters: expect.arrayContaining([expect.objectContaining({ name: "name", in: "path" })]),
+    });
   });
 });
 

@@ -7,12 +7,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { connect } from "node:tls";
-import { startTlsFront } from "../../../agent/api/tls-listener.ts";
 import { createReach } from "../../../agent/api/remote/remote-containers.ts";
 import { createVisits } from "../../../agent/api/remote/audit.ts";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 import { createApp } from "../../../agent/api/app.ts";
-import { makeApiCertificates } from "../../../agent/client/cli/api-certs.ts";
 import { checkPools, checkServices } from "../../../agent/doctor/check-cluster.ts";
 import { error, makeReport } from "../../../agent/doctor/report.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
@@ -22,6 +20,7 @@ import { createScratch } from "../../../agent/stacks/scratch.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import { type FakeCluster, startFakeCluster } from "../client/console/fake-cluster.ts";
 import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
+import { startTlsApi } from "./tls-fixture.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is no stack. */
@@ -103,17 +102,13 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
     socket: { open: (socket) => void socket.end(), data: () => undefined },
   });
 
-  await makeCertificates(dir);
   const visits = createVisits(() => ports.nowMs());
-  const server = join(dir, "server-127.0.0.1");
-  const front = await startTlsFront({
-    host: "127.0.0.1",
-    port: 0,
-    files: {
-      tlscacert: join(server, "ca.pem"),
-      tlscert: join(server, "cert.pem"),
-      tlskey: join(server, "key.pem"),
-    },
+  const clients = USERS.map(({ name, role, isScoped }) => ({
+    client: name,
+    access: role,
+    ...(isScoped ? { stack: ["shop"] } : {}),
+  }));
+  const front = await startTlsApi(dir, clients, {
     upstreams: {
       innerSocketPath: join(dir, "inner.sock"),
       engineSocket: ports.engineSocket,
@@ -146,21 +141,6 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
       rmSync(dir, { recursive: true, force: true });
     },
   };
-}
-
-async function makeCertificates(dir: string): Promise<void> {
-  const { log } = console;
-  console.log = () => undefined;
-  await makeApiCertificates(dir, { host: ["127.0.0.1"], days: "30" });
-  for (const { name, role, isScoped } of USERS) {
-    await makeApiCertificates(dir, {
-      client: name,
-      days: "30",
-      access: role,
-      ...(isScoped ? { stack: ["shop"] } : {}),
-    });
-  }
-  console.log = log;
 }
 
 async function request(

@@ -1,8 +1,11 @@
 /**
  * Calls every route with every role and scope, through the real TLS front. The routes come from the router and from
- * Docker's API. The expectations follow the manual (security.md) and must not be derived from route-access.ts.
+ * Docker's API. The expectations follow the manual (security.md) and must not be derived from the route declarations.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { RouteScope } from "../../../agent/api/request/declaration.ts";
+import { PROXY_ROUTES } from "../../../agent/api/request/proxy-routes.ts";
+import { ALL_ROUTES } from "../../../agent/api/routes/all.ts";
 import type { Access } from "../../../agent/specs/access.ts";
 import {
   type AuthzCluster,
@@ -272,6 +275,27 @@ test("the matrix has a rule for every route of the router and of Docker's API, a
   ]);
   expect([...routes].filter((route) => !MATRIX.has(route))).toEqual([]);
   expect([...MATRIX.keys()].filter((route) => !routes.has(route))).toEqual([]);
+});
+
+test("each route declares the role and the scope rule that the matrix checks", () => {
+  const scopes: Record<Kind, RouteScope[]> = {
+    shared: ["filtered", "exec"],
+    object: ["object"],
+    network: ["object"],
+    container: ["container"],
+    claim: ["label", "stack"],
+    cluster: ["cluster"],
+    engine: [],
+  };
+  const wrong = [...ALL_ROUTES, ...Object.values(PROXY_ROUTES)].filter(
+    ({ method, path, role, scope }) => {
+      if (method === "ALL") return role !== "all";
+      const rule = MATRIX.get(`${method} ${path.replace(/:[^/]+/g, ":id")}`);
+      // Scope rules never apply to routes of the admin role.
+      return rule?.role !== role || (role !== "all" && !scopes[rule.kind].includes(scope));
+    },
+  );
+  expect(wrong.map(({ method, path }) => `${method} ${path}`)).toEqual([]);
 });
 
 const CASES = USERS.flatMap((user) => ROLES.map((role) => [user.name, role, user] as const));

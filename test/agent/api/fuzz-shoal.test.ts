@@ -4,7 +4,8 @@
  */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
-import { OPENAPI } from "../../../agent/api/routes/openapi.ts";
+import { ALL_ROUTES } from "../../../agent/api/routes/all.ts";
+import { buildOpenApi } from "../../../agent/api/routes/openapi.ts";
 import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuzz-input.ts";
 import { type ApiLab, at, createLab } from "./lab.ts";
 
@@ -413,7 +414,7 @@ test("every path of the document that takes a body or a parameter is called here
   // What they take is the name of a node, which that node's doctor looks up, or by which the front finds the way to
   // it, and a tag, which is compared.
   const elsewhere = ["/shoal/v1/net/doctor", "/shoal/v1/nodes/{id}/program", "/shoal/v1/picture"];
-  const open = Object.entries(OPENAPI.paths).filter(([path, item]) => {
+  const open = Object.entries(buildOpenApi(ALL_ROUTES).paths).filter(([path, item]) => {
     const takes = /"(?:requestBody|parameters)":/.test(JSON.stringify(item));
     const shape = new RegExp(`^${path.replaceAll(/\{\w+\}/g, "[^/]+")}$`);
     return takes && !elsewhere.includes(path) && !called.some((one) => shape.test(one));

@@ -8,12 +8,12 @@ import { connect, type TLSSocket } from "node:tls";
 import {
   apiListenOf,
   type ApiTlsFiles,
-  certificateEndWarning,
   startTlsFront,
   type TlsFront,
 } from "../../../agent/api/tls-listener.ts";
-import { makeApiCertificates } from "../../../agent/client/cli/api-certs.ts";
 import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../net/pki/issue.ts";
+import { certificateEndWarning } from "../../../agent/api/authz/certificate-expiry.ts";
+import { makeCertificates, tlsFilesIn } from "./tls-fixture.ts";
 
 const BODY_BYTES = 4 * 1024 * 1024;
 const openssl = Bun.which("openssl");
@@ -22,11 +22,7 @@ let front: TlsFront;
 let engine: net.Server;
 const problems: string[] = [];
 const at = (...parts: string[]) => join(dir, ...parts);
-const filesOf = (folder: string): ApiTlsFiles => ({
-  tlscacert: at(folder, "ca.pem"),
-  tlscert: at(folder, "cert.pem"),
-  tlskey: at(folder, "key.pem"),
-});
+const filesOf = (folder: string): ApiTlsFiles => tlsFilesIn(at(folder));
 const options = (files: ApiTlsFiles) => ({
   host: "127.0.0.1",
   port: 0,
@@ -66,12 +62,11 @@ const ask = async (folder: string | undefined, path = "/containers/json") => {
 
 beforeAll(async () => {
   dir = mkdtempSync(join(tmpdir(), "shoal-front-tls-"));
-  const said = console.log;
-  console.log = () => undefined;
-  await makeApiCertificates(at("certs"), { host: ["127.0.0.1"], client: "alice", days: "30" });
-  await makeApiCertificates(at("certs"), { host: ["127.0.0.1x"], days: "30" });
-  await makeApiCertificates(at("others"), { client: "mallory", days: "30" });
-  console.log = said;
+  await makeCertificates(at("certs"), [
+    { host: ["127.0.0.1"], client: "alice" },
+    { host: ["127.0.0.1x"] },
+  ]);
+  await makeCertificates(at("others"), [{ client: "mallory" }]);
   engine = net.createServer({ allowHalfOpen: true }, (socket) => {
     socket.on("error", () => socket.destroy());
     let text = "";
@@ -143,10 +138,10 @@ describe("the API over TLS", () => {
     expect(path).toBe(files.tlscert);
     await Bun.sleep(100);
     await other.close();
-    expect(told).toEqual([expect.stringContaining(`${path} ends on `)]);
+    expect(told).toEqual([expect.stringContaining(`${path} expires on `)]);
     const warning = (nowMs: number) => certificateEndWarning({ notAfterMs, path }, nowMs);
     expect(warning(notAfterMs - 31 * 86_400_000)).toBeUndefined();
-    expect(warning(notAfterMs + 1)).toContain("has ended on ");
+    expect(warning(notAfterMs + 1)).toContain("expired on ");
   });
 
   test("becomes raw, and passes on each side's end, for calls that hijack", async () => {

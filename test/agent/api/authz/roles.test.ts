@@ -4,8 +4,9 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { callerOfCertificate } from "../../../../agent/api/request/user-certificate.ts";
-import { startTlsFront, type TlsFront } from "../../../../agent/api/tls-listener.ts";
-import { accessNeeded, ROUTE_ACCESS } from "../../../../agent/api/authz/route-access.ts";
+import type { TlsFront } from "../../../../agent/api/tls-listener.ts";
+import { ALL_ROUTES } from "../../../../agent/api/routes/all.ts";
+import { PROXY_ROUTES } from "../../../../agent/api/request/proxy-routes.ts";
 import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import {
   type CallOptions,
@@ -22,6 +23,7 @@ import {
 } from "../../client/console/fake-cluster.ts";
 import { HOST_ID } from "../fake-ports.ts";
 import { serviceSpec } from "../lab.ts";
+import { startTlsApi } from "../tls-fixture.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-access-"));
 const at = (name: string) => join(dir, name);
@@ -55,58 +57,24 @@ type Spec = {
 };
 
 beforeAll(async () => {
-  const said = console.log;
-  console.log = () => undefined;
-  await makeApiCertificates(dir, { host: ["127.0.0.1"], client: "alice", days: "30" });
-  const make = (client: string, access: Access, stack?: string[]) =>
-    makeApiCertificates(dir, { client, days: "30", access, ...(stack ? { stack } : {}) });
-  await make("wall", "look");
-  await make("carol", "run");
-  await make("dave", "steer");
-  await make("erin", "steer", ["shop", "blog"]);
-  console.log = said;
   cluster = startFakeCluster();
   await fillCluster(cluster);
-  const server = at("server-127.0.0.1");
-  front = await startTlsFront({
-    host: "127.0.0.1",
-    port: 0,
-    files: {
-      tlscacert: join(server, "ca.pem"),
-      tlscert: join(server, "cert.pem"),
-      tlskey: join(server, "key.pem"),
-    },
-    upstreams: { innerSocketPath: cluster.socket, engineSocket: cluster.engine.socketPath },
-  });
+  front = await startTlsApi(
+    dir,
+    [
+      { client: "alice" },
+      { client: "wall", access: "look" },
+      { client: "carol", access: "run" },
+      { client: "dave", access: "steer" },
+      { client: "erin", access: "steer", stack: ["shop", "blog"] },
+    ],
+    { upstreams: { innerSocketPath: cluster.socket, engineSocket: cluster.engine.socketPath } },
+  );
 });
 afterAll(async () => {
   await front.close();
   await cluster.stop();
   rmSync(dir, { recursive: true });
-});
-
-test("every call of the product has its access in the one table, and the table no other", () => {
-  const routes = cluster.app.routes.filter(
-    ({ method }) => method !== "ALL" && method !== "OPTIONS",
-  );
-  const served = new Set(routes.map(({ method, path }) => `${method} ${path}`));
-  const undecided = [...served].filter((route) => ROUTE_ACCESS[route] === undefined);
-  expect(undecided).toEqual([]);
-  const isEngines = (route: string) => / \/(?:containers\/:id|exec|distribution)\//.test(route);
-  const gone = Object.keys(ROUTE_ACCESS).filter((route) => !served.has(route) && !isEngines(route));
-  expect(gone).toEqual([]);
-});
-
-test("what is not in the table, or becomes a stream, is for who may do everything", () => {
-  const needed = (method: string, target: string, wantsUpgrade = false) =>
-    accessNeeded({ method, target, wantsUpgrade });
-  expect(needed("GET", "/events")).toBe("look");
-  expect(needed("HEAD", "/v1.41/_ping")).toBe("look");
-  expect(needed("GET", "/events", true)).toBe("all");
-  expect(needed("GET", "/containers/x/attach/ws")).toBe("all");
-  expect(needed("GET", "/shoal/v1/something/new")).toBe("all");
-  expect(needed("POST", "/images/create")).toBe("all");
-  expect(needed("GET", "/distribution/docker.io/library/nginx/json")).toBe("steer");
 });
 
 test("who may only look sees the cluster, and can do nothing and get no secrets", async () => {
@@ -301,12 +269,12 @@ test("no answer to who has some stacks has anything of another", async () => {
   };
   const [erin, dave] = [apiOf("erin"), apiOf("dave")];
   let seen = 0;
-  for (const route of Object.keys(ROUTE_ACCESS)) {
-    const [method, path = ""] = route.split(" ");
+  const engineRoutes = Object.values(PROXY_ROUTES).filter(({ upstream }) => upstream === "engine");
+  for (const { method, path } of [...ALL_ROUTES, ...engineRoutes]) {
     if (method !== "GET" || path.endsWith("/logs")) continue;
     const kind = path.split("/").findLast((part) => refs[part] !== undefined) ?? "";
     for (const ref of refs[kind] ?? ["x"]) {
-      const target = path.replace(":number", "1").replace(/:\w+/, ref);
+      const target = path.replace(":number", "1").replace(/:[^/]+/, ref);
       const text = async (api: ClusterApi) => (await api.call(target)).text();
       const theirs = await text(erin);
       const isThere = (one: string) => one.includes(CANARY) || one.includes(Data);

@@ -5,12 +5,10 @@ import { createServer, type Server } from "node:http";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startTlsFront } from "../../../../agent/api/tls-listener.ts";
 import { startFront } from "../../../../agent/api/proxy/listener.ts";
 import { createReach } from "../../../../agent/api/remote/remote-containers.ts";
 import { createVisits } from "../../../../agent/api/remote/audit.ts";
 import { createLineServer } from "../../../../agent/api/remote/serve-stream.ts";
-import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import { createLogger } from "../../../../agent/host/logger.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
@@ -18,6 +16,7 @@ import { ClusterError } from "../../../../core/errors.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 import { makeNode, makeTask } from "../fake-ports.ts";
 import { type ApiLab, createLab } from "../lab.ts";
+import { startTlsApi } from "../tls-fixture.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-reach-"));
 const at = (name: string) => join(dir, name);
@@ -172,23 +171,13 @@ test("what is taken out of a container is told, wherever it runs, and a poll onc
 });
 
 test("over TLS it is known by whose certificate, and who may steer works in tasks alone", async () => {
-  const said = console.log;
-  console.log = () => undefined;
-  await makeApiCertificates(at("certs"), { host: ["127.0.0.1"], client: "alice", days: "30" });
-  await makeApiCertificates(at("certs"), { client: "bob", days: "30", access: "steer" });
-  const ofShop = { client: "eve", days: "30", access: "look" as const, stack: ["shop"] };
-  await makeApiCertificates(at("certs"), ofShop);
-  console.log = said;
+  const clients = [
+    { client: "alice" },
+    { client: "bob", access: "steer" as const },
+    { client: "eve", access: "look" as const, stack: ["shop"] },
+  ];
   const visits = createVisits(() => Date.now());
-  const server = at("certs/server-127.0.0.1");
-  const tls = await startTlsFront({
-    host: "127.0.0.1",
-    port: 0,
-    files: {
-      tlscacert: join(server, "ca.pem"),
-      tlscert: join(server, "cert.pem"),
-      tlskey: join(server, "key.pem"),
-    },
+  const tls = await startTlsApi(at("certs"), clients, {
     upstreams: {
       innerSocketPath: at("nowhere.sock"),
       engineSocket: at("here.sock"),

@@ -1,0 +1,69 @@
+/** Buffers the bytes that a client has sent and the proxy has not yet forwarded, and applies back-pressure. */
+import type net from "node:net";
+
+const EMPTY: Uint8Array = new Uint8Array(0);
+
+export class ClientInput {
+  /** The client has half-closed the connection. Buffered bytes may remain. */
+  hasEnded = false;
+  readonly #client: net.Socket;
+  #bytes = EMPTY;
+  #isPaused = false;
+  #peek: { length: number; resolve(bytes?: Uint8Array): void } | undefined;
+
+  constructor(client: net.Socket) {
+    this.#client = client;
+  }
+
+  get bytes(): Uint8Array {
+    return this.#bytes;
+  }
+
+  get isPeeking(): boolean {
+    return this.#peek !== undefined;
+  }
+
+  /** Appends bytes, which can still arrive just after `pause()`. */
+  append(bytes: Uint8Array): void {
+    this.#bytes = this.#bytes.length === 0 ? bytes : Buffer.concat([this.#bytes, bytes]);
+  }
+
+  /** Removes and returns the first `length` bytes, by default all. */
+  take(length = this.#bytes.length): Uint8Array {
+    const taken = this.#bytes.subarray(0, length);
+    this.#bytes = length < this.#bytes.length ? this.#bytes.subarray(length) : EMPTY;
+    return taken;
+  }
+
+  /** Resolves with a copy of the first `length` bytes on `completePeek()`, or with undefined on `cancelPeek()`. */
+  peek(length: number): Promise<Uint8Array | undefined> {
+    return new Promise((resolve) => {
+      this.#peek = { length, resolve };
+    });
+  }
+
+  /** Returns false if too few bytes have arrived. */
+  completePeek(): boolean {
+    if (!this.#peek || this.#bytes.length < this.#peek.length) return false;
+    this.#peek.resolve(this.#bytes.slice(0, this.#peek.length));
+    this.#peek = undefined;
+    return true;
+  }
+
+  cancelPeek(): void {
+    this.#peek?.resolve();
+    this.#peek = undefined;
+  }
+
+  pause(): void {
+    if (this.#isPaused) return;
+    this.#isPaused = true;
+    this.#client.pause();
+  }
+
+  resume(): void {
+    if (!this.#isPaused) return;
+    this.#isPaused = false;
+    this.#client.resume();
+  }
+}

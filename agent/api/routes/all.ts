@@ -1,0 +1,54 @@
+/** Every route that has a handler. This module takes several megabytes, so the agent imports it on first use. */
+import { ATTACH_ROUTES } from "./attach.ts";
+import { CONTAINER_LIST_ROUTES } from "./container-list.ts";
+import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
+import { EVENT_LOG_ROUTES } from "./event-log.ts";
+import { EVENT_ROUTES } from "./events.ts";
+import { LOG_ROUTES } from "./logs.ts";
+import { NETWORK_ROUTES } from "./networks.ts";
+import { NODE_ROUTES } from "./nodes.ts";
+import { OVERVIEW_ROUTES } from "./overview.ts";
+import { SERVICE_ROUTES } from "./services.ts";
+import { SHOAL_ROUTES } from "./shoal.ts";
+import { SLOT_ROUTES } from "./slots.ts";
+import { STACK_ROUTES } from "./stacks.ts";
+import { TASK_ROUTES } from "./tasks.ts";
+import { UPGRADE_ROUTES } from "./upgrade.ts";
+import { USAGE_ROUTES } from "./usage.ts";
+import { VOLUME_ROUTES } from "./volumes.ts";
+import { buildOpenApi } from "./openapi.ts";
+import { route, type ServedRoute } from "./route.ts";
+import { STARTUP_ROUTES } from "./startup.ts";
+
+export const ALL_ROUTES: readonly ServedRoute[] = [
+  ...STARTUP_ROUTES,
+  ...ATTACH_ROUTES,
+  ...CONTAINER_LIST_ROUTES,
+  ...SECRET_AND_CONFIG_ROUTES,
+  ...EVENT_LOG_ROUTES,
+  ...EVENT_ROUTES,
+  ...LOG_ROUTES,
+  ...NETWORK_ROUTES,
+  ...NODE_ROUTES,
+  ...OVERVIEW_ROUTES,
+  ...SERVICE_ROUTES,
+  ...SHOAL_ROUTES,
+  ...SLOT_ROUTES,
+  ...STACK_ROUTES,
+  ...TASK_ROUTES,
+  ...UPGRADE_ROUTES,
+  ...USAGE_ROUTES,
+  ...VOLUME_ROUTES,
+  route({
+    method: "GET",
+    path: "/shoal/v1/openapi.json",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "getOpenapi",
+      summary: "Get this document",
+      responses: { 200: "An OpenAPI 3.1 document" },
+    },
+    handler: (c) => c.json(buildOpenApi(ALL_ROUTES)),
+  }),
+];

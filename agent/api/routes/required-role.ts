@@ -1,0 +1,37 @@
+/** Derives the role that a request requires from the route declarations. */
+import type { RequestHead } from "../../../net/http/framing.ts";
+import type { Access } from "../../specs/access.ts";
+import {
+  createRouteMatcher,
+  type RouteDeclaration,
+  type RouteMatcher,
+} from "../request/declaration.ts";
+import { routedPath } from "../request/paths.ts";
+import { PROXY_ROUTES } from "../request/proxy-routes.ts";
+import { STARTUP_ROUTES } from "./startup.ts";
+
+const findLoaded = createRouteMatcher<RouteDeclaration>([
+  ...Object.values(PROXY_ROUTES),
+  ...STARTUP_ROUTES,
+]);
+let lazyMatcher: Promise<RouteMatcher<RouteDeclaration>> | undefined;
+
+/**
+ * Returns the lowest role that may send the request. An undeclared route requires the admin role, so that new engine
+ * routes are closed by default. Loads the remaining routes only if no route that is loaded at startup matches.
+ */
+export async function requiredRole(
+  request: Pick<RequestHead, "method" | "target" | "wantsUpgrade">,
+): Promise<Access> {
+  const path = routedPath(request.target);
+  const method = request.method === "HEAD" ? "GET" : request.method;
+  const found = findLoaded(method, path) ?? (await loadMatcher())(method, path);
+  const role = found?.role ?? "all";
+  // An upgraded connection carries arbitrary bytes, so the viewer and operator roles never grant one.
+  return request.wantsUpgrade && (role === "look" || role === "run") ? "all" : role;
+}
+
+function loadMatcher(): Promise<RouteMatcher<RouteDeclaration>> {
+  lazyMatcher ??= import("./all.ts").then(({ ALL_ROUTES }) => createRouteMatcher(ALL_ROUTES));
+  return lazyMatcher;
+}

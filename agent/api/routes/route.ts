@@ -1,0 +1,30 @@
+/** A route with its handler. The router, the role check and the OpenAPI document are all derived from these. */
+import type { Context, Env } from "hono";
+import type { RouteDeclaration } from "../request/declaration.ts";
+import type { ApiContext } from "./context.ts";
+import type { OperationDoc } from "./openapi.ts";
+
+export type ServedRoute<Path extends string = string> = RouteDeclaration<Path> & {
+  /** Overrides the default limit on the size of the request body. */
+  bodyBytesMax?: number;
+  /** Describes a route below /shoal. Docker's own OpenAPI document describes the others. */
+  openapi?: OperationDoc;
+  handler(c: Context<Env, Path>, context: ApiContext): Response | Promise<Response>;
+};
+
+/** Declares a route, and types the handler's path parameters from the path. */
+export function route<Path extends string>(declaration: ServedRoute<Path>): ServedRoute {
+  return declaration;
+}
+
+/** Returns an accessor for state that handlers keep between requests. Each app creates its own on first use. */
+export function perApp<State extends object>(
+  create: (context: ApiContext) => State,
+): (context: ApiContext) => State {
+  const states = new WeakMap<ApiContext, State>();
+  return (context) => {
+    const state = states.get(context) ?? create(context);
+    states.set(context, state);
+    return state;
+  };
+}

@@ -1,0 +1,122 @@
+/** Routes that upload and activate a new shoal binary on this node (agent/upgrade). */
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import { checkShape } from "../../host/shape.ts";
+import type { Exchange, HostUpgrade } from "../../upgrade/host-upgrade.ts";
+import type { Context } from "hono";
+import type { ApiContext } from "./context.ts";
+import { json } from "./openapi.ts";
+import { route } from "./route.ts";
+
+const digest = z.string().regex(/^[0-9a-f]{64}$/, "it is no SHA-256 in hexadecimal digits");
+const exchangeSchema = z.object({
+  id: digest,
+  sha256: digest,
+  base: digest.exactOptional(),
+  level: z.int().min(1),
+} satisfies { [K in keyof Exchange]: z.ZodType });
+
+export const UPGRADE_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/program",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "getProgram",
+      summary: "Get this node's shoal binary and the outcome of its last upgrade",
+      query: {
+        patch:
+          "SHA-256 of a patch that is being uploaded; the response reports how many bytes have arrived",
+      },
+      responses: { 200: json("version, commit, level, sha256, architecture, received, trial") },
+    },
+    handler: async (c, context) => {
+      const id = c.req.query("patch");
+      return c.json(
+        await upgradeOf(context).report(id === undefined ? id : checkShape(id, digest)),
+      );
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/program/patches/:id",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "sendPatch",
+      summary: "Upload the next chunk of a new binary to this node",
+      query: {
+        at: "Byte offset of the chunk. The chunk is ignored unless this equals the number of bytes received so far",
+      },
+      requestBody: { required: true, content: { "application/octet-stream": {} } },
+      responses: { 200: json("received: the number of bytes received so far") },
+    },
+    handler: async (c, context) => {
+      const received = await upgradeOf(context).take({
+        id: checkShape(c.req.param("id"), digest),
+        at: checkShape(Number(c.req.query("at")), z.int().min(0)),
+        bytes: new Uint8Array(await c.req.arrayBuffer()),
+      });
+      return c.json({ received });
+    },
+  }),
+
+  route({
+    method: "POST",
+    path: "/shoal/v1/program/exchange",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "exchangeProgram",
+      summary: "Activate an uploaded binary. Used by shoal upgrade",
+      requestBody: { required: true, ...json("id (the patch's SHA-256), sha256, base, level") },
+      responses: {
+        202: "The agent is restarting with the new binary",
+        400: "The binary was rejected; the message gives the reason",
+      },
+    },
+    handler: async (c, context) => {
+      const body: unknown = await c.req.json().catch(() => undefined);
+      await upgradeOf(context).exchange(checkShape(body, exchangeSchema));
+      return c.json({}, 202);
+    },
+  }),
+
+  route({
+    method: "GET",
+    path: "/shoal/v1/nodes/:id/program",
+    role: "all",
+    scope: "cluster",
+    openapi: {
+      operationId: "getNodeProgram",
+      summary:
+        "Call /shoal/v1/program, or a route below it, on any node of the cluster (managers only)",
+      responses: {
+        200: json("The node's response"),
+        503: "The node is unreachable; the message gives the reason",
+      },
+    },
+    handler: rejectUnforwarded,
+  }),
+
+  route({
+    method: "ALL",
+    path: "/shoal/v1/nodes/:id/program/:call/*",
+    role: "all",
+    scope: "cluster",
+    handler: rejectUnforwarded,
+  }),
+];
+
+function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
+  if (upgrade) return upgrade;
+  throw new ClusterError("not-implemented", "This node's shoal binary cannot be upgraded remotely");
+}
+
+/** A ready manager forwards these requests to their node in the proxy (../remote), so they never arrive here. */
+async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
+  await ports.read((view) => view.index);
+  throw new ClusterError("unavailable", "This manager is not ready yet: try again");
+}
