@@ -21,6 +21,22 @@ export type ErrorCode =
   | "docker"
   | "internal";
 
+/**
+ * A cause that is more specific than `ErrorCode`, carried in `details.reason`. Branch on it rather than on the message.
+ * Released versions do not send these; frozen.ts has the message fragments that identify their errors.
+ */
+export type ErrorReason =
+  /** The managers are reachable and refuse this node: it was removed, is too old, or has another node's address. */
+  | "node-rejected"
+  /** The peer sent nothing, not even keepalives, until the connection timed out. */
+  | "keepalive-timeout";
+
+export const reasonDetails = (reason: ErrorReason) => ({ reason });
+
+export function hasReason(error: ClusterError | undefined, reason: ErrorReason): boolean {
+  return error?.details["reason"] === reason;
+}
+
 export type Retry = "never" | "later" | { afterMs: number };
 
 export type ClusterErrorOptions = {

@@ -10,6 +10,7 @@
  */
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto";
 import { ClusterError } from "./errors.ts";
+import { FORMAT_MARKERS, KDF_LABELS } from "./frozen.ts";
 
 const CIPHER = "aes-256-gcm";
 const VERSION = 1;
@@ -21,7 +22,7 @@ const KEY_BYTES = 32;
 /** Keys kept of salts that were met: one for each start of which something is left. */
 const SALTS_MAX = 256;
 /** How a sealed text begins. JSON, which is what is in clear, begins otherwise. */
-const TEXT_MARK = "~";
+const TEXT_MARK = FORMAT_MARKERS.sealedRow;
 
 export type RowSealer = {
   /** Names the key without telling it. */
@@ -42,11 +43,11 @@ export function isSealedText(stored: string): boolean {
 
 /** A sealer for one opening of a file. `key`: 32 bytes. */
 export function createRowSealer(key: Uint8Array): RowSealer {
-  const derive = (salt: Uint8Array, purpose: string) =>
-    Buffer.from(hkdfSync("sha256", key, salt, `shoal ${purpose}`, KEY_BYTES));
-  const tokenKey = derive(new Uint8Array(0), "names");
+  const derive = (salt: Uint8Array, label: string) =>
+    Buffer.from(hkdfSync("sha256", key, salt, label, KEY_BYTES));
+  const tokenKey = derive(new Uint8Array(0), KDF_LABELS.storageNames);
   const ownSalt = randomBytes(SALT_BYTES);
-  const ownKey = derive(ownSalt, "rows");
+  const ownKey = derive(ownSalt, KDF_LABELS.storageRows);
   const known = new Map<string, Uint8Array>([[ownSalt.toString("hex"), ownKey]]);
   let counter = 0n;
 
@@ -54,7 +55,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
     const id = salt.toString("hex");
     const found = known.get(id);
     if (found) return found;
-    const derived = derive(salt, "rows");
+    const derived = derive(salt, KDF_LABELS.storageRows);
     if (known.size >= SALTS_MAX) known.clear();
     known.set(id, derived);
     return derived;
@@ -65,7 +66,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
     return nonce;
   };
   const sealer: RowSealer = {
-    keyId: derive(new Uint8Array(0), "key id").toString("hex").slice(0, 16),
+    keyId: derive(new Uint8Array(0), KDF_LABELS.storageKeyId).toString("hex").slice(0, 16),
     seal: (context, plain) => {
       const head = Buffer.alloc(HEAD_BYTES);
       head[0] = VERSION;
@@ -108,7 +109,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
 function unopened(context: string, cause?: unknown): ClusterError {
   return new ClusterError(
     "internal",
-    `Cannot open what is sealed as ${context}: it is damaged, or sealed by another key`,
+    `Failed to decrypt a stored record (context "${context}"): it is corrupt, or was encrypted with another key`,
     cause === undefined ? {} : { cause },
   );
 }

@@ -7,6 +7,7 @@ import { bodyLimit } from "hono/body-limit";
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { AssertionError } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { createEngine, type EngineVersion } from "../engine/client.ts";
 import { createTurns } from "../host/serial-queue.ts";
@@ -101,7 +102,7 @@ export function createRouter(
 
   // Stock answers this everywhere, also where nothing is.
   app.options("*", (c) => c.body(null, 200));
-  app.notFound((c) => c.json({ message: "page not found" }, 404));
+  app.notFound((c) => c.json({ message: PEER_ERROR_TEXTS.unknownRoute }, 404));
   app.onError((error, c) => {
     // A broken invariant ends the process, wherever it is found: it must not end as an answer.
     if (error instanceof AssertionError) crash(error);

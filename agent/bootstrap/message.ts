@@ -7,6 +7,7 @@ import { createCipheriv, createDecipheriv, createHash, hkdfSync, randomBytes } f
 import { decode, encode } from "msgpackr";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
+import { KDF_LABELS, SEAL_CONTEXTS } from "../../core/frozen.ts";
 import { FORM_BYTES_MAX } from "../../net/rpc/schemas.ts";
 
 /** The least length of the secret's text: 32 hex digits have 128 bits. */
@@ -48,7 +49,7 @@ export function formKey(secret: string): FormKey {
       `Cannot use the formation secret: it has ${trimmed.length} characters, ${SECRET_LENGTH_MIN} to ${SECRET_LENGTH_MAX} are needed; make one by "openssl rand -hex 32"`,
     );
   }
-  return { key: new Uint8Array(hkdfSync("sha256", trimmed, "", "shoal formation 1", 32)) };
+  return { key: new Uint8Array(hkdfSync("sha256", trimmed, "", KDF_LABELS.bootstrap, 32)) };
 }
 
 /** The list as all hosts must have it. */
@@ -56,33 +57,35 @@ export function peersDigestOf(peers: readonly string[]): string {
   return createHash("sha256").update(peers.join("\n")).digest("hex");
 }
 
-export const sealAsk = (key: FormKey, ask: FormAsk) => seal(key, "ask", ask);
-export const sealAnswer = (key: FormKey, answer: FormAnswer) => seal(key, "answer", answer);
+export const sealAsk = (key: FormKey, ask: FormAsk) =>
+  seal(key, SEAL_CONTEXTS.bootstrapRequest, ask);
+export const sealAnswer = (key: FormKey, answer: FormAnswer) =>
+  seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
 /** @throws {ClusterError} unauthenticated when it was not sealed by this secret. */
 export function openAsk(key: FormKey, sealed: Uint8Array): FormAsk {
-  return shaped(askSchema, open(key, "ask", sealed));
+  return shaped(askSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
 /** @throws {ClusterError} unauthenticated also for the answer to another question. */
 export function openAnswer(key: FormKey, sealed: Uint8Array, ask: FormAsk): FormAnswer {
-  const answer = shaped(answerSchema, open(key, "answer", sealed));
+  const answer = shaped(answerSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
   if (answer.number !== ask.number) throw notOurs();
   return answer;
 }
 
-function seal({ key }: FormKey, kind: "ask" | "answer", message: FormAsk | FormAnswer): Uint8Array {
+function seal({ key }: FormKey, context: string, message: FormAsk | FormAnswer): Uint8Array {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv("aes-256-gcm", key, nonce);
-  cipher.setAAD(Buffer.from(kind));
+  cipher.setAAD(Buffer.from(context));
   const sealed = [cipher.update(encode(message)), cipher.final()];
   return Buffer.concat([nonce, ...sealed, cipher.getAuthTag()]);
 }
 
-function open({ key }: FormKey, kind: "ask" | "answer", sealed: Uint8Array): unknown {
+function open({ key }: FormKey, context: string, sealed: Uint8Array): unknown {
   if (sealed.length < NONCE_BYTES + TAG_BYTES || sealed.length > FORM_BYTES_MAX) throw notOurs();
   const nonce = sealed.subarray(0, NONCE_BYTES);
   const body = sealed.subarray(NONCE_BYTES, sealed.length - TAG_BYTES);
   const decipher = createDecipheriv("aes-256-gcm", key, nonce);
-  decipher.setAAD(Buffer.from(kind));
+  decipher.setAAD(Buffer.from(context));
   decipher.setAuthTag(sealed.subarray(sealed.length - TAG_BYTES));
   try {
     return decode(Buffer.concat([decipher.update(body), decipher.final()]));

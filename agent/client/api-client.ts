@@ -4,6 +4,7 @@ import https from "node:https";
 import net from "node:net";
 import tls from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
 import { DEFAULT_SOCKET } from "../host/default-paths.ts";
 import { type Target, targetName } from "./endpoint.ts";
@@ -91,7 +92,7 @@ export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOU
     if (response.ok) return response;
     const { status } = response;
     let message = messageOf(await textOf(response)) || `status ${status}`;
-    if (message === "page not found" && path.startsWith("/shoal/")) {
+    if (message === PEER_ERROR_TEXTS.unknownRoute && path.startsWith("/shoal/")) {
       message += `: ${name} is a plain Docker Engine or an older shoal. Select a shoal endpoint; this host's is --socket ${DEFAULT_SOCKET} while its agent runs`;
     }
     throw new ClusterError("docker", message, { details: { status } });

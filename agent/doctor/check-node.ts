@@ -58,7 +58,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "mesh",
         "data path",
         `${mesh.backend}: ${mesh.lastError}`,
-        mesh.lastError.startsWith("Left out: ")
+        mesh.hasConflicts
           ? "mend what is named, or remove one of two that contradict each other; the rest works"
           : "do what the message says; the agent tries again every 5 s",
       ),

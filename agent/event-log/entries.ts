@@ -1,4 +1,5 @@
 /** What of the cluster's changes is worth telling later, as sentences. Pure but for what it counts. */
+import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
 import type { Service } from "../../core/objects/service.ts";
@@ -8,7 +9,7 @@ import type { Change } from "../../core/store/action.ts";
 import type { JournalEntry } from "./entry.ts";
 import { createRecent } from "../host/recent.ts";
 import { type ClusterEvent, describeService } from "../manager/cluster-events.ts";
-import { CREATED, lastingFacts, REMOVED } from "./history.ts";
+import { lastingFacts } from "./history.ts";
 import { withWords } from "../specs/render/render.ts";
 import { diffFields, type FieldChange } from "../stacks/diff.ts";
 
@@ -33,7 +34,8 @@ export function entryOfEvent(event: ClusterEvent): JournalEntry | undefined {
     ...(by === undefined ? {} : { by }),
   };
   const entry = (text: string) => ({ atMs, type, id, name, text, ...factsOf(event), ...whose });
-  if (action !== "update") return entry(action === "create" ? CREATED : REMOVED);
+  if (action !== "update")
+    return entry(action === "create" ? EVENT_TEXTS.created : EVENT_TEXTS.removed);
   const news = Object.entries(attributes).flatMap(([key, value]) => {
     const what = /^(.*)\.new$/.exec(key)?.[1];
     if (what === undefined || what === "reachability") return [];

@@ -9,6 +9,7 @@ import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { appendFile, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../core/frozen.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
 import type { Change } from "../../core/store/action.ts";
@@ -26,7 +27,6 @@ const COUNT_MS = 70_000;
 const COUNTING_MAX = 1_000;
 /** How many lines are opened at a time; then others have their turn. */
 const LINES_AT_ONCE = 500;
-const CONTEXT = "journal";
 
 export type Journal = {
   /** Of these changes what is worth telling is written. */
@@ -81,7 +81,7 @@ export function keepJournal(options: {
 
   const write = (entry: JournalEntry | undefined) => {
     if (!entry || waiting.length >= fileBytesMax) return;
-    waiting += `${sealer.sealText(CONTEXT, JSON.stringify(entry))}\n`;
+    waiting += `${sealer.sealText(SEAL_CONTEXTS.eventLog, JSON.stringify(entry))}\n`;
     timer ??= setTimeout(() => void flushInTurn(), WRITE_DELAY_MS);
   };
   const counting = new Map<string, { entry: JournalEntry; timer: Timer }>();
@@ -142,7 +142,7 @@ export function keepJournal(options: {
   /** Undefined for a line that was cut off, or is of an earlier key. */
   function openLine(line: string): string | undefined {
     try {
-      return line === "" ? undefined : sealer.openText(CONTEXT, line);
+      return line === "" ? undefined : sealer.openText(SEAL_CONTEXTS.eventLog, line);
     } catch (error) {
       if (error instanceof ClusterError) return undefined;
       throw error;

@@ -5,6 +5,7 @@
  * What no entry tells is absent, never guessed: how many tasks ran, and what was set by a version that did not write it
  * down.
  */
+import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { Facts, JournalEntry } from "./entry.ts";
 
@@ -30,9 +31,6 @@ export type PastCluster = {
 
 type Kind = "service" | "node";
 
-/** Texts of the entries that say so (entries.ts). */
-export const CREATED = "created";
-export const REMOVED = "removed";
 const FAILURE_MS = 3_600_000;
 
 const LASTING = ["image", "replicas", "state", "availability", "role"];
@@ -91,11 +89,12 @@ function wasThere(
   after: readonly JournalEntry[],
   isHere: boolean,
 ): boolean {
-  const isTurn = ({ text }: JournalEntry) => text === CREATED || text === REMOVED;
+  const isTurn = ({ text }: JournalEntry) =>
+    text === EVENT_TEXTS.created || text === EVENT_TEXTS.removed;
   const next = after.find(isTurn);
-  if (next) return next.text === REMOVED;
+  if (next) return next.text === EVENT_TEXTS.removed;
   const last = before.findLast(isTurn);
-  return last ? last.text === CREATED : isHere;
+  return last ? last.text === EVENT_TEXTS.created : isHere;
 }
 
 /** The next change says what it found. Of one that does not, the change before says what it made. */

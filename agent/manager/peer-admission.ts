@@ -6,7 +6,8 @@
  * far as is known here, is judged behind a barrier by the handlers (memberCaller in manager-handlers.ts), and what
  * consensus hears by consensus itself (core/raft/raft.ts).
  */
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, reasonDetails } from "../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
 import type { PeerIdentity } from "../../net/rpc/peer.ts";
@@ -29,8 +30,8 @@ export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): vo
   if (call.role !== "manager" && !isMute) return;
   throw new ClusterError(
     "failed-precondition",
-    `Install the cluster's version of shoal on this host: the one it has is older than the cluster (feature level ${call.level}, needed is ${facts.level}), so its manager is not part of this cluster any more. Its containers go on`,
-    { details: { neededLevel: facts.level } },
+    `Install the cluster's version of shoal on this host: the one it has is older than the cluster (feature level ${call.level}, needed is ${facts.level}), so its manager ${PEER_ERROR_TEXTS.nodeRemoved}. Its containers go on`,
+    { details: { ...reasonDetails("node-rejected"), neededLevel: facts.level } },
   );
 }
 
@@ -38,6 +39,7 @@ export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): vo
 export function strangerError(nodeId: NodeId): ClusterError {
   return new ClusterError(
     "forbidden",
-    `Node ${nodeId} is not part of this cluster any more: it was removed; leave with "docker swarm leave --force" and join again`,
+    `Node ${nodeId} ${PEER_ERROR_TEXTS.nodeRemoved}: it was removed; leave with "docker swarm leave --force" and join again`,
+    { details: reasonDetails("node-rejected") },
   );
 }

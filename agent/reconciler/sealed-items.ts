@@ -15,6 +15,7 @@ import {
 } from "node:fs";
 import { dirname } from "node:path";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
+import { FORMAT_MARKERS } from "../../core/frozen.ts";
 import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../net/pki/seal.ts";
 
 export type ItemSealer = {
@@ -23,7 +24,7 @@ export type ItemSealer = {
   decode(itemKey: string, stored: string): AssignmentItem;
 };
 
-const SEALED_PREFIX = "sealed:";
+const SEALED_PREFIX = FORMAT_MARKERS.sealedValue;
 
 /** @param keyPath read, or made when it is missing. */
 export function openItemSealer(keyPath: string): ItemSealer {

@@ -7,15 +7,13 @@
  * Text in clear (an older shoal's, the simulator's) stays as it is; the leader seals it at the next occasion.
  */
 import { signingCa } from "../../core/ca/root-rotation.ts";
+import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
 import type { CaRotation, Cluster } from "../../core/objects/cluster.ts";
 import type { Proposal } from "../../core/store/action.ts";
 import { parseUnlockKey } from "./unlock-key.ts";
 import type { Vault } from "./vault.ts";
 
-const PREFIX = "sealed:";
-const CA_KEY = "the CA's key";
-const UNLOCK_KEY = "the unlock key";
-const TOKEN = { worker: "the workers' join token", manager: "the managers' join token" } as const;
+const PREFIX = FORMAT_MARKERS.sealedValue;
 
 type Opener = Pick<Vault, "open">;
 type Sealer = Pick<Vault, "seal">;
@@ -35,13 +33,13 @@ function open(vault: Opener | undefined, context: string, stored: string): strin
 /** What is sealed already stays, and so does no key. @throws {ClusterError} as Vault.seal. */
 export function sealRoot<T extends Root>(vault: Sealer, root: T): T {
   if (root.keyPem === "") return root;
-  return { ...root, keyPem: seal(vault, CA_KEY, root.keyPem) };
+  return { ...root, keyPem: seal(vault, SEAL_CONTEXTS.caKey, root.keyPem) };
 }
 
 export function sealTokens(vault: Sealer, tokens: Tokens): Tokens {
   return {
-    worker: seal(vault, TOKEN.worker, tokens.worker),
-    manager: seal(vault, TOKEN.manager, tokens.manager),
+    worker: seal(vault, SEAL_CONTEXTS.workerToken, tokens.worker),
+    manager: seal(vault, SEAL_CONTEXTS.managerToken, tokens.manager),
   };
 }
 
@@ -50,13 +48,13 @@ export function sealRotation(vault: Sealer, rotation: CaRotation): CaRotation {
 }
 
 export function sealUnlockKey(vault: Sealer, key: string): string {
-  return seal(vault, UNLOCK_KEY, key);
+  return seal(vault, SEAL_CONTEXTS.unlockKey, key);
 }
 
 /** The root that signs, with its key in clear. @throws {ClusterError} as Vault.open. */
 export function openSigningCa(vault: Opener | undefined, cluster: Cluster): Root {
   const { certificatePem, keyPem } = signingCa(cluster);
-  return { certificatePem, keyPem: open(vault, CA_KEY, keyPem) };
+  return { certificatePem, keyPem: open(vault, SEAL_CONTEXTS.caKey, keyPem) };
 }
 
 /** @throws {ClusterError} as Vault.open. */
@@ -65,8 +63,8 @@ export function openTokens(
   { joinTokens }: Pick<Cluster, "joinTokens">,
 ): Tokens {
   return {
-    worker: open(vault, TOKEN.worker, joinTokens.worker),
-    manager: open(vault, TOKEN.manager, joinTokens.manager),
+    worker: open(vault, SEAL_CONTEXTS.workerToken, joinTokens.worker),
+    manager: open(vault, SEAL_CONTEXTS.managerToken, joinTokens.manager),
   };
 }
 
@@ -74,7 +72,7 @@ export function openTokens(
 export function openUnlockKey(vault: Opener, cluster: Cluster): string | undefined {
   const { spec, unlockKey } = cluster;
   if (!spec.EncryptionConfig.AutoLockManagers || unlockKey === undefined) return undefined;
-  return open(vault, UNLOCK_KEY, unlockKey);
+  return open(vault, SEAL_CONTEXTS.unlockKey, unlockKey);
 }
 
 /** Its bytes. @throws {ClusterError} as Vault.open. */
@@ -109,7 +107,7 @@ export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
   if (secretsOf(parts).every(isAsIs)) return undefined;
   const openRoot = <T extends Root>(root: T): T => ({
     ...root,
-    keyPem: open(vault, CA_KEY, root.keyPem),
+    keyPem: open(vault, SEAL_CONTEXTS.caKey, root.keyPem),
   });
   const { caRotation, unlockKey } = parts;
   return sealedParts(vault, {
@@ -118,7 +116,9 @@ export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
     ...(caRotation
       ? { caRotation: { ...openRoot(caRotation), joinTokens: openTokens(vault, caRotation) } }
       : {}),
-    ...(unlockKey === undefined ? {} : { unlockKey: open(vault, UNLOCK_KEY, unlockKey) }),
+    ...(unlockKey === undefined
+      ? {}
+      : { unlockKey: open(vault, SEAL_CONTEXTS.unlockKey, unlockKey) }),
   });
 }
 

@@ -24,6 +24,7 @@ import { join } from "node:path";
 import { z } from "zod";
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
+import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -37,8 +38,6 @@ import { DATA_KEYS_FILE, type Vault } from "./vault.ts";
 
 const FILE = "pki/lock.json";
 const FORMAT_VERSION = 1;
-const LOCK_CONTEXT = "lock keys";
-const SEALED_MARK = "shoal-sealed 1 ";
 /** How many keys the lock may have: the old and the new one, while the files change from one to the other. */
 const KEYS_MAX = 2;
 const RETRY_MS = 500;
@@ -100,7 +99,7 @@ export function openLock(dataDir: string): NodeLock {
   const write = (keys: Uint8Array[], unlockKey: Uint8Array | undefined): Open => {
     const list = JSON.stringify(keys.map((key) => Buffer.from(key).toString("base64")));
     const content = unlockKey
-      ? { sealed: sealBytes(unlockKey, LOCK_CONTEXT, Buffer.from(list)) }
+      ? { sealed: sealBytes(unlockKey, SEAL_CONTEXTS.lockKeys, Buffer.from(list)) }
       : { keys: JSON.parse(list) as string[] };
     mkdirSync(dir, { recursive: true, mode: 0o700 });
     writeAtomically(path, JSON.stringify({ formatVersion: FORMAT_VERSION, ...content }), 0o600);
@@ -139,7 +138,7 @@ export function openLock(dataDir: string): NodeLock {
         if (!key) {
           throw new ClusterError(
             "internal",
-            `Cannot open ${context}: the key that has sealed it is not in ${path}; restore that file, or let the node leave by force and join again`,
+            `Failed to decrypt a private file (context "${context}"): its key is not in ${path}; restore that file, or run "docker swarm leave --force" and join again`,
           );
         }
         return Buffer.from(openSealed(key, context, stored.slice(markOf(key).length))).toString();
@@ -200,11 +199,11 @@ export function openLock(dataDir: string): NodeLock {
 /** Names the key without telling it. */
 function markOf(key: Uint8Array): string {
   const id = createHash("sha256").update(key).digest("hex").slice(0, 16);
-  return `${SEALED_MARK}${id}\n`;
+  return `${FORMAT_MARKERS.sealedFile}${id}\n`;
 }
 
 function isSealed(stored: string | undefined): boolean {
-  return stored?.startsWith(SEALED_MARK) === true;
+  return stored?.startsWith(FORMAT_MARKERS.sealedFile) === true;
 }
 
 function areEqual(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
@@ -215,7 +214,7 @@ function areEqual(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean
 function openKeys(unlockKey: Uint8Array, sealed: string): Uint8Array[] | undefined {
   if (unlockKey.length !== SEAL_KEY_BYTES) return undefined;
   try {
-    const text = new TextDecoder().decode(openSealed(unlockKey, LOCK_CONTEXT, sealed));
+    const text = new TextDecoder().decode(openSealed(unlockKey, SEAL_CONTEXTS.lockKeys, sealed));
     return keysSchema.parse(JSON.parse(text)).map((key) => Buffer.from(key, "base64"));
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;

@@ -10,13 +10,13 @@ import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../core/frozen.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
 import { SEAL_KEY_BYTES } from "../../net/pki/seal.ts";
 import type { FileSealer } from "../../net/pki/store.ts";
 
 /** The file with the key, under the data directory. */
 export const STORAGE_KEY_FILE = "pki/storage-key";
-const FILE_CONTEXT = "the key of raft.db and state.db";
 
 /** The key; one is made where there is none. @throws {ClusterError} internal when the file cannot be read. */
 export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
@@ -27,7 +27,7 @@ export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
     save(path, made, files);
     return made;
   }
-  const key = Buffer.from(files.open(FILE_CONTEXT, stored), "base64");
+  const key = Buffer.from(files.open(SEAL_CONTEXTS.storageKeyFile, stored), "base64");
   if (key.length === SEAL_KEY_BYTES) return key;
   throw new ClusterError(
     "internal",
@@ -40,7 +40,7 @@ export function resealStorageKey(dataDir: string, files: FileSealer): void {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);
   if (stored === undefined) return;
-  save(path, Buffer.from(files.open(FILE_CONTEXT, stored), "base64"), files);
+  save(path, Buffer.from(files.open(SEAL_CONTEXTS.storageKeyFile, stored), "base64"), files);
 }
 
 /** What it has sealed is gone. */
@@ -51,6 +51,10 @@ export function forgetStorageKey(dataDir: string): void {
 function save(path: string, key: Uint8Array, files: FileSealer): void {
   const dir = dirname(path);
   mkdirSync(dir, { recursive: true, mode: 0o700 });
-  writeAtomically(path, files.seal(FILE_CONTEXT, Buffer.from(key).toString("base64")), 0o600);
+  writeAtomically(
+    path,
+    files.seal(SEAL_CONTEXTS.storageKeyFile, Buffer.from(key).toString("base64")),
+    0o600,
+  );
   syncDirectory(dir);
 }

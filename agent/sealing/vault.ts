@@ -20,6 +20,7 @@ import { dirname, join } from "node:path";
 import { z } from "zod";
 import type { AssignmentItem, AssignmentsMessage } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
+import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { MeshKey } from "../../core/objects/cluster.ts";
@@ -31,9 +32,7 @@ import { CLEAR_FILES, type FileSealer } from "../../net/pki/store.ts";
 
 /** The file with the data keys, under the data directory. */
 export const DATA_KEYS_FILE = "pki/data-keys.json";
-const FILE_CONTEXT = "the keys of secrets";
-const AUTH_PREFIX = "sealed:";
-const AUTH_CONTEXT = "registry credentials";
+const AUTH_PREFIX = FORMAT_MARKERS.sealedValue;
 /** How many data keys there may be, one each rotation: more is somebody's mistake. */
 const KEYS_MAX = 1_000;
 
@@ -174,7 +173,7 @@ export function openByKeys(keys: readonly DataKey[], context: string, sealed: st
   if (!with_) {
     throw new ClusterError(
       "unavailable",
-      `Cannot open what is sealed for ${context}: this manager does not have key ${id} yet; it asks the others for it`,
+      `Failed to decrypt data (context "${context}"): this manager does not have data key ${id} yet and is requesting it from the other managers`,
       { retry: "later" },
     );
   }
@@ -188,7 +187,9 @@ function byAge(a: DataKey, b: DataKey): number {
 function load(path: string, files: FileSealer): DataKey[] {
   const text = readText(path);
   if (text === undefined) return [];
-  const parsed = z.preprocess(parseJson, dataKeysSchema).safeParse(files.open(FILE_CONTEXT, text));
+  const parsed = z
+    .preprocess(parseJson, dataKeysSchema)
+    .safeParse(files.open(SEAL_CONTEXTS.dataKeysFile, text));
   if (parsed.success) return parsed.data;
   throw new ClusterError(
     "internal",
@@ -199,7 +200,7 @@ function load(path: string, files: FileSealer): DataKey[] {
 function save(path: string, keys: readonly DataKey[], files: FileSealer): void {
   const dir = dirname(path);
   mkdirSync(dir, { recursive: true, mode: 0o700 });
-  writeAtomically(path, files.seal(FILE_CONTEXT, JSON.stringify(keys)), 0o600);
+  writeAtomically(path, files.seal(SEAL_CONTEXTS.dataKeysFile, JSON.stringify(keys)), 0o600);
   syncDirectory(dir);
 }
 
@@ -207,27 +208,26 @@ function save(path: string, keys: readonly DataKey[], files: FileSealer): void {
 export function sealSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
   const { Data, ...rest } = spec;
   if (Data === undefined) return spec;
-  return { ...rest, Sealed: vault.seal(contextOf(id), Uint8Array.fromBase64(Data)) };
+  return { ...rest, Sealed: vault.seal(SEAL_CONTEXTS.secret(id), Uint8Array.fromBase64(Data)) };
 }
 
 /** The spec with its data in clear. @throws {ClusterError} as Vault.open. */
 export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
   const { Sealed, ...rest } = spec;
   if (Sealed === undefined) return spec;
-  return { ...rest, Data: Buffer.from(vault.open(contextOf(id), Sealed)).toString("base64") };
-}
-
-function contextOf(secretId: string): string {
-  return `secret ${secretId}`;
+  return {
+    ...rest,
+    Data: Buffer.from(vault.open(SEAL_CONTEXTS.secret(id), Sealed)).toString("base64"),
+  };
 }
 
 /** A key of encrypted networks as it is in the cluster object. @throws {ClusterError} as Vault.seal. */
 export function sealMeshKey(vault: Vault, id: string, secret: Uint8Array): string {
-  return vault.seal(meshKeyContext(id), secret);
+  return vault.seal(SEAL_CONTEXTS.meshKey(id), secret);
 }
 
 function openMeshKey(vault: Vault, id: string, sealed: string): Uint8Array {
-  return vault.open(meshKeyContext(id), sealed);
+  return vault.open(SEAL_CONTEXTS.meshKey(id), sealed);
 }
 
 /** The keys sealed by the key that seals now; undefined when they are. @throws {ClusterError} as Vault.open. */
@@ -239,13 +239,9 @@ export function resealMeshKeys(vault: Vault, keys: readonly MeshKey[]): MeshKey[
   }));
 }
 
-function meshKeyContext(id: string): string {
-  return `key ${id} of encrypted networks`;
-}
-
 /** X-Registry-Auth as it is stored in a spec. */
 export function sealRegistryAuth(vault: Vault, auth: string): string {
-  return `${AUTH_PREFIX}${vault.seal(AUTH_CONTEXT, Buffer.from(auth))}`;
+  return `${AUTH_PREFIX}${vault.seal(SEAL_CONTEXTS.registryAuth, Buffer.from(auth))}`;
 }
 
 /** The header sealed by the key that seals now; undefined when it is. @throws {ClusterError} as Vault.open, seal. */
@@ -258,7 +254,9 @@ export function resealRegistryAuth(vault: Vault, stored: string): string | undef
 /** The header again. @throws {ClusterError} as Vault.open. */
 export function openRegistryAuth(vault: Vault, stored: string): string {
   if (!stored.startsWith(AUTH_PREFIX)) return stored;
-  return Buffer.from(vault.open(AUTH_CONTEXT, stored.slice(AUTH_PREFIX.length))).toString();
+  return Buffer.from(
+    vault.open(SEAL_CONTEXTS.registryAuth, stored.slice(AUTH_PREFIX.length)),
+  ).toString();
 }
 
 /**

@@ -8,6 +8,7 @@
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
 import { dialLine, readToken } from "../../net/stream/dial.ts";
@@ -118,7 +119,7 @@ export async function relayLine(
     if (!(error instanceof ClusterError) || error.code !== "not-implemented") throw error;
     throw new ClusterError(
       "failed-precondition",
-      "the shoal there is older than this call: install this manager's version on it",
+      `${PEER_ERROR_TEXTS.nodeTooOld} than this manager and does not support the request: upgrade that node`,
     );
   }
 }

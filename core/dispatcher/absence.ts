@@ -13,6 +13,7 @@
  * A large part of the nodes does not die at once; a leader whose line, switch or machine has trouble sees just that.
  * To make all their tasks anew on the few that are left would only overload these.
  */
+import { STATUS_TEXTS } from "../frozen.ts";
 import { DOWN_AFTER_LABEL, downAfterMs, restartHoldMs } from "../objects/node-absence.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -23,9 +24,8 @@ const WAVE_NODES_MIN = 2;
 
 /** What the status of a silent node says. Source: SwarmKit manager/dispatcher. */
 export const SILENT_MESSAGE = "heartbeat failure";
-export const RESTARTS_MESSAGE = "its agent restarts";
-export const WAVE_MESSAGE =
-  "silent since the same moment as a large part of the nodes: the fault may be near the leader, so its tasks are not made elsewhere yet";
+export const RESTARTS_MESSAGE = STATUS_TEXTS.agentRestarting;
+export const WAVE_MESSAGE = STATUS_TEXTS.massDisconnect;
 const HELD_MESSAGE = `silent; its tasks wait for it (label ${DOWN_AFTER_LABEL})`;
 
 /** The last word of an agent that is stopped on purpose. */

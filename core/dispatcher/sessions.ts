@@ -17,6 +17,7 @@
  *
  * Source of the texts: SwarmKit manager/dispatcher. Stock: 3 × 5 s, and 6 × after a change of leader.
  */
+import { PEER_ERROR_TEXTS, STATUS_TEXTS } from "../frozen.ts";
 import { describeOutage, engineOutageOf } from "../objects/engine-outage.ts";
 import { describeAhead } from "../objects/node-clock.ts";
 import { isSuccessor } from "../ca/last-certificate.ts";
@@ -146,10 +147,8 @@ export function refuseAddress(
   });
   if (!holder) return undefined;
   const name = (sessionOf(holder)?.description ?? holder.description)?.Hostname;
-  return `${NODE_REFUSED}: ${description.Hostname} says that its data path address is ${address}, which node ${name} (${holder.id}) has; join with --data-path-addr and another address, or wait until ${name} is down if it was this machine before`;
+  return `${PEER_ERROR_TEXTS.nodeRefusedPrefix}: ${description.Hostname} says that its data path address is ${address}, which node ${name} (${holder.id}) has; join with --data-path-addr and another address, or wait until ${name} is down if it was this machine before`;
 }
-/** How the message begins to a node that cannot take part as it is. */
-export const NODE_REFUSED = "Cannot take this node into the cluster";
 
 /** Opens a session, which is a sign of life; gives the node's older session that it ends. */
 export function openSession(
@@ -381,7 +380,7 @@ function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFie
   const message = [
     engineOutage && describeOutage(engineOutage),
     firewall,
-    clock && `its clock is ${clock}: set it`,
+    clock && `${STATUS_TEXTS.clockSkewPrefix} is ${clock}: set it`,
   ]
     .filter(Boolean)
     .join("; ");

@@ -38,7 +38,7 @@ import {
   type SessionInfo,
   takeFarewell,
 } from "../dispatcher/sessions.ts";
-import { ClusterError, type ErrorBody } from "../errors.ts";
+import { ClusterError, type ErrorBody, reasonDetails } from "../errors.ts";
 import { newId } from "../ids.ts";
 import { planAll } from "./merge-plans.ts";
 import { startReports } from "./status-reports.ts";
@@ -218,7 +218,10 @@ export function startLeader(ports: LeaderPorts): Leader {
       }
       const refusal = refuseAddress(sessions, view, info);
       if (refusal !== undefined) {
-        throw new ClusterError("failed-precondition", refusal, { retry: "later" });
+        throw new ClusterError("failed-precondition", refusal, {
+          retry: "later",
+          details: reasonDetails("node-rejected"),
+        });
       }
       const replaced = openSession(sessions, info, monotonicMs());
       if (replaced) endSessions([replaced]);

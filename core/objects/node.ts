@@ -1,3 +1,4 @@
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { UnixMs } from "../ids.ts";
 import type { EngineOutage } from "./engine-outage.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
@@ -127,7 +128,7 @@ export function mayServe(node: NodeObject | undefined): boolean {
 }
 
 /** Source: SwarmKit, the status of a node after `docker swarm leave`. */
-export const NODE_LEFT_MESSAGE = "node left the swarm";
+export const NODE_LEFT_MESSAGE = STATUS_TEXTS.nodeLeft;
 
 /** Whether the node has left: it has no certificate and no containers any more, only its entry in the list is left. */
 export function hasLeft({ status }: Pick<NodeObject, "status">): boolean {

@@ -11,6 +11,7 @@
  * manager/orchestrator/constraintenforcer. Different: the state is not set to `rejected`, since the
  * container still runs and so its address must not be free; the reason stands in `status.err`.
  */
+import { STATUS_TEXTS } from "../frozen.ts";
 import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
@@ -22,7 +23,7 @@ import { compareTasks, isWanted } from "../placement/slot.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
 /** How each reason begins, which stays with the task when it has stopped. */
-const UNFIT = "assigned node";
+const UNFIT = STATUS_TEXTS.unfitNodePrefix;
 
 /** True for a task that was stopped here, and did not end by itself. */
 export function isPutOut(task: Task): boolean {

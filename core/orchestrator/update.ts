@@ -21,6 +21,7 @@
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
+import { STATUS_TEXTS } from "../frozen.ts";
 import type { UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -156,7 +157,7 @@ function isLeftBegun({ clean, dirty, attemptedAtMs }: Progress): boolean {
 }
 
 /** The message of an update that waits for nothing but its own tasks, or how it begins. */
-export const UPDATE_IN_PROGRESS = "update in progress";
+export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 
 /**
  * Holds an update while the service waits for others; what has not been placed may be replaced at once. One

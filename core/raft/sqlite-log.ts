@@ -41,6 +41,7 @@ import {
 import { join } from "node:path";
 import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
+import { SEAL_CONTEXTS } from "../frozen.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
 import { migrate, type MigrationStep, readUserVersion } from "../sqlite-migrate.ts";
 import { isOutOfRoom, type Room, writeWithRoom } from "../sqlite-disk-full.ts";
@@ -380,7 +381,7 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
         if (!found) return undefined;
         if (crc32(found.data) !== found.checksum) throw rottenPiece(path, index, piece);
         if (found.is_sealed === 0) return found.data;
-        return sealerOf(sealer).open(pieceContext(index, piece), found.data);
+        return sealerOf(sealer).open(SEAL_CONTEXTS.snapshotChunk(index, piece), found.data);
       }),
     close: () => {
       // Statements left open would keep the file locked.
@@ -466,16 +467,8 @@ function insertPiece(
   sealer: RowSealer | undefined,
   { index, piece, data }: { index: RaftIndex; piece: number; data: Uint8Array },
 ): void {
-  const stored = sealer?.seal(pieceContext(index, piece), data) ?? data;
+  const stored = sealer?.seal(SEAL_CONTEXTS.snapshotChunk(index, piece), data) ?? data;
   statements.insertPiece.run(index, piece, stored, crc32(stored), sealer ? 1 : 0);
-}
-
-function pieceContext(index: RaftIndex, piece: number): string {
-  return `piece ${piece} of snapshot ${index}`;
-}
-
-function entryContext(index: RaftIndex, term: number): string {
-  return `entry ${index} of term ${term}`;
 }
 
 /** The state row has named its key, or nothing would be sealed. */
@@ -497,7 +490,9 @@ function writeEntries(
     const { index, term } = entry;
     const isSealed = sealer !== undefined && entry.type === "normal" && entry.data.length > 0;
     const type = (entry.type === "normal" ? 0 : 1) + (isSealed ? SEALED : 0);
-    const data = isSealed ? sealer.seal(entryContext(index, term), entry.data) : entry.data;
+    const data = isSealed
+      ? sealer.seal(SEAL_CONTEXTS.raftEntry(index, term), entry.data)
+      : entry.data;
     statements.insertEntry.run(index, term, type, data, entryChecksum(index, term, type, data));
   }
 }
@@ -675,7 +670,7 @@ function readEntries(
       index,
       term,
       type: (type & ~SEALED) === 0 ? "normal" : "configuration",
-      data: isSealed ? sealerOf(sealer).open(entryContext(index, term), data) : data,
+      data: isSealed ? sealerOf(sealer).open(SEAL_CONTEXTS.raftEntry(index, term), data) : data,
     });
   }
   const last = baseIndex + entries.length;

@@ -1,4 +1,5 @@
 /** How rows lie in state.db: bodies and names in clear, or sealed (../sqlite-seal.ts). */
+import { SEAL_CONTEXTS } from "../frozen.ts";
 import { isSealedText, type RowSealer } from "../sqlite-seal.ts";
 import type { TableName } from "./action.ts";
 
@@ -29,7 +30,8 @@ const OPENED_LENGTH_MAX = 16 * 1024 * 1024;
  * was opened is kept beside the sealed text that it came from.
  */
 export function sealedRows(sealer: RowSealer, isReader = false): RowForm {
-  const contextOf = (table: TableName, { id, version }: StoredRow) => `${table} ${id} ${version}`;
+  const contextOf = (table: TableName, { id, version }: StoredRow) =>
+    SEAL_CONTEXTS.stateRow(table, id, version);
   const opened = new Map<string, { stored: string; body: string }>();
   let openedLength = 0;
   const keep = (key: string, stored: string, body: string) => {

@@ -14,10 +14,11 @@ import {
   watch,
   writeSync,
 } from "node:fs";
+import { FORMAT_MARKERS } from "../../core/frozen.ts";
 
 export const ENGINE_RESOLVER = "127.0.0.11";
 const ENGINE_LINE = /^nameserver 127\.0\.0\.11$/m;
-const MARKER = `# Set by shoal in place of ${ENGINE_RESOLVER}, to resolve names of overlay networks.`;
+const MARKER = FORMAT_MARKERS.resolvConf;
 const REDIRECTED_LINES = new RegExp(`^${RegExp.escape(MARKER)}\\nnameserver \\S+$`, "m");
 /** The container can write to the file. A larger one is not the engine's. */
 const FILE_BYTES_MAX = 16_384;

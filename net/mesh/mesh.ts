@@ -74,6 +74,8 @@ export type MeshStatus = {
   backend: string;
   repairs: Record<string, number>;
   lastError?: string;
+  /** `lastError` lists conflicting entries that were skipped; everything else was applied. */
+  hasConflicts?: true;
   /** What is done in another way than it could be, since this kernel lacks something. */
   notes?: string[];
 };

@@ -9,23 +9,28 @@ export type Report = {
   /** A round went through. It may still have left something out. */
   wentThrough(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: Counts): void;
-  status(): Pick<MeshStatus, "repairs" | "lastError">;
+  status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts">;
 };
 
 /** Nothing has happened yet. */
 export function createReport(notify: (output: MeshOutput) => void): Report {
   let lastError: string | undefined;
+  let hasConflicts = false;
   const repairs: Record<string, number> = {};
   const fail = (error: unknown) => {
     const message = reasonOf(error);
     if (message !== lastError) notify({ type: "apply-failed", message });
     lastError = message;
+    hasConflicts = false;
   };
   return {
     fail,
     wentThrough: (problem, conflicts) => {
       if (problem !== undefined) fail(new Error(problem));
-      else lastError = conflicts.length > 0 ? `Left out: ${conflicts.join("; ")}` : undefined;
+      else {
+        hasConflicts = conflicts.length > 0;
+        lastError = hasConflicts ? `Left out: ${conflicts.join("; ")}` : undefined;
+      }
     },
     repaired: (counts) => {
       const what: string[] = [];
@@ -39,6 +44,7 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
     status: () => ({
       repairs: { ...repairs },
       ...(lastError === undefined ? {} : { lastError }),
+      ...(hasConflicts ? { hasConflicts } : {}),
     }),
   };
 }

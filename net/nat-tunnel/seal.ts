@@ -16,6 +16,7 @@ import {
   hkdfSync,
   type KeyObject,
 } from "node:crypto";
+import { KDF_LABELS } from "../../core/frozen.ts";
 
 const HEAD_BYTES = 6;
 const TAG_BYTES = 16;
@@ -51,7 +52,7 @@ export function agree(
       type: "spki",
     });
     const secret = diffieHellman({ privateKey, publicKey });
-    const keys = Buffer.from(hkdfSync("sha256", secret, salt, "shoal passage", 2 * KEY_BYTES));
+    const keys = Buffer.from(hkdfSync("sha256", secret, salt, KDF_LABELS.natTunnel, 2 * KEY_BYTES));
     return { ofDialer: keys.subarray(0, KEY_BYTES), ofListener: keys.subarray(KEY_BYTES) };
   } catch {
     return undefined;

@@ -22,6 +22,7 @@
 import { randomBytes } from "node:crypto";
 import { z } from "zod";
 import { backOffMs, scatterMs } from "../../core/back-off.ts";
+import { SIGNATURE_LABELS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
 import { createProofs, PROOF_LENGTH } from "../pki/proof.ts";
@@ -51,8 +52,8 @@ const HELLOS_A_SECOND = 100;
 const HELLOS_OF_ONE = 5;
 /** How long a listener that forwards may be without an answer. */
 const FORWARD_MS = 5_000;
-const HELLO = "passage hello";
-const WELCOME = "passage welcome";
+const HELLO = SIGNATURE_LABELS.natTunnelHello;
+const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
 const MESSAGE_BYTES_MAX = 8_192;
 /** In a question, so that the answer is not longer. */
 const NO_PROOF = "0".repeat(PROOF_LENGTH);

@@ -42,7 +42,7 @@ export function openSealed(key: Uint8Array, context: string, sealed: string): Ui
     // The library's text says nothing of the content; ours neither.
     throw new ClusterError(
       "internal",
-      `Cannot open what is sealed for ${context}: it is damaged, or was sealed for something else`,
+      `Failed to decrypt data (context "${context}"): it is corrupt, or was encrypted with another key or context`,
       { cause },
     );
   }

@@ -4,6 +4,7 @@
  */
 import { sign, verify, X509Certificate } from "node:crypto";
 import { z } from "zod";
+import { SIGNATURE_LABELS } from "../../core/frozen.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import { judgingTimeMs, type TlsIdentity } from "./identity.ts";
 import { decodeCertificates } from "./pem.ts";
@@ -74,5 +75,5 @@ export function readJson<T>(shape: z.ZodType<T>, json: string): T | undefined {
 
 /** Nothing else that the key signs begins so. */
 function bytesOf(purpose: string, signed: string): Buffer {
-  return Buffer.from(`shoal ${purpose}\n${signed}`);
+  return Buffer.from(SIGNATURE_LABELS.signedText(purpose, signed));
 }

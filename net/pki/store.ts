@@ -12,12 +12,12 @@ import { X509Certificate, createPrivateKey } from "node:crypto";
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../core/frozen.ts";
 import type { TlsIdentity } from "./identity.ts";
 import { readText, syncDirectory, writeAtomically } from "./atomic-file.ts";
 
 const PRIVATE_MODE = 0o600;
 const PUBLIC_MODE = 0o644;
-const KEY_CONTEXT = "the node's key";
 
 /** How the text of a private file is stored. */
 export type FileSealer = {
@@ -75,7 +75,11 @@ export function savePki(dataDir: string, identity: TlsIdentity, files = CLEAR_FI
   const paths = pkiPaths(dataDir);
   mkdirSync(paths.dir, { recursive: true, mode: 0o700 });
   writeAtomically(paths.ca, identity.caCertificatePem, PUBLIC_MODE);
-  writeAtomically(paths.keyNext, files.seal(KEY_CONTEXT, identity.keyPem), PRIVATE_MODE);
+  writeAtomically(
+    paths.keyNext,
+    files.seal(SEAL_CONTEXTS.nodeKeyFile, identity.keyPem),
+    PRIVATE_MODE,
+  );
   syncDirectory(paths.dir);
   writeAtomically(paths.certificate, identity.certificatePem, PUBLIC_MODE);
   syncDirectory(paths.dir);
@@ -105,7 +109,7 @@ function readKey(path: string, files: FileSealer): string | undefined {
   const stored = readText(path);
   if (stored === undefined) return undefined;
   try {
-    return files.open(KEY_CONTEXT, stored);
+    return files.open(SEAL_CONTEXTS.nodeKeyFile, stored);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     return undefined;

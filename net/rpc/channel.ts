@@ -9,7 +9,13 @@
  *    loses notes first, then its connection.
  * 3. Nothing a peer sends throws out of here.
  */
-import { ClusterError, fromErrorBody, toErrorBody } from "../../core/errors.ts";
+import {
+  ClusterError,
+  type ErrorReason,
+  fromErrorBody,
+  reasonDetails,
+  toErrorBody,
+} from "../../core/errors.ts";
 import { FIRST_LEVEL, OWN_LEVEL } from "../../core/store/levels.ts";
 import {
   type OversizedRequest,
@@ -66,7 +72,7 @@ export type Exchange = OwnedConnection & {
   readonly hello: PeerHello;
   /** A message of the peer's, as it came. */
   take(payload: Uint8Array): void;
-  close(reason: string): void;
+  close(reason: string, code?: ErrorReason): void;
 };
 
 const HOST_CLOCK: ConnectionClock = { toldMs: () => Date.now(), nowMs: () => Date.now() };
@@ -81,7 +87,8 @@ export function createExchange(options: ExchangeOptions): Exchange {
   /** Known from its hello on, before which it is served nothing. */
   let hello: PeerHello = known ?? { level: FIRST_LEVEL };
   let closedReason: string | undefined;
-  const closeHandlers: ((reason: string) => void)[] = [];
+  let closeError: ClusterError | undefined;
+  const closeHandlers: ((reason: string, error?: ClusterError) => void)[] = [];
   const opening = Promise.withResolvers<void>();
   // Nobody has to wait for it.
   opening.promise.catch(() => undefined);
@@ -115,7 +122,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
     onClose: (handler) => {
       const reason = closedReason;
       if (reason === undefined) closeHandlers.push(handler);
-      else queueMicrotask(() => handler(reason));
+      else queueMicrotask(() => handler(reason, closeError));
     },
     close: () => close("closed here"),
   };
@@ -131,12 +138,13 @@ export function createExchange(options: ExchangeOptions): Exchange {
   const close = (reason: string, failure = endedBy(reason)) => {
     if (closedReason !== undefined) return;
     closedReason = reason;
+    closeError = failure;
     parts = [];
     writer.end();
     options.onEnd();
     opening.reject(failure);
     requests.end(failure);
-    for (const handler of closeHandlers) handler(reason);
+    for (const handler of closeHandlers) handler(reason, failure);
   };
   const refuse = (error: ClusterError) => {
     if (closedReason !== undefined) return;
@@ -235,7 +243,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
     connection,
     opened: opening.promise,
     refuse,
-    close: (reason) => close(reason),
+    close: (reason, code) => close(reason, endedBy(reason, code)),
     get isClosed() {
       return closedReason !== undefined;
     },
@@ -251,8 +259,9 @@ export function createExchange(options: ExchangeOptions): Exchange {
 }
 
 /** What becomes of requests when the connection ends, unless the peer has said why. */
-function endedBy(reason: string): ClusterError {
-  return new ClusterError("unavailable", `The connection ended: ${reason}`);
+function endedBy(reason: string, code?: ErrorReason): ClusterError {
+  const details = code ? reasonDetails(code) : {};
+  return new ClusterError("unavailable", `The connection ended: ${reason}`, { details });
 }
 
 /** Why the two ends have no protocol in common, in words that are true at both; undefined when they have one. */

@@ -58,7 +58,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
     tickMs: options.tickMs,
     onTick: () => writer.addIfIdle(encodeMessage({ kind: "ping" })),
     onSilent: (ticks) => {
-      exchange.close(`the peer was silent for ${ticks} s`);
+      exchange.close(`the peer was silent for ${ticks} s`, "keepalive-timeout");
       socket.destroy();
     },
   });

@@ -1,3 +1,4 @@
+import type { ClusterError } from "../../core/errors.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { NodeRole, ShownCertificate } from "../../core/objects/node.ts";
 
@@ -40,7 +41,8 @@ export type RpcConnection = {
    * ends are to be told the same.
    */
   setTick(tickMs: number): void;
-  onClose(handler: (reason: string) => void): void;
+  /** `reason` is for display; `error` carries the code and the `ErrorReason`, if any. */
+  onClose(handler: (reason: string, error?: ClusterError) => void): void;
   close(): void;
   /** Absent where the peer is already spoken with through another one. */
   readonly handOver?: HandOver;

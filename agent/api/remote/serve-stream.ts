@@ -4,6 +4,7 @@
  */
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import type { RequestHead } from "../../../net/http/framing.ts";
 import { createEngine, type EngineVersion } from "../../engine/client.ts";
 import { isOlder } from "../../engine/api-version.ts";
@@ -37,7 +38,7 @@ export function createLineServer(options: {
     if (isProgramCall(target)) return { upstream: "inner", head };
     const call = containerCall(method, target);
     if (!call || !WHOLE_ID.test(call.ref)) {
-      return { status: 403, message: `"${method} ${target}" is not served to other nodes` };
+      return { status: 403, message: `"${method} ${target}" ${PEER_ERROR_TEXTS.routeNotServed}` };
     }
     // Who looked is of no interest, who worked in a container is.
     if (method !== "GET" && method !== "HEAD") {

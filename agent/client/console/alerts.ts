@@ -1,4 +1,5 @@
 /** What in the cluster needs a look, worst first, each with a sentence that says why. Pure; pages use it. */
+import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { outageRemedy } from "../../../core/objects/engine-outage.ts";
 import { majority } from "../../../core/raft/quorum.ts";
 import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
@@ -120,7 +121,7 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
   }
   // All that there is to say of one that is heard (core/dispatcher/sessions.ts).
   if (node.state === "ready" && node.message !== "") {
-    const isClock = node.message.startsWith("its clock");
+    const isClock = node.message.startsWith(STATUS_TEXTS.clockSkewPrefix);
     return [
       {
         id: `node ${node.id}`,

@@ -4,6 +4,7 @@
  */
 import type http from "node:http";
 import { ClusterError } from "../../../core/errors.ts";
+import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { parseJson } from "../../../core/parse-json.ts";
 import type { ProgramReport } from "../../upgrade/host-upgrade.ts";
 
@@ -17,24 +18,22 @@ export type NodeCall = {
   timeoutMs: number;
 };
 
-/** Whose shoal is too old for this, in the words of versions that know no such call. */
-const TOO_OLD = [
-  // Of the API, for a path that it does not have.
-  ["here", /^page not found$/],
-  // Of the RPC.
-  ["leader", /"line-open" is no method/],
-  // remote/serve-stream.ts; streams/streams.ts
-  ["node", /is not served to other nodes|the shoal there is older/],
-] as const;
+/** Tells from an error message which side is too old for the call. Released versions send no reason code. */
+function findTooOld(message: string): "here" | "leader" | "node" | undefined {
+  const { unknownRoute, streamsUnsupported, routeNotServed, nodeTooOld } = PEER_ERROR_TEXTS;
+  if (message === unknownRoute) return "here";
+  if (message.includes(streamsUnsupported)) return "leader";
+  return message.includes(routeNotServed) || message.includes(nodeTooOld) ? "node" : undefined;
+}
 
 /** What the node has refused; any other error may be one of the way to it. */
 export class NodeRefusal extends Error {
   override name = "NodeRefusal";
-  readonly tooOld: (typeof TOO_OLD)[number][0] | undefined;
+  readonly tooOld: ReturnType<typeof findTooOld>;
 
   constructor(message: string) {
     super(message);
-    this.tooOld = TOO_OLD.find(([, words]) => words.test(message))?.[0];
+    this.tooOld = findTooOld(message);
   }
 }
 

@@ -18,12 +18,13 @@
 import { createCipheriv, createDecipheriv, createHash, randomBytes, scryptSync } from "node:crypto";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
+import { FORMAT_MARKERS } from "../../../core/frozen.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { decodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { openUnlockKey } from "../../sealing/cluster-secrets.ts";
 import { type DataKey, dataKeysSchema, openByKeys } from "../../sealing/vault.ts";
 
-const MAGIC = "shoal-backup ";
+const MAGIC = FORMAT_MARKERS.backup;
 const FORMAT_VERSION = 2;
 /** The first format that has the data keys. Before, the body was the snapshot alone, with secrets in clear. */
 const FORMAT_WITH_KEYS = 2;

@@ -3,7 +3,6 @@
  * to run and what to be.
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
-import { NODE_REFUSED } from "../../../core/dispatcher/sessions.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import { FIRST_LEVEL, outdated } from "../../../core/store/levels.ts";
 import { type ClockError, type TlsIdentity, withClock } from "../../../net/pki/identity.ts";
@@ -97,7 +96,8 @@ export function takePart(life: Life, member: Member): Session {
     onLevel: (level) => {
       if (level > ports.levels.max) managerOf(member)?.manager.standAside(outdated(level));
     },
-    onState: (state, reason) => sessionChanged(life, member, state, reason),
+    onState: (state, reason, isRejected) =>
+      sessionChanged(life, member, { state, reason, isRejected }),
     random,
   });
   member.session = session;
@@ -150,7 +150,15 @@ function takeAssignments(
   }
 }
 
-function sessionChanged(life: Life, member: Member, state: SessionState, reason?: string): void {
+function sessionChanged(
+  life: Life,
+  member: Member,
+  {
+    state,
+    reason,
+    isRejected,
+  }: { state: SessionState; reason: string | undefined; isRejected: boolean },
+): void {
   const { now, log } = life;
   log.info({ state, reason }, "Session");
   if (now.state !== member) return;
@@ -158,10 +166,7 @@ function sessionChanged(life: Life, member: Member, state: SessionState, reason?
     now.trouble = undefined;
     addressTold(life, member);
     member.local.reportAll();
-  } else if (
-    reason?.includes("is not part of this cluster any more") ||
-    reason?.startsWith(NODE_REFUSED)
-  ) {
+  } else if (isRejected) {
     // Managers are in reach, and do not want it: what it runs goes on, and nothing is started again.
     now.trouble = reason;
   } else member.local.managersLost();

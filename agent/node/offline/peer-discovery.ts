@@ -13,6 +13,7 @@
  * 4. No router forwards what is sent: nobody elsewhere can be flooded with answers by questions in its name.
  */
 import { z } from "zod";
+import { SIGNATURE_LABELS } from "../../../core/frozen.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { isIpv4 } from "../../../core/ipv4.ts";
 import { crash } from "../../../core/threads/crash.ts";
@@ -28,7 +29,6 @@ const PERIOD_MS = 3_000;
 /** Each answer costs a signature: more than a site asks for at once, and little for a host. */
 const ANSWERS_A_PERIOD = 200;
 const BYTES_MAX = 8_192;
-const PURPOSE = "whereabouts";
 /** As far as the broadcast. */
 const HOPS = 1;
 
@@ -94,9 +94,16 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
       answersLeft -= 1;
       const { dataPathAddr } = own;
       const word = { number: message.number, dataPathAddr } satisfies z.infer<typeof claims>;
-      send(socket, { type: "me", ...signWord(PURPOSE, word, own.tls) }, from);
+      send(
+        socket,
+        { type: "me", ...signWord(SIGNATURE_LABELS.peerDiscovery, word, own.tls) },
+        from,
+      );
     } else {
-      const claim = readWord(PURPOSE, message, { tls: own.tls, shape: claims });
+      const claim = readWord(SIGNATURE_LABELS.peerDiscovery, message, {
+        tls: own.tls,
+        shape: claims,
+      });
       if (!claim) return;
       const { nodeId, beginMs, word } = claim;
       const { dataPathAddr, number } = word;

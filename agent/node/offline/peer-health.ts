@@ -13,7 +13,7 @@
  */
 import { backOffMs, scatterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError, hasReason } from "../../../core/errors.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import type { Random } from "../../../core/random.ts";
 import { crash } from "../../../core/threads/crash.ts";
@@ -147,11 +147,11 @@ function startRound(ports: NeighbourPorts): Round {
     const { nodeId } = connection.peer;
     if (nodeId === undefined) return;
     heard.set(nodeId, (heard.get(nodeId) ?? 0) + 1);
-    connection.onClose((reason) => {
+    connection.onClose((_, error) => {
       const left = (heard.get(nodeId) ?? 1) - 1;
       heard.set(nodeId, left);
       if (isOver) return;
-      if (!isSilence(reason)) {
+      if (!hasReason(error, "keepalive-timeout")) {
         // Whether it is there still is found out by calling it.
         if (left === 0) heard.delete(nodeId);
         return;
@@ -241,11 +241,6 @@ function startRound(ports: NeighbourPorts): Round {
 /** The host answers, and nothing listens there: its managers are in reach, or its shoal is older. */
 function isRefusal({ message }: ClusterError): boolean {
   return message.includes("ECONNREFUSED");
-}
-
-/** Nothing came any more, as from a host without power; an agent that ends closes its connections. */
-function isSilence(reason: string): boolean {
-  return reason.includes("was silent for");
 }
 
 /** Others by how much their hosts' addresses have in common with this one's, from the front. */

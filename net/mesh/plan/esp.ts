@@ -17,6 +17,7 @@ import { hkdfSync } from "node:crypto";
 import { assert } from "../../../core/assert.ts";
 import type { MeshKeys } from "../../../core/dispatcher/assignment.ts";
 import { turnOf } from "../../../core/encryption/key-epochs.ts";
+import { KDF_LABELS } from "../../../core/frozen.ts";
 import { isMarked, MARKED_INDEX_MAX, NODE_INDEX_MAX } from "../../../core/objects/node.ts";
 
 /** One direction between two nodes. */
@@ -36,7 +37,6 @@ const SPI_BITS = 20;
 const SPI_MIN = 256;
 /** Two turns. */
 const TURNS_BITS = 4;
-const LABEL = "shoal encrypted network 1";
 
 export type EspParties = {
   sender: { nodeId: string; index: number };
@@ -54,7 +54,13 @@ export function deriveEsp(
   // Lists in JSON: no two different triples give one text.
   const info = JSON.stringify([sender.nodeId, receiver.nodeId, generation]);
   const bytes = Buffer.from(
-    hkdfSync("sha256", Buffer.from(secret, "base64"), LABEL, info, KEY_BYTES + SALT_BYTES + 4),
+    hkdfSync(
+      "sha256",
+      Buffer.from(secret, "base64"),
+      KDF_LABELS.esp,
+      info,
+      KEY_BYTES + SALT_BYTES + 4,
+    ),
   );
   const low = bytes.readUInt32BE(KEY_BYTES + SALT_BYTES) & (2 ** SPI_BITS - 1);
   return {

@@ -121,7 +121,7 @@ describe("mesh", () => {
   test("what was left out, and what was mended", () => {
     const status = { type: "status", backend: "iptables", repairs: { rules: 2, link: 0 } } as const;
     const [conflict] = checkMesh(
-      makeFacts({ mesh: { ...status, lastError: "Left out: port 80 twice" } }),
+      makeFacts({ mesh: { ...status, lastError: "Left out: port 80 twice", hasConflicts: true } }),
     );
     expect(conflict).toMatchObject({
       severity: "error",

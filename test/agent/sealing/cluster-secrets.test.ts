@@ -111,8 +111,8 @@ test("a worker's token cannot be put in the manager's place, nor opened without 
   const vault = aVault();
   const tokens = sealTokens(vault, { worker: "w", manager: "m" });
   const swapped = { worker: tokens.manager, manager: tokens.worker };
-  expect(() => openTokens(vault, aCluster({ joinTokens: swapped }))).toThrow("Cannot open");
-  expect(() => openTokens(aVault(), aCluster({ joinTokens: tokens }))).toThrow("does not have key");
+  expect(() => openTokens(vault, aCluster({ joinTokens: swapped }))).toThrow("Failed to decrypt");
+  expect(() => openTokens(aVault(), aCluster({ joinTokens: tokens }))).toThrow("does not have data key");
 });
 
 test("while autolock is off there is no unlock key", () => {

@@ -266,6 +266,6 @@ test("what cannot be opened is told, and holds up nothing else", () => {
   const told: string[] = [];
   const plan = () => planReseal(rows, vaultOf(0), (error) => void told.push(error.message), 2);
   for (let actions = plan(); actions.length > 0; actions = plan()) apply(actions);
-  expect(told.at(-1)).toContain("Cannot open what is sealed for secret broken");
+  expect(told.at(-1)).toContain('Failed to decrypt data (context "secret broken');
   expect(failuresOf(rows, vaultOf(0))).toHaveLength(1);
 });

@@ -126,5 +126,5 @@ test("what cannot be opened is left out and told, without its content", () => {
   expect(sent.put.map((item) => item.key)).toEqual(["task/t1"]);
   expect(JSON.stringify(sent)).not.toContain("sealed:");
   expect(failures).toHaveLength(2);
-  expect(failures.join()).toContain("does not have key");
+  expect(failures.join()).toContain("does not have data key");
 });

@@ -203,7 +203,7 @@ describe("StateStore", () => {
     expect(contents()).not.toMatch(words);
     for (const [form, why] of [
       [CLEAR_ROWS, "its rows are sealed"],
-      [sealedRows(createRowSealer(new Uint8Array(32))), "Cannot open what is sealed"],
+      [sealedRows(createRowSealer(new Uint8Array(32))), "Failed to decrypt a stored record"],
     ] as const) {
       const other = openOrRebuildStateStore(path, undefined, form);
       expect(other.rebuiltBecause).toContain(why);

@@ -5,7 +5,7 @@ import {
   startSession,
 } from "../../../../agent/node/session/session.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonDetails } from "../../../../core/errors.ts";
 import type { TaskState, TaskStatus } from "../../../../core/objects/task.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import { connectRpc } from "../../../../net/rpc/client.ts";
@@ -167,6 +167,20 @@ const status = (state: TaskState, message = ""): TaskStatus => ({ state, atMs: 1
 const generations = (agent: Agent) => agent.assignments.map((message) => message.generation);
 
 describe("startSession()", () => {
+  test.each([
+    ["a reason code", "go away", reasonDetails("node-rejected"), true],
+    ["a release's removal message", "Node w1 is not part of this cluster any more: ...", {}, true],
+    ["a release's address conflict", "Cannot take this node into the cluster: ...", {}, true],
+    ["any other refusal", "go away", {}, false],
+  ])("tells whether the node is rejected, given %s", async (_, message, details, expected) => {
+    const leader = await startManager();
+    leader.onOpen = () => Promise.reject(new ClusterError("forbidden", message, { details }));
+    const seen: boolean[] = [];
+    startAgent([leader], { onState: (_state, _reason, isRejected) => void seen.push(isRejected) });
+    await until("the attempt has failed", () => seen.length > 0);
+    expect(seen).toEqual([expected]);
+  });
+
   test("opens a session, takes assignments in order and sends heartbeats", async () => {
     const leader = await startManager();
     const agent = startAgent([leader]);

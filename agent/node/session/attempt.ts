@@ -1,0 +1,125 @@
+/** One attempt to open a session on an established connection, and that session until it ends. */
+import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
+import { unpackUpdate } from "../../../core/leader/worker-update.ts";
+import type { RpcMethods } from "../../../net/rpc/methods.ts";
+import type { RpcConnection } from "../../../net/rpc/peer.ts";
+import type { HeldSet } from "./assignment-cache.ts";
+import { followGenerations } from "./generations.ts";
+import { createHeartbeats, type Heartbeats } from "./heartbeats.ts";
+import type { KnownManagers } from "./known-managers.ts";
+import { causeOf, type EndCause, type SessionEnd } from "./session-end.ts";
+
+const OPEN_TIMEOUT_MS = 10_000;
+/** Time allowed for the complete assignment set: enough for ten configs of the maximum size at 2 Mbit/s. */
+const COMPLETE_TIMEOUT_MS = 60_000;
+/** Notifications that may be buffered before the response to `session-open` arrives. */
+const EARLY_NOTES_MAX = 64;
+
+export type OpenSession = {
+  sessionId: string;
+  connection: RpcConnection;
+  heartbeats: Heartbeats;
+  end(cause: EndCause): void;
+};
+
+export type AttemptDeps = {
+  cache: HeldSet;
+  managers: KnownManagers;
+  unpack: ((step: Uint8Array) => SharedUpdate | undefined) | undefined;
+  onAssignments(message: AssignmentsMessage, applied: () => void): void;
+  /** The leader accepted the session. Called before any assignment is delivered. */
+  onOpen(session: OpenSession, response: RpcMethods["session-open"]["result"]): void;
+  /** The notifications that arrived before the response have been delivered. */
+  onReady(): void;
+  /** Called synchronously when an open session ends. */
+  onEnd(): void;
+};
+
+export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
+  const { cache, managers } = deps;
+  const ended = Promise.withResolvers<SessionEnd>();
+  let session: OpenSession | undefined;
+  let isOver = false;
+  let isRelayed = false;
+  let early: (() => void)[] = [];
+
+  const end = (cause: EndCause) => {
+    if (isOver) return;
+    isOver = true;
+    session?.heartbeats.stop();
+    clearTimeout(completeTimer);
+    if (session) deps.onEnd();
+    ended.resolve({ ...cause, wasConnected: session !== undefined });
+    connection.close();
+  };
+  const completeTimer = setTimeout(
+    () => end({ reason: `no complete set came in ${COMPLETE_TIMEOUT_MS} ms` }),
+    OPEN_TIMEOUT_MS + COMPLETE_TIMEOUT_MS,
+  );
+
+  /** Runs `act` if the notification is for this session. Buffers it until the response reveals the session ID. */
+  const inSession = (sessionId: string | undefined, act: () => void) => {
+    const run = () => {
+      if (!session || isOver) return;
+      if (sessionId === undefined || session.sessionId === sessionId) act();
+    };
+    if (session) run();
+    else if (early.length < EARLY_NOTES_MAX) early.push(run);
+    else end({ reason: "more notes than expected before the session opened" });
+  };
+  const generations = followGenerations({
+    holding: cache,
+    unpack: deps.unpack ?? unpackUpdate,
+    deliver: (message, generation) => {
+      clearTimeout(completeTimer);
+      for (const { kind, body } of message.put) {
+        if (kind !== "settings") continue;
+        managers.learn(body.managers);
+        session?.heartbeats.every(body.heartbeatPeriodMs);
+      }
+      // If the acknowledgement is lost, the leader merely waits for its timeout.
+      deps.onAssignments(message, () => {
+        if (!session || isOver) return;
+        connection.note("assignments-applied", { sessionId: session.sessionId, generation });
+      });
+    },
+    onGap: (reason) => end({ reason }),
+  });
+
+  connection.onClose((reason, error) => end({ reason, error }));
+  connection.onNote("assignments", ({ sessionId, message }) =>
+    inSession(sessionId, () => generations.take(message)),
+  );
+  // Shared updates carry no session ID: they apply to the session of this connection.
+  connection.onNote("shared", ({ step }) => inSession(undefined, () => generations.step(step)));
+  connection.onNote("session-end", ({ sessionId, reason }) =>
+    inSession(sessionId, () => end({ reason, keepsRelay: isRelayed })),
+  );
+
+  const open = async (params: RpcMethods["session-open"]["params"]) => {
+    const response = await connection.request("session-open", params, {
+      timeoutMs: OPEN_TIMEOUT_MS,
+    });
+    if (isOver) return;
+    const { sessionId } = response;
+    isRelayed = response.isRelayed === true;
+    const heartbeats = createHeartbeats({
+      connection,
+      sessionId,
+      isQuiet: response.isQuiet === true,
+      onAnswer: (beat) => {
+        managers.learnNamed(beat);
+        generations.sent(beat.generation ?? 0);
+      },
+      // Any failure ends the session, because a node without heartbeats is marked down.
+      onFailure: (error) => end(causeOf(error)),
+    });
+    session = { sessionId, connection, heartbeats, end };
+    deps.onOpen(session, response);
+    for (const run of early) run();
+    early = [];
+    deps.onReady();
+  };
+
+  return { open, end, ended: ended.promise };
+}

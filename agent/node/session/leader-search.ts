@@ -1,0 +1,64 @@
+/** Chooses the manager for each attempt to open a session: follows redirects, uses relays and backs off. */
+import { backOffMs } from "../../../core/back-off.ts";
+import type { ManagerAddress } from "../../../net/rpc/methods.ts";
+import type { KnownManagers } from "./known-managers.ts";
+import type { SessionEnd } from "./session-end.ts";
+
+const BACKOFF_MS_MIN = 100;
+const BACKOFF_MS_MAX = 2_000;
+/** Consecutive redirects that are followed immediately before the back-off applies. */
+const REDIRECTS_MAX = 3;
+
+export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
+  /** Addresses whose last dial failed. Tried last, because another dial timeout could get this node marked down. */
+  const unreachable = new Set<string>();
+  /** The manager that the last attempt redirected to. */
+  let leader: ManagerAddress | undefined;
+  /** The leader that redirected this node to a relay. */
+  let sentBy: ManagerAddress | undefined;
+  /** The relay of the last session, which is tried again before the other managers. */
+  let relay: ManagerAddress | undefined;
+  let needsDirectSession = false;
+  let redirects = 0;
+  let failures = 0;
+  let lastAddr: string | undefined;
+
+  return {
+    unreachable,
+    /** True after a relay failed: the next session must go to the leader itself. */
+    needsDirectSession: () => needsDirectSession,
+
+    /** Returns the manager to try. `hint` is the leader according to this node's own Raft member. */
+    next: (hint: ManagerAddress | undefined): ManagerAddress | undefined => {
+      // After repeated failures the unreachable managers are tried too, because they may be back.
+      const avoided = failures > 1 ? undefined : unreachable;
+      const target = hint ?? leader ?? relay ?? managers.next(lastAddr, avoided);
+      lastAddr = target?.addr;
+      relay = undefined;
+      return target;
+    },
+
+    /** Records the result of an attempt. Returns the back-off in ms, or undefined to retry immediately. */
+    record: (target: ManagerAddress | undefined, end: SessionEnd): number | undefined => {
+      if (end.keepsRelay) relay = target;
+      if (end.wasConnected) {
+        failures = 0;
+        redirects = 0;
+        needsDirectSession = false;
+      } else if (sentBy) needsDirectSession = true;
+      leader = end.leader ?? (needsDirectSession ? sentBy : undefined);
+      sentBy = end.isSentToRelay ? target : undefined;
+      if (sentBy && leader && unreachable.has(leader.addr)) {
+        needsDirectSession = true;
+        leader = sentBy;
+        sentBy = undefined;
+      }
+      if (leader && redirects < REDIRECTS_MAX) {
+        redirects++;
+        return undefined;
+      }
+      redirects = 0;
+      return backOffMs(failures++, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
+    },
+  };
+}

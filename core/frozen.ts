@@ -1,0 +1,95 @@
+/**
+ * FROZEN: strings that are part of the disk format or the wire protocol, although many of them read like prose.
+ *
+ * Do not reword them. A changed encryption context makes existing data unreadable, a changed label breaks the handshake
+ * with released versions, and a changed message alters how released versions behave in a mixed cluster. Round-trip
+ * tests notice none of this, so test/core/frozen.test.ts pins every value.
+ *
+ * New control flow should use an `ErrorReason` (errors.ts) instead of matching text.
+ */
+
+/** AES-GCM associated data. Decryption fails unless the context equals the one used for encryption. */
+export const SEAL_CONTEXTS = {
+  /** `pki/lock.json`, encrypted with the unlock key. */
+  lockKeys: "lock keys",
+
+  // Private files, encrypted with the lock key.
+  nodeKeyFile: "the node's key",
+  dataKeysFile: "the keys of secrets",
+  storageKeyFile: "the key of raft.db and state.db",
+
+  // Fields of replicated objects, encrypted with a data key.
+  caKey: "the CA's key",
+  unlockKey: "the unlock key",
+  workerToken: "the workers' join token",
+  managerToken: "the managers' join token",
+  registryAuth: "registry credentials",
+  secret: (secretId: string) => `secret ${secretId}`,
+  meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
+
+  // Records on a manager's disk, encrypted with its storage key.
+  raftEntry: (index: number, term: number) => `entry ${index} of term ${term}`,
+  snapshotChunk: (index: number, chunk: number) => `piece ${chunk} of snapshot ${index}`,
+  stateRow: (table: string, id: string, version: number) => `${table} ${id} ${version}`,
+  eventLog: "journal",
+
+  // Messages between hosts that bootstrap a cluster from a shared secret.
+  bootstrapRequest: "ask",
+  bootstrapResponse: "answer",
+} as const;
+
+/** HKDF info and salt strings. */
+export const KDF_LABELS = {
+  storageRows: "shoal rows",
+  storageNames: "shoal names",
+  storageKeyId: "shoal key id",
+  bootstrap: "shoal formation 1",
+  natTunnel: "shoal passage",
+  esp: "shoal encrypted network 1",
+} as const;
+
+/** Domain separation for messages signed with a node's key. */
+export const SIGNATURE_LABELS = {
+  natTunnelHello: "passage hello",
+  natTunnelWelcome: "passage welcome",
+  peerDiscovery: "whereabouts",
+  signedText: (label: string, json: string) => `shoal ${label}\n${json}`,
+} as const;
+
+/** Prefixes and marker lines by which stored data is recognized. */
+export const FORMAT_MARKERS = {
+  backup: "shoal-backup ",
+  sealedFile: "shoal-sealed 1 ",
+  sealedValue: "sealed:",
+  sealedRow: "~",
+  /** Written into the resolv.conf of running containers, which outlive an upgrade. */
+  resolvConf: "# Set by shoal in place of 127.0.0.11, to resolve names of overlay networks.",
+} as const;
+
+/** Status texts in the replicated state. A leader of any version compares the text that its predecessor stored. */
+export const STATUS_TEXTS = {
+  nodeLeft: "node left the swarm",
+  agentRestarting: "its agent restarts",
+  massDisconnect:
+    "silent since the same moment as a large part of the nodes: the fault may be near the leader, so its tasks are not made elsewhere yet",
+  clockSkewPrefix: "its clock",
+  unfitNodePrefix: "assigned node",
+  updateInProgress: "update in progress",
+} as const;
+
+/** Texts of stored event log entries, from which the history of an object is reconstructed. */
+export const EVENT_TEXTS = {
+  created: "created",
+  removed: "removed",
+} as const;
+
+/** Fragments of error messages that released agents and clients match, and that they send without a reason code. */
+export const PEER_ERROR_TEXTS = {
+  nodeRemoved: "is not part of this cluster any more",
+  nodeRefusedPrefix: "Cannot take this node into the cluster",
+  unknownRoute: "page not found",
+  routeNotServed: "is not served to other nodes",
+  nodeTooOld: "the shoal there is older",
+  /** Sent by leaders that predate node-to-node streams. */
+  streamsUnsupported: '"line-open" is no method',
+} as const;
