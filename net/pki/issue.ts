@@ -18,13 +18,13 @@ import {
 } from "node:crypto";
 import { isIP } from "node:net";
 import { promisify } from "node:util";
+import type { Name } from "@peculiar/x509";
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
 import type { Random } from "../../core/random.ts";
 import { DER_TAGS, encodeDer } from "./der.ts";
-import { fillTemplate, type LeafFields, type LeafTemplate, leafTemplate } from "./leaf-template.ts";
 import { decodeCertificates, encodePem } from "./pem.ts";
 import { readOwnRequest } from "./read-request.ts";
 import { isSignedBy, parseCertificate, ROLE_UNITS } from "./read.ts";
@@ -181,8 +181,6 @@ export async function issueCertificate(options: {
     lifetimeMs,
     nowMs,
     random: options.random,
-    // Most nodes have no other names.
-    ...(sans.length === 0 ? { alike: { name: nodeId, kind: `${role} ${clusterId}` } } : {}),
   });
 }
 
@@ -217,9 +215,18 @@ export async function issueApiCertificate(options: {
   return { certificatePem, keyPem };
 }
 
-/** Templates by kind and CA; there are two roles, and two CAs while they change. */
-const templates = new Map<string, LeafTemplate>();
-const TEMPLATES_MAX = 8;
+let lastIssuer: { der: Buffer; name: Name; keyId: string | undefined } | undefined;
+
+/** Returns the CA's name and key identifier. Parsing is slow, so the last result is cached. */
+function readIssuer(x509: X509Library, der: Buffer) {
+  if (!lastIssuer?.der.equals(der)) {
+    const certificate = new x509.X509Certificate(Uint8Array.from(der));
+    // Copied rather than computed: verifiers compare it with the CA's own identifier. Source: RFC 5280 §4.2.1.1.
+    const keyId = certificate.getExtension(x509.SubjectKeyIdentifierExtension)?.keyId;
+    lastIssuer = { der, name: certificate.subjectName, keyId };
+  }
+  return lastIssuer;
+}
 
 /** No host's name has a slash. */
 function sanType(value: string): "url" | "ip" | "dns" {
@@ -237,36 +244,18 @@ async function signLeaf(leaf: {
   lifetimeMs: number;
   nowMs: UnixMs;
   random?: Random | undefined;
-  /** Others of that kind differ in their name and key only. */
-  alike?: { name: string; kind: string };
 }): Promise<string> {
-  const { ca, spki, nowMs, alike } = leaf;
+  const { ca, spki, nowMs } = leaf;
   const authority = parseCertificate(ca.certificatePem);
   const notAfterMs = Math.min(nowMs + leaf.lifetimeMs, Date.parse(authority.validTo));
-  const fields: LeafFields = {
-    serial: serialNumber(leaf.random),
-    name: alike?.name ?? "",
-    spki,
-    keyId: keyIdentifier(spki),
-    notBeforeMs: nowMs - BACKDATE_MS,
-    notAfterMs,
-  };
-  const templateKey = alike && `${alike.kind} ${ca.certificatePem}`;
-  const template = templates.get(templateKey ?? "");
-  const copy = template && fillTemplate(template, fields, ca.keyPem);
-  if (copy) {
-    const certificatePem = encodePem("CERTIFICATE", copy);
-    if (isSignedBy(parseCertificate(certificatePem), [authority])) return certificatePem;
-  }
   const x509 = await loadLibrary();
-  const issuer = new x509.X509Certificate(authority.raw);
-  // Whatever the CA calls its key: who verifies compares the two. Source: RFC 5280 §4.2.1.1.
-  const authorityKeyId = issuer.getExtension(x509.SubjectKeyIdentifierExtension)?.keyId;
+  const issuer = readIssuer(x509, authority.raw);
+  const authorityKeyId = issuer.keyId;
   const certificate = await x509.X509CertificateGenerator.create({
-    serialNumber: fields.serial,
-    issuer: issuer.subjectName,
+    serialNumber: serialNumber(leaf.random),
+    issuer: issuer.name,
     subject: leaf.subject,
-    notBefore: new Date(fields.notBeforeMs),
+    notBefore: new Date(nowMs - BACKDATE_MS),
     notAfter: new Date(notAfterMs),
     signingAlgorithm: ALGORITHM,
     publicKey: await importPublicKey(spki),
@@ -282,19 +271,13 @@ async function signLeaf(leaf: {
               leaf.sans.map((value) => ({ type: sanType(value), value })),
             ),
           ]),
-      new x509.SubjectKeyIdentifierExtension(fields.keyId),
+      new x509.SubjectKeyIdentifierExtension(keyIdentifier(spki)),
       ...(authorityKeyId === undefined
         ? []
         : [new x509.AuthorityKeyIdentifierExtension(authorityKeyId)]),
     ],
   });
-  const bytes = new Uint8Array(certificate.rawData);
-  const made = templateKey === undefined ? undefined : leafTemplate(bytes, fields);
-  if (templateKey !== undefined && made) {
-    if (templates.size >= TEMPLATES_MAX) templates.clear();
-    templates.set(templateKey, made);
-  }
-  const certificatePem = encodePem("CERTIFICATE", bytes);
+  const certificatePem = encodePem("CERTIFICATE", new Uint8Array(certificate.rawData));
   if (!isSignedBy(parseCertificate(certificatePem), [authority])) {
     throw new ClusterError(
       "failed-precondition",

@@ -163,7 +163,7 @@ describe("issueCertificate()", () => {
     expect(parseCertificate(certificatePem).checkPrivateKey(createPrivateKey(keyPem))).toBe(true);
   });
 
-  test("writes those that follow as the first, but for name, key, serial number and times", async () => {
+  test("gives each certificate its own name, key, serial number and validity period", async () => {
     const issue = async (nodeId: string, nowMs: number) => {
       const { csrPem, keyPem } = await createKeyAndCsr();
       const request = { ca, csrPem, nodeId, role: "worker", clusterId: "many", nowMs } as const;
