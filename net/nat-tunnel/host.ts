@@ -11,7 +11,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { commandRunner } from "../mesh/backends/backend.ts";
 import { PASSAGE_DEVICE, PASSAGE_SUBNETS, passageAddress } from "../mesh/plan/names.ts";
-import type { Place } from "./tunnel.ts";
+import type { Place } from "./sessions.ts";
 
 const AF_INET = 2;
 const SOCK_DGRAM_NONBLOCK_CLOEXEC = 0x80802;

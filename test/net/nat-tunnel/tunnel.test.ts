@@ -1,7 +1,8 @@
 /** Nodes on a network in which a translation stands before some: what it has not seen go out does not come in. */
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomInt } from "node:crypto";
-import { createPassage, type Passage, type PassagePeer } from "../../../net/nat-tunnel/tunnel.ts";
+import { createPassage, type Passage } from "../../../net/nat-tunnel/tunnel.ts";
+import type { PassagePeer } from "../../../net/nat-tunnel/sessions.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { makeCluster, makeNode } from "../rpc/identities.ts";
 

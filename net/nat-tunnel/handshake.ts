@@ -1,0 +1,208 @@
+/**
+ * The NAT tunnel's handshake. Its messages are unencrypted JSON:
+ *
+ *     dialer ── ask ──▶ listener ── may (cookie bound to the dialer's address) ──▶ dialer
+ *     dialer ── hello (signed: key, number, cookie) ──▶ listener ── welcome (signed: key, number) ──▶ dialer
+ *
+ * Both sides then derive the session keys with X25519 (`seal.ts`). The listener activates the session when the dialer's
+ * first encrypted packet arrives.
+ *
+ * To limit denial of service, the listener stores nothing for unauthenticated senders and replies with no more bytes
+ * than it received. It verifies a signature only for a known node with a valid cookie, and at a limited rate.
+ */
+import { randomBytes } from "node:crypto";
+import { z } from "zod";
+import { backOffMs, scatterMs } from "../../core/back-off.ts";
+import { SIGNATURE_LABELS } from "../../core/frozen.ts";
+import { createProofs, PROOF_LENGTH } from "../pki/proof.ts";
+import {
+  readJson,
+  readWord,
+  type SignedWord,
+  signedWord,
+  signWord,
+} from "../pki/signed-message.ts";
+import { NUMBER_MAX, NUMBER_MIN } from "./numbers.ts";
+import { makeKeyPair } from "./seal.ts";
+import {
+  activateSession,
+  createSession,
+  isAlive,
+  KEEPALIVE,
+  type PeerState,
+  type Place,
+  REKEY_MS,
+  sendPacket,
+  type TunnelState,
+} from "./sessions.ts";
+
+const RETRY_MS_MIN = 1_000;
+const RETRY_MS_MAX = 16_000;
+/** Limits on the hellos verified per second, in total and per peer. Each costs 1.5 ms of CPU. */
+const HELLOS_PER_SECOND = 100;
+const HELLOS_PER_PEER = 5;
+const HELLO = SIGNATURE_LABELS.natTunnelHello;
+const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
+const MESSAGE_BYTES_MAX = 8_192;
+/** Pads an `ask` to the length of its reply, so that the listener cannot be used for amplification. */
+const NO_PROOF = "0".repeat(PROOF_LENGTH);
+
+const shortText = z.string().max(256);
+const number = z.int().min(NUMBER_MIN).max(NUMBER_MAX);
+const hex = z.string().regex(/^[0-9a-f]{32}$/);
+const messages = z.union([
+  z.discriminatedUnion("type", [
+    z.object({ type: z.literal("ask"), salt: hex, proof: hex }),
+    z.object({ type: z.literal("may"), salt: hex, proof: hex }),
+    z.object({ type: z.literal("hello"), ...signedWord.shape }),
+    z.object({ type: z.literal("welcome"), ...signedWord.shape }),
+  ]),
+  // Reports an unknown session number. It has no type, to stay shorter than any packet that triggers it.
+  z.object({ type: z.undefined().optional(), lost: number }),
+]);
+type Message = z.infer<typeof messages>;
+/**
+ * The signed part of a hello or welcome. `number` is the session number for packets to the sender, `salt` is unique to
+ * the handshake, and `proof` is the cookie, which a welcome repeats.
+ */
+const offers = z.object({
+  from: shortText,
+  to: shortText,
+  key: shortText,
+  number,
+  salt: hex,
+  proof: hex,
+});
+type Offer = z.infer<typeof offers>;
+
+export type Handshakes = {
+  /** Starts a handshake with a listening peer. */
+  start(peer: PeerState): void;
+  /** Handles a datagram that is not an encrypted packet. */
+  receive(data: Buffer, from: Place): void;
+  /** Notifies the sender of a packet that its session number is unknown here. */
+  reportLost(sessionNumber: number, to: Place): void;
+  /** Resets the total rate limit. Call once per second. */
+  resetLimit(): void;
+  /** Resets the peer's rate limit, and starts or retries its handshake if one is due. Call once per second. */
+  tickPeer(peer: PeerState, nowMs: number): void;
+};
+
+/** Creates the dialer and listener sides of the handshake. */
+export function createHandshakes(state: TunnelState): Handshakes {
+  const { deps, sessions } = state;
+  const proofs = createProofs(deps.nowMs);
+  let hellosLeft = HELLOS_PER_SECOND;
+
+  const send = (message: Message, to: Place) => deps.send(Buffer.from(JSON.stringify(message)), to);
+  const peerOf = (id: string) => [...state.peers.values()].find((peer) => peer.nodeId === id);
+
+  const start = (peer: PeerState) => {
+    if (!peer.place) return;
+    const salt = randomBytes(16).toString("hex");
+    const fullMs = backOffMs(peer.failures, RETRY_MS_MIN, RETRY_MS_MAX);
+    const waitMs = scatterMs(fullMs, deps.randomInt(0, 1_000) / 1_000);
+    peer.handshake = { salt, sentMs: deps.nowMs(), waitMs };
+    send({ type: "ask", salt, proof: NO_PROOF }, peer.place);
+  };
+  const onCookie = (salt: string, proof: string) => {
+    const { nodeId, tls } = state;
+    const peer = [...state.peers.values()].find(({ handshake }) => handshake?.salt === salt);
+    if (!peer?.handshake || peer.handshake.local || !peer.place || !tls) return;
+    const local = { pair: makeKeyPair(), number: sessions.choose() };
+    peer.handshake.local = local;
+    const offer: Offer = {
+      from: nodeId,
+      to: peer.nodeId,
+      key: local.pair.publicKey,
+      number: local.number,
+      salt,
+      proof,
+    };
+    send({ type: "hello", ...signWord(HELLO, offer, tls) }, peer.place);
+  };
+  const onHello = (message: SignedWord, from: Place) => {
+    const { nodeId, tls } = state;
+    const offer = readJson(offers, message.signed);
+    const peer = offer && peerOf(offer.from);
+    if (!tls || !offer || !peer || peer.place || peer.isFar || offer.to !== nodeId) return;
+    if (offer.salt === peer.lastSalt) return;
+    if (!proofs.isTrue(offer.proof, from.toString("hex"), offer.salt)) return;
+    if (hellosLeft <= 0 || peer.hellos >= HELLOS_PER_PEER) return;
+    hellosLeft -= 1;
+    peer.hellos += 1;
+    if (readWord(HELLO, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
+    peer.lastSalt = offer.salt;
+    const local = { pair: makeKeyPair(), number: sessions.choose() };
+    const session = createSession(state, peer, offer, { ...local, place: from, isDialer: false });
+    if (!session) return;
+    if (peer.pending) sessions.delete(peer.pending);
+    peer.pending = session;
+    const reply: Offer = {
+      ...offer,
+      from: nodeId,
+      to: peer.nodeId,
+      key: local.pair.publicKey,
+      number: local.number,
+    };
+    send({ type: "welcome", ...signWord(WELCOME, reply, tls) }, from);
+  };
+  const onWelcome = (message: SignedWord) => {
+    const { nodeId, tls } = state;
+    const offer = readJson(offers, message.signed);
+    const peer = offer && peerOf(offer.from);
+    if (!tls || !offer || !peer?.place || offer.to !== nodeId) return;
+    const { handshake, place } = peer;
+    if (!handshake?.local || handshake.salt !== offer.salt) return;
+    if (readWord(WELCOME, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
+    delete peer.handshake;
+    const session = createSession(state, peer, offer, {
+      ...handshake.local,
+      place,
+      isDialer: true,
+    });
+    if (!session) return;
+    activateSession(state, session);
+    sendPacket(state, session, KEEPALIVE);
+  };
+  // A `lost` message is unauthenticated, so it only starts a handshake and never drops the session.
+  const onLost = (remoteNumber: number, from: Place) => {
+    for (const peer of state.peers.values()) {
+      const { session, handshake, place } = peer;
+      if (session?.remoteNumber !== remoteNumber || handshake || !place?.equals(from)) continue;
+      if (deps.nowMs() - session.createdMs >= RETRY_MS_MIN) start(peer);
+    }
+  };
+
+  return {
+    start,
+    receive: (data, from) => {
+      if (data.length > MESSAGE_BYTES_MAX) return;
+      const message = readJson(messages, data.toString());
+      if (!message) return;
+      if (message.type === undefined) onLost(message.lost, from);
+      else if (message.type === "ask") {
+        const { salt } = message;
+        send({ type: "may", salt, proof: proofs.make(from.toString("hex"), salt) }, from);
+      } else if (message.type === "may") onCookie(message.salt, message.proof);
+      else if (message.type === "hello") onHello(message, from);
+      else onWelcome(message);
+    },
+    reportLost: (sessionNumber, to) => send({ lost: sessionNumber }, to),
+    resetLimit: () => {
+      hellosLeft = HELLOS_PER_SECOND;
+    },
+    tickPeer: (peer, nowMs) => {
+      peer.hellos = 0;
+      const { session, handshake } = peer;
+      if (!peer.place) return;
+      if (handshake) {
+        if (nowMs - handshake.sentMs < handshake.waitMs) return;
+        peer.failures += 1;
+        start(peer);
+      } else if (!session || !isAlive(state, session) || nowMs - session.createdMs >= REKEY_MS) {
+        start(peer);
+      }
+    },
+  };
+}

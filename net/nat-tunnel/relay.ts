@@ -1,0 +1,82 @@
+/**
+ * Relays packets between two nodes behind different NATs through a listener that both have dialed.
+ *
+ * A relayed packet starts with the byte RELAY_MARKER and a two-byte node index: the destination on the way to the
+ * listener, the source on the way from it. The listener decrypts the packet and encrypts it again.
+ */
+import {
+  isAlive,
+  type PeerState,
+  type Relay,
+  type Session,
+  sendPacket,
+  type TunnelState,
+} from "./sessions.ts";
+
+/** Another relay is chosen after this long without a reply through the current relay. */
+const RELAY_TIMEOUT_MS = 5_000;
+/** An IP packet starts with its version, 4 or 6, so it never starts with this byte. */
+const RELAY_MARKER = 0xf0;
+const RELAY_HEADER_BYTES = 3;
+
+export function sendThroughRelay(state: TunnelState, peer: PeerState, packet: Buffer): void {
+  sendWithHeader(state, chooseRelay(state, peer), peer.index, packet);
+}
+
+/** Delivers a decrypted packet to the host, or relays it if it is addressed to another node. */
+export function routePacket(state: TunnelState, sender: PeerState, packet: Buffer): void {
+  if (packet[0] !== RELAY_MARKER) {
+    state.deps.deliver(sender.index, packet);
+    return;
+  }
+  if (packet.length <= RELAY_HEADER_BYTES) return;
+  const other = state.peers.get(packet.readUInt16BE(1));
+  const inner = packet.subarray(RELAY_HEADER_BYTES);
+  if (!sender.place) sendWithHeader(state, other?.session, sender.index, inner);
+  else if (other?.isFar) {
+    noteRelayReply(state, other, sender);
+    state.deps.deliver(other.index, inner);
+  }
+}
+
+function sendWithHeader(
+  state: TunnelState,
+  session: Session | undefined,
+  index: number,
+  packet: Buffer,
+): void {
+  if (!session) return;
+  const marked = Buffer.allocUnsafe(RELAY_HEADER_BYTES + packet.length);
+  marked[0] = RELAY_MARKER;
+  marked.writeUInt16BE(index, 1);
+  packet.copy(marked, RELAY_HEADER_BYTES);
+  sendPacket(state, session, marked);
+}
+
+/** Returns the session with the peer's current relay, or with the next live listener if that relay has timed out. */
+function chooseRelay(state: TunnelState, peer: PeerState): Session | undefined {
+  const last = peer.relay;
+  const current = last && !hasTimedOut(state, last) ? last.listener.session : undefined;
+  if (last && current && isAlive(state, current)) {
+    last.waitingSinceMs ??= state.deps.nowMs();
+    return current;
+  }
+  const listeners = [...state.peers.values()].filter(
+    ({ place, session }) => place && session && isAlive(state, session),
+  );
+  const next = last ? listeners.indexOf(last.listener) + 1 : peer.index;
+  const listener = listeners[next % listeners.length];
+  if (listener) peer.relay = { listener, waitingSinceMs: state.deps.nowMs() };
+  return listener?.session;
+}
+
+/** The node with the greater ID adopts the other node's relay, so both directions settle on the same relay. */
+function noteRelayReply(state: TunnelState, peer: PeerState, listener: PeerState): void {
+  const { relay } = peer;
+  const canAdopt = !relay || relay.listener === listener || hasTimedOut(state, relay);
+  if (canAdopt || state.nodeId > peer.nodeId) peer.relay = { listener };
+}
+
+function hasTimedOut({ deps }: TunnelState, { waitingSinceMs }: Relay): boolean {
+  return waitingSinceMs !== undefined && deps.nowMs() - waitingSinceMs >= RELAY_TIMEOUT_MS;
+}
