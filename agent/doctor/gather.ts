@@ -52,20 +52,7 @@ export type GatherOptions = {
 
 export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const { probes } = options;
-  const endsAtMs = performance.now() + (options.timeoutMs ?? GATHER_TIMEOUT_MS);
-  const leftMs = () => Math.max(1, endsAtMs - performance.now());
-  /** The value, or undefined when it does not come in time; `spareMs`: so long before the end. */
-  const inTime = async <T>(work: Promise<T>, spareMs = 0): Promise<T | undefined> => {
-    let timer: Timer | undefined;
-    const late = new Promise<undefined>((resolve) => {
-      timer = setTimeout(() => resolve(undefined), Math.max(1, leftMs() - spareMs));
-    });
-    try {
-      return await Promise.race([work, late]);
-    } finally {
-      clearTimeout(timer);
-    }
-  };
+  const inTime = createDeadline(options.timeoutMs ?? GATHER_TIMEOUT_MS);
 
   const [table = emptyTable(), devices] = await Promise.all([
     inTime(options.loadTable()),
@@ -91,35 +78,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   };
 
   const gate = createGate(PINGS_AT_ONCE_MAX);
-  const ping = (address: string, sizeBytes: number) =>
-    gate(() => probes.ping(address, sizeBytes, TCP_TIMEOUT_MS));
-  const lookAtPeer = async (peer: PeerTarget, place: number): Promise<PeerFact> => {
-    const { encryptedAddress } = peer;
-    const [tcp, encryptedTcp] = await Promise.all([
-      tryTwice(peer.meshAddress, port, isReached),
-      encryptedAddress === undefined ? undefined : tryTwice(encryptedAddress, port, isReached),
-    ]);
-    const fact: PeerFact = { ...peer, tcp, ...(encryptedTcp ? { encryptedTcp } : {}) };
-    if (place >= PINGS_MAX || overlayMtu === undefined) return fact;
-    const more = await inTime(pingPeer(peer, isReached(tcp), overlayMtu), PINGS_SPARE_MS);
-    return { ...fact, ...more };
-  };
-  const pingPeer = async (
-    peer: PeerTarget,
-    isAnswering: boolean,
-    overlayMtu: number,
-  ): Promise<Pick<PeerFact, "ping" | "smallPing" | "underlayPing">> => {
-    if (!isAnswering) {
-      const [smallPing, underlayPing] = await Promise.all([
-        ping(peer.meshAddress, SMALL_BYTES),
-        ping(peer.dataPathAddr, SMALL_BYTES),
-      ]);
-      return { smallPing, underlayPing };
-    }
-    const large = await ping(peer.meshAddress, overlayMtu);
-    if (large === "answered" || large === "no-tool") return { ping: large };
-    return { ping: large, smallPing: await ping(peer.meshAddress, SMALL_BYTES) };
-  };
+  const lookAtPeer = createPeerProbe({ probes, gate, inTime, tryTwice, port, overlayMtu });
 
   /** All that ended in time; `place` counts the targets. */
   const each = async <T, R>(
@@ -208,6 +167,68 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     ...(engineRules ? { engineRules } : {}),
     listeners: listeners ?? [],
   };
+}
+
+/**
+ * Returns a function that awaits work until a shared deadline and resolves to undefined once the deadline has passed.
+ * `spareMs` gives up that much earlier.
+ */
+function createDeadline(timeoutMs: number) {
+  const endsAtMs = performance.now() + timeoutMs;
+  const leftMs = () => Math.max(1, endsAtMs - performance.now());
+  return async <T>(work: Promise<T>, spareMs = 0): Promise<T | undefined> => {
+    let timer: Timer | undefined;
+    const late = new Promise<undefined>((resolve) => {
+      timer = setTimeout(() => resolve(undefined), Math.max(1, leftMs() - spareMs));
+    });
+    try {
+      return await Promise.race([work, late]);
+    } finally {
+      clearTimeout(timer);
+    }
+  };
+}
+
+/** Returns a function that probes a peer through the mesh: first with TCP, then with pings to check the MTU. */
+function createPeerProbe(options: {
+  probes: Probes;
+  gate: ReturnType<typeof createGate>;
+  inTime: ReturnType<typeof createDeadline>;
+  tryTwice: (address: string, port: number, isGood: typeof isConnected) => Promise<TcpOutcome>;
+  port: number;
+  overlayMtu: number | undefined;
+}) {
+  const { probes, gate, inTime, tryTwice, port, overlayMtu } = options;
+  const ping = (address: string, sizeBytes: number) =>
+    gate(() => probes.ping(address, sizeBytes, TCP_TIMEOUT_MS));
+  const lookAtPeer = async (peer: PeerTarget, place: number): Promise<PeerFact> => {
+    const { encryptedAddress } = peer;
+    const [tcp, encryptedTcp] = await Promise.all([
+      tryTwice(peer.meshAddress, port, isReached),
+      encryptedAddress === undefined ? undefined : tryTwice(encryptedAddress, port, isReached),
+    ]);
+    const fact: PeerFact = { ...peer, tcp, ...(encryptedTcp ? { encryptedTcp } : {}) };
+    if (place >= PINGS_MAX || overlayMtu === undefined) return fact;
+    const more = await inTime(pingPeer(peer, isReached(tcp), overlayMtu), PINGS_SPARE_MS);
+    return { ...fact, ...more };
+  };
+  const pingPeer = async (
+    peer: PeerTarget,
+    isAnswering: boolean,
+    overlayMtu: number,
+  ): Promise<Pick<PeerFact, "ping" | "smallPing" | "underlayPing">> => {
+    if (!isAnswering) {
+      const [smallPing, underlayPing] = await Promise.all([
+        ping(peer.meshAddress, SMALL_BYTES),
+        ping(peer.dataPathAddr, SMALL_BYTES),
+      ]);
+      return { smallPing, underlayPing };
+    }
+    const large = await ping(peer.meshAddress, overlayMtu);
+    if (large === "answered" || large === "no-tool") return { ping: large };
+    return { ping: large, smallPing: await ping(peer.meshAddress, SMALL_BYTES) };
+  };
+  return lookAtPeer;
 }
 
 /** Checks a second time before it reports a rule as missing, since the engine may be changing its rules. */

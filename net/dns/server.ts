@@ -57,7 +57,7 @@ type Listener = {
 /** Serves nothing until it is given addresses. */
 export function startDnsServer(options: DnsServerOptions): DnsServer {
   const listeners = new Map<string, Listener>();
-  const { names, containers } = options;
+  const { containers } = options;
   const ofHost = options.resolvers ?? hostResolvers();
   const upstream = startUpstream(
     async () => {
@@ -69,62 +69,9 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
     createContainerResolver(() => containers?.engineSocket(), options.findNamespace),
   );
   const counts: DnsCounts = { asked: 0, forwarded: 0, malformed: 0, failed: 0 };
+  const respond = createResponder(options, upstream, counts);
   let retryTimer: Timer | undefined;
   let isStopped = false;
-
-  /** Answers at once for the cluster's names; a promise for what others are asked. */
-  const respond = (
-    bytes: Uint8Array,
-    source: string,
-    gateway: string,
-    transport: "udp" | "tcp",
-  ): Uint8Array | undefined | Promise<Uint8Array> => {
-    const query = decodeQuery(bytes);
-    if (!query) {
-      counts.malformed += 1;
-      return undefined;
-    }
-    counts.asked += 1;
-    const asker = askerAt(names, source, gateway, containers?.at(source));
-    const answer = answerQuestion(query.question, names, source, Math.random, asker.networks);
-    const ask = (chosen: Resolver[] | "none" | undefined) =>
-      chosen === "none"
-        ? Promise.resolve(undefined)
-        : upstream.ask({ query: bytes, transport, asker: source, chosen });
-    if (isForEngine(asker, query.question.name, answer)) {
-      counts.forwarded += 1;
-      // The local container of that name may be stopped. The cluster's name then applies again.
-      const orCluster = (found: Uint8Array | undefined) =>
-        answer.type === "reply" && !isSuccess(found)
-          ? encodeAnswer(query, { ...answer, isAuthority: true }, transport)
-          : found;
-      return orFailure(query, transport, ask(engineResolver(asker)).then(orCluster));
-    }
-    if (answer.type === "reply") {
-      return encodeAnswer(query, { ...answer, isAuthority: true }, transport);
-    }
-    counts.forwarded += 1;
-    const asked = ask(allowedResolvers(names, asker));
-    if (!answer.isBare) return orFailure(query, transport, asked);
-    // Mostly a service that is not there yet: its clients are not kept for all servers that are silent.
-    const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
-    const code = "NXDOMAIN";
-    return Promise.race([asked, late]).then((found) =>
-      isSuccess(found)
-        ? found
-        : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),
-    );
-  };
-  const orFailure = async (
-    query: DecodedQuery,
-    transport: "udp" | "tcp",
-    asked: Promise<Uint8Array | undefined>,
-  ): Promise<Uint8Array> => {
-    const forwarded = await asked;
-    if (forwarded) return forwarded;
-    counts.failed += 1;
-    return encodeAnswer(query, { code: "SERVFAIL", isAuthority: false, records: [] }, transport);
-  };
 
   const openUdp = (address: string) =>
     Bun.udpSocket({
@@ -238,6 +185,67 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
       upstream.stop();
     },
   };
+}
+
+/** Returns the query handler. It answers cluster names synchronously and returns a promise for forwarded queries. */
+function createResponder(
+  { names, containers }: DnsServerOptions,
+  upstream: ReturnType<typeof startUpstream>,
+  counts: DnsCounts,
+) {
+  const respond = (
+    bytes: Uint8Array,
+    source: string,
+    gateway: string,
+    transport: "udp" | "tcp",
+  ): Uint8Array | undefined | Promise<Uint8Array> => {
+    const query = decodeQuery(bytes);
+    if (!query) {
+      counts.malformed += 1;
+      return undefined;
+    }
+    counts.asked += 1;
+    const asker = askerAt(names, source, gateway, containers?.at(source));
+    const answer = answerQuestion(query.question, names, source, Math.random, asker.networks);
+    const ask = (chosen: Resolver[] | "none" | undefined) =>
+      chosen === "none"
+        ? Promise.resolve(undefined)
+        : upstream.ask({ query: bytes, transport, asker: source, chosen });
+    if (isForEngine(asker, query.question.name, answer)) {
+      counts.forwarded += 1;
+      // The local container of that name may be stopped. The cluster's name then applies again.
+      const orCluster = (found: Uint8Array | undefined) =>
+        answer.type === "reply" && !isSuccess(found)
+          ? encodeAnswer(query, { ...answer, isAuthority: true }, transport)
+          : found;
+      return orFailure(query, transport, ask(engineResolver(asker)).then(orCluster));
+    }
+    if (answer.type === "reply") {
+      return encodeAnswer(query, { ...answer, isAuthority: true }, transport);
+    }
+    counts.forwarded += 1;
+    const asked = ask(allowedResolvers(names, asker));
+    if (!answer.isBare) return orFailure(query, transport, asked);
+    // Mostly a service that is not there yet: its clients are not kept for all servers that are silent.
+    const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
+    const code = "NXDOMAIN";
+    return Promise.race([asked, late]).then((found) =>
+      isSuccess(found)
+        ? found
+        : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),
+    );
+  };
+  const orFailure = async (
+    query: DecodedQuery,
+    transport: "udp" | "tcp",
+    asked: Promise<Uint8Array | undefined>,
+  ): Promise<Uint8Array> => {
+    const forwarded = await asked;
+    if (forwarded) return forwarded;
+    counts.failed += 1;
+    return encodeAnswer(query, { code: "SERVFAIL", isAuthority: false, records: [] }, transport);
+  };
+  return respond;
 }
 
 /**

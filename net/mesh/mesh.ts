@@ -11,15 +11,9 @@ import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { NameService } from "../dns/link.ts";
 import { changeTable } from "../endpoints/name-change.ts";
-import { createMoves, type Move } from "../endpoints/moves.ts";
-import { createServingWords, type ServingWord } from "../endpoints/serving.ts";
-import {
-  type AssignmentsChange,
-  loadTable,
-  type MeshTable,
-  removeTable,
-} from "../endpoints/table.ts";
-import { announcementsOf, startAnnouncer } from "./announce.ts";
+import type { Move } from "../endpoints/moves.ts";
+import type { ServingWord } from "../endpoints/serving.ts";
+import { type AssignmentsChange, loadTable, removeTable } from "../endpoints/table.ts";
 import {
   type BackendName,
   commandRunner,
@@ -27,30 +21,21 @@ import {
   type MeshBackend,
 } from "./backends/backend.ts";
 import { connectionTotals } from "./backends/connections.ts";
-import { type HostFeatures, probeHost } from "./backends/probe.ts";
+import { probeHost } from "./backends/probe.ts";
 import { startBackend } from "./backends/running.ts";
 import { type Encryption, startEncryption } from "./encryption/encryption.ts";
 import { kernelFlows } from "./flows.ts";
 import { watchHost } from "./host-watch.ts";
 import { keepKernel } from "./kernel-reconciler.ts";
-import type { Interface } from "./kernel/observe.ts";
 import { tellNames } from "./dns-publisher.ts";
-import { differenceOf } from "./plan/lists.ts";
-import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
-import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
-import { createPlanMemory, type MeshPlan, planMesh } from "./plan/plan.ts";
+import { createOfflineUpdates } from "./offline-updates.ts";
 import type { MeshOutput } from "./protocol.ts";
-import { createReport } from "./report.ts";
+import { createReconciler } from "./reconcile.ts";
+import { createReport, type Report } from "./report.ts";
 import { createRounds } from "./rounds.ts";
 import { kernelRouting } from "./routing.ts";
 import { forgetStaleFlows } from "./stale-flows.ts";
 import { keepTableFile } from "./table-file.ts";
-
-const UNDERLAY_MTU_DEFAULT = 1_500;
-/** How long nodes that have moved may take to tell the managers, once these are in reach again. */
-const MOVES_TOLD_MS = 60_000;
-/** Kinds of drift by which packets were not translated. */
-const TRANSLATING = ["nft-table", "iptables-chains", "ipvs"] as const;
 
 export type MeshOptions = {
   /** Directory of the last known table. */
@@ -135,7 +120,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const encryption = await startEncryption(run, table, () => backend.current().name);
 
   const report = createReport(notify);
-  const rounds = createRounds(() => applyRound(), report.fail);
+  const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
   // The DNS thread begins with the same file, and is told only of what changes from there.
   const file = keepTableFile(options.dir, table, () => dns?.settled(), report.fail);
   const kernel = keepKernel({
@@ -143,118 +128,32 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     backend,
     encryption,
     isEngineBusy: () => watch.isRecheckDue(),
-    isAlone: () => isAlone,
+    isAlone: () => offline.isOffline(),
   });
   const encryptionTeller = tellEncryption(encryption, options.onEncryption, rounds.change);
   const names = tellNames(dns);
-  const announcer = startAnnouncer(namespacePath);
   const staleFlows = forgetStaleFlows(flows, (message) =>
     notify({ type: "apply-failed", message }),
   );
-  const planHost = createPlanner(table, features, options.balance ?? "random");
-  let reportedIds: string[] = [];
+  const reconciler = createReconciler({
+    table,
+    features,
+    options,
+    routing,
+    backend,
+    encryption,
+    kernel,
+    report,
+    names,
+    staleFlows,
+    reportEncryption: encryptionTeller.tell,
+  });
   let isStopped = false;
-  let isAlone = false;
 
-  // --- what a round tells others
-
-  /** The newest mark in the table, and the newest that was told to be applied. */
-  const marks = { taken: 0, told: 0 };
-  const tellApplied = (mark: number) => {
-    if (mark <= marks.told) return;
-    marks.told = mark;
-    const tell = () => notify({ type: "applied", mark });
-    if (dns) void dns.settled().then(tell);
-    else tell();
-  };
-  let knownLegs: MeshPlan["legs"] = [];
-  const noteLegs = (plan: MeshPlan, interfaces: Interface[]) => {
-    const [gone, come] = differenceOf(knownLegs, plan.legs);
-    // Containers here may have known them as neighbours.
-    announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
-    staleFlows.legsGone(gone);
-    knownLegs = plan.legs;
-  };
-  /** Flows are swept once, by the first set of the managers. */
-  let sweep: "waits" | "due" | "done" = "waits";
-  const sweepFlows = async (plan: MeshPlan) => {
-    sweep = "done";
-    try {
-      await staleFlows.sweep(plan);
-    } catch (error) {
-      report.fail(error);
-    }
-  };
-  const updateDns = (interfaces: Interface[]) => {
-    if (!dns) return;
-    const names = new Set(interfaces.map((device) => device.name));
-    dns.listen(
-      [...table.networks.values()].flatMap((network) =>
-        network.gateway !== undefined && names.has(bridgeName(network.id)) ? [network.gateway] : [],
-      ),
-    );
-  };
-
-  // --- rounds
-
-  const makePlan = (interfaces: Interface[]) =>
-    planHost(interfaces, reportedIds, backend.current(), encryption.canEncrypt());
-  const applyRound = async () => {
-    let interfaces = await routing.interfaces();
-    const plan = makePlan(interfaces);
-    const mark = marks.taken;
-    const isSweepDue = sweep === "due";
-    const balanced = names.waiting();
-    try {
-      if (!plan) return;
-      tellPassage(plan);
-      interfaces = await kernel.apply(plan, interfaces);
-      staleFlows.served(plan, interfaces);
-      report.wentThrough(backend.current().problem(), plan.conflicts);
-      if (isSweepDue) await sweepFlows(plan);
-    } finally {
-      if (plan) noteLegs(plan, interfaces);
-      names.balanced(balanced);
-      encryptionTeller.tell();
-      updateDns(interfaces);
-    }
-    tellApplied(mark);
-  };
-
-  let toldPassage: PassagePlan | undefined;
-  const tellPassage = ({ passage }: MeshPlan) => {
-    if (Bun.deepEquals(passage, toldPassage)) return;
-    toldPassage = passage;
-    notify({ type: "passage", ...(passage ? { plan: passage } : {}) });
-  };
-
-  let isOwnMissing = false;
-  const checkRound = async () => {
-    if (isStopped) return;
-    await encryption.probeAgain();
-    const interfaces = await routing.interfaces();
-    const plan = makePlan(interfaces);
-    if (!plan) {
-      // The first set comes in parts: it is missing when the next check finds it so, too.
-      if (isOwnMissing) {
-        report.fail(new Error("The assignments do not hold this node's own entry"));
-      }
-      isOwnMissing = table.settings !== undefined;
-      return;
-    }
-    isOwnMissing = false;
-    // Not applied yet, or the host itself has changed (bridges, MTU): that is no drift.
-    if (!Bun.deepEquals(plan, kernel.applied())) {
-      await applyRound();
-      return;
-    }
-    const counts = await kernel.mend(plan, interfaces);
-    encryptionTeller.tell();
-    if (TRANSLATING.some((kind) => (counts[kind] ?? 0) > 0)) staleFlows.mended(plan, interfaces);
-    report.repaired(counts);
-    report.wentThrough(backend.current().problem(), plan.conflicts);
-  };
-  const check = () => rounds.add("check", checkRound);
+  const check = () =>
+    rounds.add("check", async () => {
+      if (!isStopped) await reconciler.check();
+    });
 
   const watch = watchHost({
     commandPrefix,
@@ -269,19 +168,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   encryptionTeller.tell();
   if (table.settings) rounds.change();
 
-  // --- what comes from outside
-
   const isBusy = () => rounds.isWaiting() || staleFlows.isBusy();
-  const words = createServingWords();
-  const moves = createMoves();
-  let movesTimer: Timer | undefined;
-  /** No manager is in reach: neighbours must be heard (kernel/firewall.ts). */
-  const setAlone = (next: boolean) => {
-    clearTimeout(movesTimer);
-    if (isAlone === next) return;
-    isAlone = next;
-    rounds.change();
-  };
   /** True when it was any news. */
   const take = (change: AssignmentsChange): boolean => {
     const { isChanged, names: changed } = changeTable(table, change);
@@ -289,54 +176,26 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     if (isChanged) file.changed();
     return isChanged;
   };
-  const takeWords = (put: AssignmentItem[]) => {
-    if (put.length > 0 && take({ isComplete: false, put, removed: [] })) rounds.change();
-  };
+  const offline = createOfflineUpdates(table, take, rounds.change);
 
   return {
     assignments: (given) => {
-      const change = moves.correct(given);
-      marks.taken = change.mark ?? marks.taken;
-      if (change.isComplete && sweep === "waits") {
-        sweep = "due";
-        rounds.change();
-      }
-      words.managersTold(change);
+      const change = offline.fromManagers(given);
+      if (reconciler.received(change)) rounds.change();
       const hasChanged = take(change);
       // Nothing to do and nothing under way: so it is already.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
-        tellApplied(change.mark);
+        reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
     },
-    serving: (nodeId, taskIds, awaitingIds = []) => {
-      // Its own word is given while no manager is in reach.
-      if (nodeId === undefined) setAlone(true);
-      const whose = nodeId ?? table.settings?.nodeId;
-      if (whose !== undefined)
-        takeWords(words.take(table, { nodeId: whose, taskIds, awaitingIds }));
-    },
-    moved: (move) => takeWords(moves.take(table, move)),
-    managersBack: () => {
-      setAlone(false);
-      takeWords(words.end());
-      movesTimer = setTimeout(
-        () => takeWords(moves.end(table, table.settings?.nodeId)),
-        MOVES_TOLD_MS,
-      );
-    },
+    serving: offline.serving,
+    moved: offline.moved,
+    managersBack: offline.managersBack,
     networksPresent: (networkIds) => {
-      reportedIds = networkIds;
+      reconciler.setPresentNetworks(networkIds);
       rounds.change();
     },
-    status: () => {
-      const current = backend.current();
-      const notes = current.notes();
-      return {
-        backend: current.name,
-        ...report.status(),
-        ...(notes.length === 0 ? {} : { notes: [...notes] }),
-      };
-    },
+    status: () => meshStatus(backend.current(), report),
     connections: async () =>
       (await totals.read()).map((count) => ({
         ...count,
@@ -365,7 +224,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
           return;
         }
         kernel.forget();
-        await applyRound();
+        await reconciler.apply();
       });
       if (refusal !== undefined) throw refusal;
     },
@@ -374,10 +233,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       return rounds.add("wipe", async () => {
         const port = table.settings?.dataPathPort ?? 4_789;
         names.change(changeTable(table, { isComplete: true, put: [], removed: [] }).names);
-        reportedIds = [];
-        knownLegs = [];
-        kernel.forget();
-        updateDns([]);
+        reconciler.reset();
         await file.discard();
         await backend.wipe();
         await encryption.wipe();
@@ -387,11 +243,11 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     },
     stop: async () => {
       isStopped = true;
-      clearTimeout(movesTimer);
+      offline.stop();
       rounds.stop();
       watch.stop();
       staleFlows.stop();
-      announcer.stop();
+      reconciler.stop();
       await rounds.done();
       encryptionTeller.stop();
       await flows.close();
@@ -401,43 +257,12 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   };
 }
 
-/** Plans for the host as it is now: its devices, the networks that it has, what its kernel can. */
-function createPlanner(table: MeshTable, features: HostFeatures, balance: "random" | "increment") {
-  const memory = createPlanMemory();
-  return (
-    interfaces: readonly Interface[],
-    reportedIds: readonly string[],
-    backend: MeshBackend,
-    canEncrypt: boolean,
-  ): MeshPlan | undefined => {
-    const names = new Set(interfaces.map((device) => device.name));
-    const present = new Set(reportedIds);
-    // The kernel knows as well, and after a start it knows first.
-    for (const network of table.networks.values()) {
-      if (names.has(bridgeName(network.id))) present.add(network.id);
-    }
-    const nodeId = table.settings?.nodeId;
-    const self = [...table.peers.values()].find((peer) => peer.nodeId === nodeId);
-    const underlay = interfaces.find(
-      (device) =>
-        device.name !== MESH_DEVICE &&
-        device.addresses.some(({ address }) => address === self?.dataPathAddr),
-    );
-    const planOptions = {
-      canEncrypt,
-      underlayMtu: underlay?.mtu ?? UNDERLAY_MTU_DEFAULT,
-      balance,
-      hasBrNetfilter: features.hasBrNetfilter,
-      hasLocalVirtualIps: backend.hasLocalVirtualIps,
-      sysctls: backend.sysctls,
-      hasIpv6: features.hasIpv6 ?? true,
-      // Not those of containers, which come and go with every task: another option plans everything.
-      devices: new Set([...names].filter(isBridgeName)),
-      advertisedDevices: interfaces
-        .filter(({ addresses6 }) => addresses6?.some(({ isAdvertised }) => isAdvertised))
-        .map(({ name }) => name),
-    };
-    return planMesh(table, present, planOptions, memory);
+function meshStatus(backend: MeshBackend, report: Report): MeshStatus {
+  const notes = backend.notes();
+  return {
+    backend: backend.name,
+    ...report.status(),
+    ...(notes.length === 0 ? {} : { notes: [...notes] }),
   };
 }
 

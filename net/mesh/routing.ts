@@ -78,45 +78,8 @@ export function kernelRouting(run: RunCommand): Routing {
   /** Indexes of ports that were seen with the hairpin flag, or given it. */
   let hairpinned = new Set<number>();
 
-  const { read, readOfDevice } = commandReaders(run);
-  const batch = async (tool: "ip" | "ip -6" | "bridge", lines: string[], isRemoval: boolean) => {
-    if (lines.length === 0) return;
-    const argv = [...tool.split(" "), "-force", "-batch", "-"];
-    const result = await run(argv, `${lines.join("\n")}\n`);
-    // Of IPv6 lines, a bridge that went meanwhile is one too: the event of its end is on its way.
-    const isGone = (line: string) => tool === "ip -6" && line.includes("Cannot find device");
-    const serious = complaintsOf(result).filter(
-      (line) =>
-        !(HARMLESS.test(line) && (isRemoval || line.includes("File exists") || isGone(line))),
-    );
-    // The first line of a new device is its removal, which fails when there was none.
-    const first = lines[0] === `link del ${MESH_DEVICE}` ? /Cannot find device/ : undefined;
-    const rest = first ? serious.filter((line) => !first.test(line)) : serious;
-    if (rest.length > 0 || result.code === 127) {
-      throw new ClusterError(
-        "unavailable",
-        `Cannot program the kernel with ${tool}: ${complaint({ ...result, stderr: rest.join("\n") })}`,
-      );
-    }
-  };
-  const interfaces = async () => parseInterfaces(await read(["ip", "-j", "-d", "addr", "show"]));
+  const { read, readOfDevice, batch, interfaces, observe } = createCommands(run);
 
-  const observe6 = async (found: Interface[]): Promise<RoutingState6> => {
-    const proto = ["proto", String(ROUTE_PROTOCOL)];
-    const [neighbours, routes, rules, proxies] = await Promise.all([
-      read(["ip", "-j", "-6", "neigh", "show", "nud", "permanent"]),
-      read(["ip", "-j", "-6", "route", "show", "table", "all", ...proto]),
-      read(["ip", "-j", "-6", "rule", "show"]),
-      read(["ip", "-j", "-6", "neigh", "show", "proxy"]),
-    ]);
-    return {
-      addresses: foundAddresses6(found),
-      neighbours: parseNeighbours6(neighbours),
-      routes: parseRoutes6(routes),
-      rules: parseRules(rules),
-      proxies: parseProxies(proxies),
-    };
-  };
   /** Rules that let IPv6 through were made, and are to be removed with the last network that has it. */
   let hasFirewall6 = false;
   const mendFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
@@ -155,23 +118,7 @@ export function kernelRouting(run: RunCommand): Routing {
 
   return {
     interfaces,
-    observe: async (hasIpv6) => {
-      const [found, neighbours, forwarding, routes, rules] = await Promise.all([
-        interfaces(),
-        readOfDevice(["ip", "-j", "-4", "neigh", "show", "dev", MESH_DEVICE]),
-        readOfDevice(["bridge", "-j", "fdb", "show", "dev", MESH_DEVICE]),
-        read(["ip", "-j", "-4", "route", "show", "table", "all", "proto", String(ROUTE_PROTOCOL)]),
-        read(["ip", "-j", "-4", "rule", "show"]),
-      ]);
-      return {
-        ...foundDevice(found, MESH_DEVICE),
-        neighbours: parseNeighbours(neighbours),
-        forwarding: parseForwarding(forwarding),
-        routes: parseRoutes(routes),
-        rules: parseRules(rules),
-        ...(hasIpv6 || foundAddresses6(found).size > 0 ? { six: await observe6(found) } : {}),
-      };
-    },
+    observe,
     apply: async (plan, found, filter) => {
       const steps = diffRouting(plan, found);
       const errors: unknown[] = [];
@@ -268,4 +215,65 @@ export function kernelRouting(run: RunCommand): Routing {
       settled.clear();
     },
   };
+}
+
+/** The `ip` and `bridge` commands that read and change devices, neighbours, routes and rules. */
+function createCommands(run: RunCommand) {
+  const { read, readOfDevice } = commandReaders(run);
+  const batch = async (tool: "ip" | "ip -6" | "bridge", lines: string[], isRemoval: boolean) => {
+    if (lines.length === 0) return;
+    const argv = [...tool.split(" "), "-force", "-batch", "-"];
+    const result = await run(argv, `${lines.join("\n")}\n`);
+    // Of IPv6 lines, a bridge that went meanwhile is one too: the event of its end is on its way.
+    const isGone = (line: string) => tool === "ip -6" && line.includes("Cannot find device");
+    const serious = complaintsOf(result).filter(
+      (line) =>
+        !(HARMLESS.test(line) && (isRemoval || line.includes("File exists") || isGone(line))),
+    );
+    // The first line of a new device is its removal, which fails when there was none.
+    const first = lines[0] === `link del ${MESH_DEVICE}` ? /Cannot find device/ : undefined;
+    const rest = first ? serious.filter((line) => !first.test(line)) : serious;
+    if (rest.length > 0 || result.code === 127) {
+      throw new ClusterError(
+        "unavailable",
+        `Cannot program the kernel with ${tool}: ${complaint({ ...result, stderr: rest.join("\n") })}`,
+      );
+    }
+  };
+  const interfaces = async () => parseInterfaces(await read(["ip", "-j", "-d", "addr", "show"]));
+
+  const observe6 = async (found: Interface[]): Promise<RoutingState6> => {
+    const proto = ["proto", String(ROUTE_PROTOCOL)];
+    const [neighbours, routes, rules, proxies] = await Promise.all([
+      read(["ip", "-j", "-6", "neigh", "show", "nud", "permanent"]),
+      read(["ip", "-j", "-6", "route", "show", "table", "all", ...proto]),
+      read(["ip", "-j", "-6", "rule", "show"]),
+      read(["ip", "-j", "-6", "neigh", "show", "proxy"]),
+    ]);
+    return {
+      addresses: foundAddresses6(found),
+      neighbours: parseNeighbours6(neighbours),
+      routes: parseRoutes6(routes),
+      rules: parseRules(rules),
+      proxies: parseProxies(proxies),
+    };
+  };
+  const observe = async (hasIpv6: boolean): Promise<RoutingState> => {
+    const [found, neighbours, forwarding, routes, rules] = await Promise.all([
+      interfaces(),
+      readOfDevice(["ip", "-j", "-4", "neigh", "show", "dev", MESH_DEVICE]),
+      readOfDevice(["bridge", "-j", "fdb", "show", "dev", MESH_DEVICE]),
+      read(["ip", "-j", "-4", "route", "show", "table", "all", "proto", String(ROUTE_PROTOCOL)]),
+      read(["ip", "-j", "-4", "rule", "show"]),
+    ]);
+    return {
+      ...foundDevice(found, MESH_DEVICE),
+      neighbours: parseNeighbours(neighbours),
+      forwarding: parseForwarding(forwarding),
+      routes: parseRoutes(routes),
+      rules: parseRules(rules),
+      ...(hasIpv6 || foundAddresses6(found).size > 0 ? { six: await observe6(found) } : {}),
+    };
+  };
+  return { read, readOfDevice, batch, interfaces, observe };
 }

@@ -64,45 +64,19 @@ type Table = {
 export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
   const ipv4: Table = { family: "ipv4", mayBeLeft: true };
   const ipv6: Table = { family: "ipv6", mayBeLeft: true };
+  const executor = createExecutor(run, netlink);
+  const { isThere, oldChange, listDigest, readConnections } = createReaders(run);
   let features: NftFeatures = { hasCounters: true };
   let mayOldBeLeft = true;
   let problem: string | undefined;
-  /** Why the last change of elements, which the tool could make, could not be made by netlink. */
-  let netlinkProblem: string | undefined;
   let fullCheckDueMs = 0;
   let seenGeneration: number | undefined;
 
-  /** What netlink is to be told, if these changes are nothing else. */
-  const elementsOf = (changes: readonly NftChange[]) =>
-    changes.every(({ before, after }) => before.length + after.length === 0)
-      ? changes.flatMap(({ elements }) => elements)
-      : undefined;
-  /** @throws {ClusterError} unavailable; whether it was made is not known then. */
-  const execute = async (changes: readonly NftChange[]) => {
-    const elements = elementsOf(changes);
-    let refusal: string | undefined;
-    if (elements) {
-      try {
-        if (netlink.change(elements)) {
-          netlinkProblem = undefined;
-          return;
-        }
-      } catch (error) {
-        if (!(error instanceof ClusterError)) throw error;
-        refusal = error.message;
-      }
-    }
-    const result = await run(["nft", "-f", "-"], nftChangesText(changes));
-    if (result.code !== 0) {
-      throw new ClusterError("unavailable", `Cannot program nftables: ${complaint(result)}`);
-    }
-    if (elements) netlinkProblem = refusal;
-  };
   /** A transaction that changes some tables; of a failed one nothing is known. */
   const transact = async (changes: readonly NftChange[], tables: Table[]) => {
     let isDone = false;
     try {
-      await execute(changes);
+      await executor.execute(changes);
       isDone = true;
     } finally {
       for (const table of tables) {
@@ -114,14 +88,6 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       seenGeneration = netlink.readGeneration();
     }
   };
-  // Looked at without the kernel making anything, and without the tool reading the table as a listing
-  // of any part of it would: a table can only be created where there is none.
-  const isThere = async (name: string) => {
-    const result = await run(["nft", "-c", "-f", "-"], `create table ${name}\n`);
-    return result.code !== 0 && /File exists/.test(result.stderr);
-  };
-  const oldChange = async () =>
-    (await isThere(OLD_TABLE)) ? textNftChange(`delete table ${OLD_TABLE}`) : NO_NFT_CHANGE;
   const wholeChange = (table: Table) =>
     textNftChange(
       table.wanted
@@ -166,26 +132,6 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       problem = `IPv6 does not work on this node, IPv4 does: ${error.message}`;
     }
   };
-  const listDigest = async (table: Table) => {
-    const result = await run([
-      "nft",
-      "-s",
-      "list",
-      "table",
-      ...nftTableName(table.family).split(" "),
-    ]);
-    if (result.code !== 0) return undefined;
-    return createHash("sha256").update(result.stdout).digest("hex");
-  };
-  /** The elements of one of the sets that count. */
-  const readCounters = async (table: Table, set: string) => {
-    const name = nftTableName(table.family).split(" ");
-    const result = await run(["nft", "-j", "list", "set", ...name, set]);
-    if (result.code !== 0) {
-      throw new ClusterError("unavailable", `Cannot read nftables' counters: ${complaint(result)}`);
-    }
-    return parseNftCounters(result.stdout);
-  };
 
   return {
     name: "nftables",
@@ -193,47 +139,9 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
     sysctls: [],
     inputRules: [],
     problem: () => problem,
-    notes: () => [
-      ...(features.hasCounters
-        ? []
-        : [
-            "nftables: connections per service are not counted: this nft or kernel has no counters in sets; a newer one has",
-          ]),
-      ...(netlinkProblem === undefined
-        ? []
-        : [`nftables: each change takes a process: ${netlinkProblem}`]),
-    ],
+    notes: () => limitations(features, executor.netlinkProblem()),
     probe: async (sample) => {
-      const version = await run(["nft", "--version"]);
-      if (version.code === 127) {
-        throw new ClusterError(
-          "unavailable",
-          'Cannot use the nftables back-end: command "nft" not found; install package nftables',
-        );
-      }
-      const [, major = "0", minor = "0", patch = "0"] =
-        /v(\d+)\.(\d+)(?:\.(\d+))?/.exec(version.stdout) ?? [];
-      const number = Number(major) * 1_000_000 + Number(minor) * 1_000 + Number(patch);
-      // Sets that join keys and have intervals came with 0.9.3 (and kernel 5.6).
-      if (number < 9_003) {
-        throw new ClusterError(
-          "unavailable",
-          `Cannot use the nftables back-end: nft ${major}.${minor}.${patch} is older than 0.9.3; upgrade package nftables`,
-        );
-      }
-      for (const hasCounters of [true, false]) {
-        features = { hasCounters };
-        // Checked by the kernel and thrown away: the very table that will be needed.
-        const text = nftTableText(renderNftTable(sample, features));
-        const check = await run(["nft", "-c", "-f", "-"], text);
-        if (check.code === 0) return;
-        if (!hasCounters) {
-          throw new ClusterError(
-            "unavailable",
-            `Cannot use the nftables back-end: the kernel refuses its rules (needs nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${complaint(check)}`,
-          );
-        }
-      }
+      features = await probeNftables(run, sample);
     },
     apply: async (plan, plan6) => {
       ipv4.wanted = plan;
@@ -285,20 +193,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       await transact(drifted.map(wholeChange), drifted);
       return { "nft-table": drifted.length };
     },
-    readConnections: async () => {
-      if (!features.hasCounters) return [];
-      const counts: ConnectionCount[] = [];
-      for (const table of [ipv4, ipv6]) {
-        const plan = table.applied;
-        if (!plan) continue;
-        const [byAddress, byPort] = await Promise.all([
-          readCounters(table, ADDRESS_COUNTERS),
-          readCounters(table, PORT_COUNTERS),
-        ]);
-        counts.push(...countsOf(plan, { byAddress, byPort }));
-      }
-      return counts;
-    },
+    readConnections: async () => (features.hasCounters ? readConnections([ipv4, ipv6]) : []),
     isPresent: async () => {
       for (const name of [nftTableName("ipv4"), OLD_TABLE, nftTableName("ipv6")]) {
         if (await isThere(name)) return true;
@@ -314,6 +209,131 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       problem = undefined;
     },
   };
+}
+
+/** Sends changes to the kernel: over netlink if they touch only set elements, otherwise with `nft -f`. */
+function createExecutor(run: RunCommand, netlink: Nft) {
+  /** The netlink error of the last element change that had to fall back to `nft`. */
+  let netlinkProblem: string | undefined;
+  /** What netlink is to be told, if these changes are nothing else. */
+  const elementsOf = (changes: readonly NftChange[]) =>
+    changes.every(({ before, after }) => before.length + after.length === 0)
+      ? changes.flatMap(({ elements }) => elements)
+      : undefined;
+  /** @throws {ClusterError} unavailable; whether it was made is not known then. */
+  const execute = async (changes: readonly NftChange[]) => {
+    const elements = elementsOf(changes);
+    let refusal: string | undefined;
+    if (elements) {
+      try {
+        if (netlink.change(elements)) {
+          netlinkProblem = undefined;
+          return;
+        }
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+        refusal = error.message;
+      }
+    }
+    const result = await run(["nft", "-f", "-"], nftChangesText(changes));
+    if (result.code !== 0) {
+      throw new ClusterError("unavailable", `Cannot program nftables: ${complaint(result)}`);
+    }
+    if (elements) netlinkProblem = refusal;
+  };
+  return { execute, netlinkProblem: () => netlinkProblem };
+}
+
+/** Read-only queries of the kernel's tables. */
+function createReaders(run: RunCommand) {
+  // Looked at without the kernel making anything, and without the tool reading the table as a listing
+  // of any part of it would: a table can only be created where there is none.
+  const isThere = async (name: string) => {
+    const result = await run(["nft", "-c", "-f", "-"], `create table ${name}\n`);
+    return result.code !== 0 && /File exists/.test(result.stderr);
+  };
+  const oldChange = async () =>
+    (await isThere(OLD_TABLE)) ? textNftChange(`delete table ${OLD_TABLE}`) : NO_NFT_CHANGE;
+  const listDigest = async (table: Table) => {
+    const result = await run([
+      "nft",
+      "-s",
+      "list",
+      "table",
+      ...nftTableName(table.family).split(" "),
+    ]);
+    if (result.code !== 0) return undefined;
+    return createHash("sha256").update(result.stdout).digest("hex");
+  };
+  /** The elements of one of the sets that count. */
+  const readCounters = async (table: Table, set: string) => {
+    const name = nftTableName(table.family).split(" ");
+    const result = await run(["nft", "-j", "list", "set", ...name, set]);
+    if (result.code !== 0) {
+      throw new ClusterError("unavailable", `Cannot read nftables' counters: ${complaint(result)}`);
+    }
+    return parseNftCounters(result.stdout);
+  };
+  const readConnections = async (tables: readonly Table[]) => {
+    const counts: ConnectionCount[] = [];
+    for (const table of tables) {
+      const plan = table.applied;
+      if (!plan) continue;
+      const [byAddress, byPort] = await Promise.all([
+        readCounters(table, ADDRESS_COUNTERS),
+        readCounters(table, PORT_COUNTERS),
+      ]);
+      counts.push(...countsOf(plan, { byAddress, byPort }));
+    }
+    return counts;
+  };
+  return { isThere, oldChange, listDigest, readConnections };
+}
+
+function limitations(features: NftFeatures, netlinkProblem: string | undefined): string[] {
+  return [
+    ...(features.hasCounters
+      ? []
+      : [
+          "nftables: connections per service are not counted: this nft or kernel has no counters in sets; a newer one has",
+        ]),
+    ...(netlinkProblem === undefined
+      ? []
+      : [`nftables: each change takes a process: ${netlinkProblem}`]),
+  ];
+}
+
+/**
+ * Detects the optional features by a dry run of a real table.
+ * @throws {ClusterError} unavailable if nft is missing or too old, or the kernel rejects the table.
+ */
+async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFeatures> {
+  const version = await run(["nft", "--version"]);
+  if (version.code === 127) {
+    throw new ClusterError(
+      "unavailable",
+      'Cannot use the nftables back-end: command "nft" not found; install package nftables',
+    );
+  }
+  const [, major = "0", minor = "0", patch = "0"] =
+    /v(\d+)\.(\d+)(?:\.(\d+))?/.exec(version.stdout) ?? [];
+  const number = Number(major) * 1_000_000 + Number(minor) * 1_000 + Number(patch);
+  // Sets that join keys and have intervals came with 0.9.3 (and kernel 5.6).
+  if (number < 9_003) {
+    throw new ClusterError(
+      "unavailable",
+      `Cannot use the nftables back-end: nft ${major}.${minor}.${patch} is older than 0.9.3; upgrade package nftables`,
+    );
+  }
+  const dryRun = (features: NftFeatures) =>
+    run(["nft", "-c", "-f", "-"], nftTableText(renderNftTable(sample, features)));
+  if ((await dryRun({ hasCounters: true })).code === 0) return { hasCounters: true };
+  const plain = await dryRun({ hasCounters: false });
+  if (plain.code === 0) return { hasCounters: false };
+  throw new ClusterError(
+    "unavailable",
+    `Cannot use the nftables back-end: the kernel refuses its rules (needs nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${complaint(plain)}`,
+  );
 }
 
 /**

@@ -94,8 +94,7 @@ export async function startEncryption(
   const { holdMs = HOLD_MS, drawPeriodMs = DRAW_PERIOD_MS } = options;
   const own = table.peers.get(`peer/${table.settings?.nodeId}`)?.encryption;
   let announced = { generations: own?.generations ?? [], keyIds: own?.keyIds ?? [] };
-  let lack: string | undefined;
-  let probedAtMs = 0;
+  const support = await probeSupport(run, backendName);
   let failure: unknown;
   let againInMs: number | undefined;
   let memory: SenderMemory = { made: new Set() };
@@ -111,33 +110,7 @@ export async function startEncryption(
   /** Nothing of ours is there. */
   let isClean = false;
 
-  const { read, readOfDevice } = commandReaders(run);
-  const batch = async (tool: "ip" | "bridge", lines: string[]) => {
-    if (lines.length === 0) return;
-    const result = await run([tool, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
-    const serious = complaintsOf(result).filter((line) => !HARMLESS.test(line));
-    if (serious.length === 0 && result.code !== 127) return;
-    const words = complaint({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
-    throw new ClusterError(
-      "unavailable",
-      `Cannot program encrypted networks with ${tool}: ${words}`,
-    );
-  };
-  const observe = async (interfaces: readonly Interface[]): Promise<EncryptionState> => {
-    const [neighbours, forwarding, policies, associations] = await Promise.all([
-      readOfDevice(["ip", "-j", "-4", "neigh", "show", "dev", ENCRYPTED_DEVICE]),
-      readOfDevice(["bridge", "-j", "fdb", "show", "dev", ENCRYPTED_DEVICE]),
-      read(["ip", "xfrm", "policy", "list"]),
-      read(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
-    ]);
-    return {
-      ...foundDevice(interfaces, ENCRYPTED_DEVICE),
-      neighbours: parseNeighbours(neighbours, ENCRYPTED_DEVICE),
-      forwarding: parseForwarding(forwarding, ENCRYPTED_DEVICE),
-      policies: parsePolicies(policies),
-      associations: parseAssociations(associations),
-    };
-  };
+  const { batch, observe, removeAll } = createCommands(run);
 
   /** `known`: those that the managers know. */
   const draw = (known: readonly string[]) => {
@@ -188,14 +161,7 @@ export async function startEncryption(
   };
 
   const clean = async () => {
-    const [listed, states] = await Promise.all([
-      run(["ip", "xfrm", "policy", "list"]),
-      run(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
-    ]);
-    // Where IPsec cannot be asked for there is none. ("deleteall" ends a batch without a word.)
-    const policies = parsePolicies(listed.code === 0 ? listed.stdout : "");
-    const associations = parseAssociations(states.code === 0 ? states.stdout : "");
-    await batch("ip", removalLines({ policies, associations }));
+    await removeAll();
     isClean = true;
   };
 
@@ -222,20 +188,11 @@ export async function startEncryption(
     if (sent?.lostCount) counts.ipsec = (counts.ipsec ?? 0) + sent.lostCount;
     return { counts, isLinkNew };
   };
-  const probe = async () => {
-    probedAtMs = performance.now();
-    lack = await probeEncryption(run, backendName());
-    // Tasks leave a node for it: not because of one command that could not be run.
-    if (lack !== undefined) lack = await probeEncryption(run, backendName());
-  };
-  await probe();
 
   return {
-    canEncrypt: () => lack === undefined,
-    probe,
-    probeAgain: async () => {
-      if (lack !== undefined && performance.now() - probedAtMs >= PROBE_PERIOD_MS) await probe();
-    },
+    canEncrypt: () => support.lack() === undefined,
+    probe: support.probe,
+    probeAgain: support.probeAgain,
     begin: async (plan, interfaces, isCheck) => {
       const nothing = { counts: {}, isLinkNew: false };
       failure = undefined;
@@ -262,11 +219,76 @@ export async function startEncryption(
       if (failure !== undefined) throw failure;
     },
     failure: () => failure,
-    told: () => ({ ...announced, ...(lack === undefined ? {} : { lack }) }),
+    told: () => {
+      const lack = support.lack();
+      return { ...announced, ...(lack === undefined ? {} : { lack }) };
+    },
     againInMs: () => againInMs,
     wipe: async () => {
       forget();
       await clean();
+    },
+  };
+}
+
+/** The commands that read and change the kernel's IPsec state and the encrypted VXLAN device. */
+function createCommands(run: RunCommand) {
+  const { read, readOfDevice } = commandReaders(run);
+  const batch = async (tool: "ip" | "bridge", lines: string[]) => {
+    if (lines.length === 0) return;
+    const result = await run([tool, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
+    const serious = complaintsOf(result).filter((line) => !HARMLESS.test(line));
+    if (serious.length === 0 && result.code !== 127) return;
+    const words = complaint({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
+    throw new ClusterError(
+      "unavailable",
+      `Cannot program encrypted networks with ${tool}: ${words}`,
+    );
+  };
+  const observe = async (interfaces: readonly Interface[]): Promise<EncryptionState> => {
+    const [neighbours, forwarding, policies, associations] = await Promise.all([
+      readOfDevice(["ip", "-j", "-4", "neigh", "show", "dev", ENCRYPTED_DEVICE]),
+      readOfDevice(["bridge", "-j", "fdb", "show", "dev", ENCRYPTED_DEVICE]),
+      read(["ip", "xfrm", "policy", "list"]),
+      read(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
+    ]);
+    return {
+      ...foundDevice(interfaces, ENCRYPTED_DEVICE),
+      neighbours: parseNeighbours(neighbours, ENCRYPTED_DEVICE),
+      forwarding: parseForwarding(forwarding, ENCRYPTED_DEVICE),
+      policies: parsePolicies(policies),
+      associations: parseAssociations(associations),
+    };
+  };
+  const removeAll = async () => {
+    const [listed, states] = await Promise.all([
+      run(["ip", "xfrm", "policy", "list"]),
+      run(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
+    ]);
+    // Where IPsec cannot be asked for there is none. ("deleteall" ends a batch without a word.)
+    const policies = parsePolicies(listed.code === 0 ? listed.stdout : "");
+    const associations = parseAssociations(states.code === 0 ? states.stdout : "");
+    await batch("ip", removalLines({ policies, associations }));
+  };
+  return { batch, observe, removeAll };
+}
+
+/** Probes the kernel for IPsec support and remembers the result. `lack` describes the missing support, if any. */
+async function probeSupport(run: RunCommand, backendName: () => BackendName) {
+  let lack: string | undefined;
+  let probedAtMs = 0;
+  const probe = async () => {
+    probedAtMs = performance.now();
+    lack = await probeEncryption(run, backendName());
+    // A failed probe moves tasks off this node, so confirm it with a second attempt.
+    if (lack !== undefined) lack = await probeEncryption(run, backendName());
+  };
+  await probe();
+  return {
+    lack: () => lack,
+    probe,
+    probeAgain: async () => {
+      if (lack !== undefined && performance.now() - probedAtMs >= PROBE_PERIOD_MS) await probe();
     },
   };
 }

@@ -89,7 +89,15 @@ export function renderNftTable(
   plan: FilterPlan,
   features: NftFeatures = { hasCounters: true },
 ): NftTable {
-  const { family: ip, addressType } = wordsOf(plan.family).nft;
+  return {
+    family: plan.family,
+    sets: [...topologySets(plan), ...balancingSets(plan, features)],
+    chains: spreadChains(plan),
+    fixed: fixedChains(plan, features),
+  };
+}
+
+function createSetList(plan: FilterPlan) {
   const sets: NftSet[] = [];
   const add = (
     kind: "set" | "map",
@@ -111,10 +119,15 @@ export function renderNftTable(
       elements: entries,
     });
   };
+  return { sets, add };
+}
+
+/** Returns the sets that describe peers, networks and local tasks. */
+function topologySets(plan: FilterPlan): NftSet[] {
+  const { family: ip, addressType } = wordsOf(plan.family).nft;
+  const { sets, add } = createSetList(plan);
   const { networks, peers } = plan;
   const marked = markedMacs(peers);
-  const live = plan.virtualIps.filter((virtualIp) => virtualIp.targets.length > 0);
-  const livePorts = plan.ports.filter((port) => port.targets.length > 0);
 
   add(
     "map",
@@ -183,6 +196,15 @@ export function renderNftTable(
     { key: ["address", "protocol", "port"] },
     plan.publishedTasks.map((task) => `${task.address} . ${task.protocol} . ${task.port}`),
   );
+  return sets;
+}
+
+/** Returns the maps from virtual IPs and published ports to their targets, and the connection counters. */
+function balancingSets(plan: FilterPlan, features: NftFeatures): NftSet[] {
+  const { sets, add } = createSetList(plan);
+  const live = plan.virtualIps.filter((virtualIp) => virtualIp.targets.length > 0);
+  const livePorts = plan.ports.filter((port) => port.targets.length > 0);
+
   add(
     "set",
     "dead",
@@ -231,12 +253,7 @@ export function renderNftTable(
     const shape: NftShape = { key: ["protocol", "port"], hasCounter: true };
     add("set", PORT_COUNTERS, shape, livePorts.map(portKey));
   }
-  return {
-    family: plan.family,
-    sets,
-    chains: spreadChains(plan),
-    fixed: fixedChains(plan, features),
-  };
+  return sets;
 }
 
 function portKey(port: FilterPlan["ports"][number]): string {
@@ -315,44 +332,42 @@ function spreadPort(plan: FilterPlan, one: Spread): string {
   );
 }
 
+/** Returns the chains that do not depend on tasks or services. */
 function fixedChains(plan: FilterPlan, features: NftFeatures): string {
+  return [...inboundChains(plan), ...natChains(plan, features), ...filterChains(plan)].join("\n");
+}
+
+/** Returns the rule fragments that several chains use. */
+function ruleFragments(plan: FilterPlan) {
   const words = wordsOf(plan.family);
   const ip = words.nft.family;
   const isIpv4 = plan.family === "ipv4";
-  const port = plan.dataPathPort;
   const secure = plan.encryptedPort;
   /** Both mesh devices, where there are two. */
   const mesh = quote(secure === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}*`);
-  const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
-  const secret = plan.networks.filter((network) => network.isEncrypted);
-  const secretBridges = secret.map(({ bridge }) => quote(bridge)).join(", ");
   const internalBridges = plan.networks
     .flatMap(({ bridge, internal }) => (internal ? [quote(bridge)] : []))
     .join(", ");
-  const secretSubnets = plan.encryptedSubnets ?? [];
-  const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
-  const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
-  /** Takes bits off the packet mark, and leaves those of other software. */
-  const unmark = (bits: number) => `meta mark set meta mark & ${hex(~bits >>> 0)}`;
   const published = `ct mark & ${hex(MARK_PUBLISHED)} != 0`;
-  const refuse = [
-    // A reset is queued for a connect() that is under way; an ICMP error that comes back within the
-    // same call is only noted, and the client would wait a second for its next SYN.
-    `${ip} daddr @dead meta l4proto tcp reject with tcp reset`,
-    `${ip} daddr @dead reject with ${words.nft.reject}`,
-  ];
-  // DNS is served over IPv4 only.
-  const redirectDns = (isIpv4 ? ["udp", "tcp"] : []).map(
-    (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
-  );
-  const chain = (name: string, hook: string, rules: (string | false)[]) => [
+  return { words, ip, isIpv4, secure, mesh, internalBridges, published };
+}
+
+/** Renders a chain. Rules that are `false` are skipped. */
+function chain(name: string, hook: string, rules: (string | false)[]): string[] {
+  return [
     `  chain ${name} {`,
     ...(hook === "" ? [] : [`    ${hook}`]),
     ...rules.filter((rule) => rule !== false).map((rule) => `    ${rule}`),
     "  }",
   ];
-  /** Only the first packet of a connection comes here: no verdict, only the set's own counting. */
-  const count = (rule: string) => features.hasCounters && rule;
+}
+
+/** Returns the chains that run before NAT: they guard the VXLAN port, drop spoofed packets and mark connections. */
+function inboundChains(plan: FilterPlan): string[] {
+  const { words, ip, isIpv4, secure, mesh, internalBridges } = ruleFragments(plan);
+  const port = plan.dataPathPort;
+  const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
+  const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
   return [
     // The tunnel itself is IPv4.
     ...(isIpv4
@@ -399,6 +414,19 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       `${ip} daddr @gateways meta l4proto ${words.icmp} accept`,
       "drop",
     ]),
+  ];
+}
+
+/** Returns the chains for load balancing (DNAT) and masquerading. */
+function natChains(plan: FilterPlan, features: NftFeatures): string[] {
+  const { words, ip, isIpv4, mesh, published } = ruleFragments(plan);
+  // DNS is served over IPv4 only.
+  const redirectDns = (isIpv4 ? ["udp", "tcp"] : []).map(
+    (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
+  );
+  /** Only the first packet of a connection comes here: no verdict, only the set's own counting. */
+  const count = (rule: string) => features.hasCounters && rule;
+  return [
     // Before Docker's own translation (dstnat).
     ...chain("nat_pre", "type nat hook prerouting priority dstnat - 5;", [
       count(`iifname @bridges ${ip} daddr @${ADDRESS_COUNTERS}`),
@@ -438,6 +466,26 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       `${ip} saddr ${words.loopback} masquerade`,
       `${ip} saddr . ${ip} daddr @selfloop masquerade`,
     ]),
+  ];
+}
+
+/** Returns the chains that isolate networks, reject traffic to services without tasks, and clear packet marks. */
+function filterChains(plan: FilterPlan): string[] {
+  const { words, ip, isIpv4, mesh, internalBridges, published } = ruleFragments(plan);
+  const secret = plan.networks.filter((network) => network.isEncrypted);
+  const secretBridges = secret.map(({ bridge }) => quote(bridge)).join(", ");
+  const secretSubnets = plan.encryptedSubnets ?? [];
+  const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
+  const returning = hex(MARK_RETURN);
+  /** Takes bits off the packet mark, and leaves those of other software. */
+  const unmark = (bits: number) => `meta mark set meta mark & ${hex(~bits >>> 0)}`;
+  const refuse = [
+    // A reset is queued for a connect() that is under way; an ICMP error that comes back within the
+    // same call is only noted, and the client would wait a second for its next SYN.
+    `${ip} daddr @dead meta l4proto tcp reject with tcp reset`,
+    `${ip} daddr @dead reject with ${words.nft.reject}`,
+  ];
+  return [
     ...chain("forward", "type filter hook forward priority mangle;", [
       "iifname != @ifs oifname != @ifs accept",
       // Nothing of an encrypted network in clear, and nothing in clear is taken for it.
@@ -486,7 +534,7 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
       `meta mark & ${returning} != 0 ${unmark(RETURN_MASK)}`,
       `meta mark & ${hex(MARK_PERMIT)} != 0 ${unmark(MARK_PERMIT)}`,
     ]),
-  ].join("\n");
+  ];
 }
 
 /** The whole table as one transaction that replaces whatever was there. */

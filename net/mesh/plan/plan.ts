@@ -324,13 +324,7 @@ function planAll(
     const entry = table.endpoints.get(key);
     return (entry && inIpv4(key, entry)) ?? [];
   });
-  const legsHere = new Map<NetworkId, number>();
-  for (const { endpoint } of tasks) {
-    if (endpoint.nodeId !== self.nodeId) continue;
-    for (const { networkId } of endpoint.addresses) {
-      legsHere.set(networkId, (legsHere.get(networkId) ?? 0) + 1);
-    }
-  }
+  const legsHere = countLocalAddresses(tasks, self);
   // A network with an assigned task counts before the engine has it: routes come before packets.
   const presentIds = new Set([...presentNetworkIds, ...legsHere.keys()]);
   const present = networks.filter((network) => presentIds.has(network.id) && isCarried(network));
@@ -382,19 +376,7 @@ function planAll(
     ],
     conflicts,
   );
-  const common = {
-    dataPathPort: settings.dataPathPort,
-    balance: options.balance,
-    hasBrNetfilter: options.hasBrNetfilter,
-    peers: peers.map((peer) => ({
-      address: peer.dataPathAddr,
-      mac: meshMac(peer.dataPathAddr),
-      index: peer.index,
-      ...(encryption ? { encryptedMac: encryptedMac(peer.dataPathAddr) } : {}),
-    })),
-    ...(encryption ? { encryptedPort: encryption.link.port } : {}),
-    ...(isMarked(self) ? {} : { isBeyondMarks: true as const }),
-  };
+  const common = commonFilter({ self, peers, encryption }, settings.dataPathPort, options);
   const six = planIpv6(
     {
       self,
@@ -415,22 +397,7 @@ function planAll(
   const { dataPathPort } = settings;
   const passage = planPassage(table, self, { peers, dataPathPort, mtu: options.underlayMtu });
   const fixed: FixedPlan = {
-    link: {
-      mac: meshMac(self.dataPathAddr),
-      mtu: overlayMtu(options.underlayMtu),
-      vni: MESH_VNI,
-      local: self.dataPathAddr,
-      port: settings.dataPathPort,
-    },
-    meshAddress: self.meshAddress,
-    neighbours: peers.map((peer) => ({
-      address: peer.dataPathAddr,
-      mac: meshMac(peer.dataPathAddr),
-    })),
-    forwarding: peers.map((peer) => ({
-      mac: meshMac(peer.dataPathAddr),
-      address: peer.dataPathAddr,
-    })),
+    ...meshDevice(self, peers, dataPathPort, options.underlayMtu),
     routes: [
       ...peerRoutes(hops, self.meshAddress),
       ...(encryption
@@ -467,6 +434,67 @@ function planAll(
     inIpv6: (task) => six?.view(task),
     legsHere,
     plan: withLists(fixed, ipv4, six?.state),
+  };
+}
+
+/** Counts the addresses that this node's tasks have on each network. */
+function countLocalAddresses(tasks: readonly PlannedTask[], self: Peer): Map<NetworkId, number> {
+  const legsHere = new Map<NetworkId, number>();
+  for (const { endpoint } of tasks) {
+    if (endpoint.nodeId !== self.nodeId) continue;
+    for (const { networkId } of endpoint.addresses) {
+      legsHere.set(networkId, (legsHere.get(networkId) ?? 0) + 1);
+    }
+  }
+  return legsHere;
+}
+
+/** Returns the filter settings that IPv4 and IPv6 share. */
+function commonFilter(
+  nodes: { self: Peer; peers: readonly Peer[]; encryption: EncryptionPlan | undefined },
+  dataPathPort: number,
+  options: PlanOptions,
+) {
+  const { self, peers, encryption } = nodes;
+  return {
+    dataPathPort,
+    balance: options.balance,
+    hasBrNetfilter: options.hasBrNetfilter,
+    peers: peers.map((peer) => ({
+      address: peer.dataPathAddr,
+      mac: meshMac(peer.dataPathAddr),
+      index: peer.index,
+      ...(encryption ? { encryptedMac: encryptedMac(peer.dataPathAddr) } : {}),
+    })),
+    ...(encryption ? { encryptedPort: encryption.link.port } : {}),
+    ...(isMarked(self) ? {} : { isBeyondMarks: true as const }),
+  };
+}
+
+/** Plans the VXLAN device with its address and a neighbour and forwarding entry for each peer. */
+function meshDevice(
+  self: Peer,
+  peers: readonly Peer[],
+  dataPathPort: number,
+  underlayMtu: number,
+): Pick<FixedPlan, "link" | "meshAddress" | "neighbours" | "forwarding"> {
+  return {
+    link: {
+      mac: meshMac(self.dataPathAddr),
+      mtu: overlayMtu(underlayMtu),
+      vni: MESH_VNI,
+      local: self.dataPathAddr,
+      port: dataPathPort,
+    },
+    meshAddress: self.meshAddress,
+    neighbours: peers.map((peer) => ({
+      address: peer.dataPathAddr,
+      mac: meshMac(peer.dataPathAddr),
+    })),
+    forwarding: peers.map((peer) => ({
+      mac: meshMac(peer.dataPathAddr),
+      address: peer.dataPathAddr,
+    })),
   };
 }
 

@@ -1,0 +1,224 @@
+/**
+ * The two kinds of reconciliation round. `apply` plans from the endpoint table and programs the kernel and DNS; `check`
+ * compares the kernel with the applied plan and repairs drift. The caller runs one round at a time (`rounds.ts`).
+ */
+import type { NameService } from "../dns/link.ts";
+import type { MeshTable } from "../endpoints/table.ts";
+import { announcementsOf, startAnnouncer } from "./announce.ts";
+import type { MeshBackend } from "./backends/backend.ts";
+import type { HostFeatures } from "./backends/probe.ts";
+import type { startBackend } from "./backends/running.ts";
+import type { NameTeller } from "./dns-publisher.ts";
+import type { Encryption } from "./encryption/encryption.ts";
+import type { keepKernel } from "./kernel-reconciler.ts";
+import type { Interface } from "./kernel/observe.ts";
+import { differenceOf } from "./plan/lists.ts";
+import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
+import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
+import { createPlanMemory, type MeshPlan, planMesh } from "./plan/plan.ts";
+import type { MeshOutput } from "./protocol.ts";
+import type { Report } from "./report.ts";
+import type { Routing } from "./routing.ts";
+import type { StaleFlows } from "./stale-flows.ts";
+
+const UNDERLAY_MTU_DEFAULT = 1_500;
+/** Kinds of drift that mean packets passed without NAT, which leaves stale conntrack entries. */
+const TRANSLATING = ["nft-table", "iptables-chains", "ipvs"] as const;
+
+export type ReconcilerDeps = {
+  table: MeshTable;
+  features: HostFeatures;
+  options: {
+    notify(output: MeshOutput): void;
+    dns?: NameService;
+    namespacePath?: string;
+    balance?: "random" | "increment";
+  };
+  routing: Routing;
+  backend: Awaited<ReturnType<typeof startBackend>>;
+  encryption: Encryption;
+  kernel: ReturnType<typeof keepKernel>;
+  report: Report;
+  names: NameTeller;
+  staleFlows: StaleFlows;
+  reportEncryption: () => void;
+};
+
+export type Reconciler = {
+  apply(): Promise<void>;
+  check(): Promise<void>;
+  /** Records the sequence number of new assignments. Returns true if they require a round even without changes. */
+  received(change: { isComplete: boolean; mark?: number }): boolean;
+  /** Sends the `applied` notification for this sequence number once DNS has caught up. */
+  reportApplied(mark: number): void;
+  /** Sets the overlay networks that exist in the local Docker Engine. */
+  setPresentNetworks(networkIds: string[]): void;
+  /** Forgets the applied state and closes the DNS listeners. */
+  reset(): void;
+  stop(): void;
+};
+
+/** Creates the reconciler. It does nothing until the caller runs a round. */
+export function createReconciler(deps: ReconcilerDeps): Reconciler {
+  const { table, routing, backend, encryption, kernel, report, names, staleFlows } = deps;
+  const { dns, notify, namespacePath, balance = "random" } = deps.options;
+  const announcer = startAnnouncer(namespacePath);
+  const planHost = createPlanner(table, deps.features, balance);
+  let reportedIds: string[] = [];
+
+  /** The newest mark in the table, and the newest that was told to be applied. */
+  const marks = { taken: 0, told: 0 };
+  const reportApplied = (mark: number) => {
+    if (mark <= marks.told) return;
+    marks.told = mark;
+    const tell = () => notify({ type: "applied", mark });
+    if (dns) void dns.settled().then(tell);
+    else tell();
+  };
+  let knownLegs: MeshPlan["legs"] = [];
+  const noteLegs = (plan: MeshPlan, interfaces: Interface[]) => {
+    const [gone, come] = differenceOf(knownLegs, plan.legs);
+    // Containers here may have known them as neighbours.
+    announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
+    staleFlows.legsGone(gone);
+    knownLegs = plan.legs;
+  };
+  /** Flows are swept once, by the first set of the managers. */
+  let sweep: "waits" | "due" | "done" = "waits";
+  const sweepFlows = async (plan: MeshPlan) => {
+    sweep = "done";
+    try {
+      await staleFlows.sweep(plan);
+    } catch (error) {
+      report.fail(error);
+    }
+  };
+  const updateDns = (interfaces: Interface[]) => {
+    if (!dns) return;
+    const names = new Set(interfaces.map((device) => device.name));
+    dns.listen(
+      [...table.networks.values()].flatMap((network) =>
+        network.gateway !== undefined && names.has(bridgeName(network.id)) ? [network.gateway] : [],
+      ),
+    );
+  };
+
+  const makePlan = (interfaces: Interface[]) =>
+    planHost(interfaces, reportedIds, backend.current(), encryption.canEncrypt());
+  const applyRound = async () => {
+    let interfaces = await routing.interfaces();
+    const plan = makePlan(interfaces);
+    const mark = marks.taken;
+    const isSweepDue = sweep === "due";
+    const balanced = names.waiting();
+    try {
+      if (!plan) return;
+      tellPassage(plan);
+      interfaces = await kernel.apply(plan, interfaces);
+      staleFlows.served(plan, interfaces);
+      report.wentThrough(backend.current().problem(), plan.conflicts);
+      if (isSweepDue) await sweepFlows(plan);
+    } finally {
+      if (plan) noteLegs(plan, interfaces);
+      names.balanced(balanced);
+      deps.reportEncryption();
+      updateDns(interfaces);
+    }
+    reportApplied(mark);
+  };
+
+  let toldPassage: PassagePlan | undefined;
+  const tellPassage = ({ passage }: MeshPlan) => {
+    if (Bun.deepEquals(passage, toldPassage)) return;
+    toldPassage = passage;
+    notify({ type: "passage", ...(passage ? { plan: passage } : {}) });
+  };
+
+  let isOwnMissing = false;
+  const checkRound = async () => {
+    await encryption.probeAgain();
+    const interfaces = await routing.interfaces();
+    const plan = makePlan(interfaces);
+    if (!plan) {
+      // The first set comes in parts: it is missing when the next check finds it so, too.
+      if (isOwnMissing) {
+        report.fail(new Error("The assignments do not hold this node's own entry"));
+      }
+      isOwnMissing = table.settings !== undefined;
+      return;
+    }
+    isOwnMissing = false;
+    // Not applied yet, or the host itself has changed (bridges, MTU): that is no drift.
+    if (!Bun.deepEquals(plan, kernel.applied())) {
+      await applyRound();
+      return;
+    }
+    const counts = await kernel.mend(plan, interfaces);
+    deps.reportEncryption();
+    if (TRANSLATING.some((kind) => (counts[kind] ?? 0) > 0)) staleFlows.mended(plan, interfaces);
+    report.repaired(counts);
+    report.wentThrough(backend.current().problem(), plan.conflicts);
+  };
+
+  return {
+    apply: applyRound,
+    check: checkRound,
+    received: (change) => {
+      marks.taken = change.mark ?? marks.taken;
+      if (!change.isComplete || sweep !== "waits") return false;
+      sweep = "due";
+      return true;
+    },
+    reportApplied,
+    setPresentNetworks: (networkIds) => {
+      reportedIds = networkIds;
+    },
+    reset: () => {
+      reportedIds = [];
+      knownLegs = [];
+      kernel.forget();
+      updateDns([]);
+    },
+    stop: () => announcer.stop(),
+  };
+}
+
+/** Plans for the host as it is now: its devices, the networks that it has, what its kernel can. */
+function createPlanner(table: MeshTable, features: HostFeatures, balance: "random" | "increment") {
+  const memory = createPlanMemory();
+  return (
+    interfaces: readonly Interface[],
+    reportedIds: readonly string[],
+    backend: MeshBackend,
+    canEncrypt: boolean,
+  ): MeshPlan | undefined => {
+    const names = new Set(interfaces.map((device) => device.name));
+    const present = new Set(reportedIds);
+    // The kernel knows as well, and after a start it knows first.
+    for (const network of table.networks.values()) {
+      if (names.has(bridgeName(network.id))) present.add(network.id);
+    }
+    const nodeId = table.settings?.nodeId;
+    const self = [...table.peers.values()].find((peer) => peer.nodeId === nodeId);
+    const underlay = interfaces.find(
+      (device) =>
+        device.name !== MESH_DEVICE &&
+        device.addresses.some(({ address }) => address === self?.dataPathAddr),
+    );
+    const planOptions = {
+      canEncrypt,
+      underlayMtu: underlay?.mtu ?? UNDERLAY_MTU_DEFAULT,
+      balance,
+      hasBrNetfilter: features.hasBrNetfilter,
+      hasLocalVirtualIps: backend.hasLocalVirtualIps,
+      sysctls: backend.sysctls,
+      hasIpv6: features.hasIpv6 ?? true,
+      // Not those of containers, which come and go with every task: another option plans everything.
+      devices: new Set([...names].filter(isBridgeName)),
+      advertisedDevices: interfaces
+        .filter(({ addresses6 }) => addresses6?.some(({ isAdvertised }) => isAdvertised))
+        .map(({ name }) => name),
+    };
+    return planMesh(table, present, planOptions, memory);
+  };
+}
