@@ -16,7 +16,7 @@
 import type { TaskId } from "../ids.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Labels } from "../objects/object-meta.ts";
-import type { Task } from "../objects/task.ts";
+import { isTaskAlive, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
 
@@ -93,8 +93,8 @@ function drainTimeMs(view: ClusterView, task: Task): number {
  * stop-first update of one replica, waiting for the proxy would only prolong the outage.
  */
 function canProxySwitch(view: ClusterView, task: Task): boolean {
-  const isUp = ({ nodeId, status }: Task) =>
-    status.state === "running" && nodeId !== undefined && mayServe(view.node(nodeId));
+  const isUp = (replica: Task) =>
+    isTaskAlive(replica) && replica.nodeId !== undefined && mayServe(view.node(replica.nodeId));
   if (!isUp(task)) return false;
   return view
     .tasksByService(task.serviceId)

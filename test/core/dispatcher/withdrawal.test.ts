@@ -248,6 +248,12 @@ describe("the drain time", () => {
     expect(waits(TRAEFIK)[0]).toBe(DRAIN_MS);
     expect(waits(TRAEFIK, replica, setNode("down"))[0]).toBe(DRAIN_MS);
   });
+
+  test("does not include the proxy's interval if the other task has exited during an engine outage", () => {
+    const status = taskStatus("running", { hasExited: true });
+    const exit: StoreAction = { type: "update", table: "task", id: "t2", set: { status } };
+    expect(waits(TRAEFIK, replica, exit)[0]).toBe(DRAIN_MS);
+  });
 });
 
 test("drainMsOf() reads a number with its unit, and nothing else", () => {
