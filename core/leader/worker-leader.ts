@@ -18,6 +18,7 @@ import {
   acknowledge,
   addReceiver,
   createDispatch,
+  type Dispatch,
   dispatchRound,
   dropReceiver,
 } from "../dispatcher/dispatch.ts";
@@ -160,35 +161,7 @@ export function startLeader(ports: LeaderPorts): Leader {
   };
   const planning = startPlanning(ports, () => planNodeStatus(sessions, view, livenessMs()));
   const reports = startReports(ports);
-
-  // ---- dispatching ----------------------------------------------------------------------------
-  let undispatched: Change[] = [];
-  /** Many sessions get the same step, some of them later. */
-  const packed = new WeakMap<SharedUpdate, Uint8Array>();
-  const pack = (update: SharedUpdate) => {
-    const bytes = packed.get(update) ?? packUpdate(update);
-    packed.set(update, bytes);
-    return bytes;
-  };
-  let cancelDispatch: (() => void) | undefined;
-  let cancelRedispatch: (() => void) | undefined;
-  const dispatchSoon = () => {
-    cancelDispatch ??= after(DISPATCH_DEBOUNCE_MS, () => {
-      cancelDispatch = undefined;
-      cancelRedispatch?.();
-      const changes = undispatched;
-      undispatched = [];
-      const nowMs = monotonicMs();
-      const { updates, messages, wakeAtMs } = dispatchRound(dispatch, view, changes, nowMs);
-      for (const { sessionIds, steps } of updates) {
-        ports.output({ type: "shared", sessionIds, steps: steps.map(pack) });
-      }
-      for (const { sessionId, message } of messages) {
-        ports.output({ type: "assignments", sessionId, message });
-      }
-      if (wakeAtMs !== undefined) cancelRedispatch = after(wakeAtMs - nowMs, dispatchSoon);
-    });
-  };
+  const dispatching = startDispatching(ports, dispatch);
 
   // ---- liveness -------------------------------------------------------------------------------
   const tickAfter = (lastMs: number): number => {
@@ -227,7 +200,7 @@ export function startLeader(ports: LeaderPorts): Leader {
       if (replaced) endSessions([replaced]);
       const { nodeId, sessionId, level } = info;
       addReceiver(dispatch, sessionId, { nodeId, held: level < STEPS_LEVEL ? undefined : held });
-      dispatchSoon();
+      dispatching.schedule();
       planning.planNow();
       return { heartbeatPeriodMs: heartbeatPeriodMs(view, view.node(nodeId)) };
     },
@@ -236,7 +209,7 @@ export function startLeader(ports: LeaderPorts): Leader {
       dropReceiver(dispatch, sessionId);
     },
     assignmentsApplied: (session) => {
-      if (acknowledge(dispatch, session)) dispatchSoon();
+      if (acknowledge(dispatch, session)) dispatching.schedule();
     },
     silentMembers: (nodeIds) => {
       sessions.silentMembers = new Set(nodeIds);
@@ -270,10 +243,7 @@ export function startLeader(ports: LeaderPorts): Leader {
       if (changedNodes.length > 0) {
         endSessions(expireSessions(sessions, view, livenessMs(), changedNodes));
       }
-      if (batch.changes.length > 0) {
-        for (const change of batch.changes) undispatched.push(change);
-        dispatchSoon();
-      }
+      if (batch.changes.length > 0) dispatching.schedule(batch.changes);
       const proposalIds = batch.outcomes.map((outcome) => outcome.proposalId);
       reports.applied(proposalIds);
       planning.applied(proposalIds, batch.changes.length > 0);
@@ -285,14 +255,52 @@ export function startLeader(ports: LeaderPorts): Leader {
     stop: () => {
       hasStopped = true;
       cancelTick();
-      cancelDispatch?.();
-      cancelRedispatch?.();
+      dispatching.stop();
       planning.stop();
       const reason = "leadership lost";
       endSessions([...sessions.nodeBySession.keys()].map((sessionId) => ({ sessionId, reason })));
       reports.stop();
     },
   };
+}
+
+/** Starts the dispatch loop, which batches store changes and sends the resulting assignments to the sessions. */
+function startDispatching({ view, time, output }: LeaderPorts, dispatch: Dispatch) {
+  let undispatched: Change[] = [];
+  /** Caches encoded updates, because many sessions receive the same update, some of them in a later round. */
+  const packed = new WeakMap<SharedUpdate, Uint8Array>();
+  const pack = (update: SharedUpdate) => {
+    const bytes = packed.get(update) ?? packUpdate(update);
+    packed.set(update, bytes);
+    return bytes;
+  };
+  let cancelRound: (() => void) | undefined;
+  let cancelWake: (() => void) | undefined;
+
+  const runRound = () => {
+    cancelRound = undefined;
+    cancelWake?.();
+    const changes = undispatched;
+    undispatched = [];
+    const nowMs = time.monotonicMs();
+    const { updates, messages, wakeAtMs } = dispatchRound(dispatch, view, changes, nowMs);
+    for (const { sessionIds, steps } of updates) {
+      output({ type: "shared", sessionIds, steps: steps.map(pack) });
+    }
+    for (const { sessionId, message } of messages) {
+      output({ type: "assignments", sessionId, message });
+    }
+    if (wakeAtMs !== undefined) cancelWake = time.after(wakeAtMs - nowMs, () => schedule());
+  };
+  const schedule = (changes: readonly Change[] = []) => {
+    for (const change of changes) undispatched.push(change);
+    cancelRound ??= time.after(DISPATCH_DEBOUNCE_MS, runRound);
+  };
+  const stop = () => {
+    cancelRound?.();
+    cancelWake?.();
+  };
+  return { schedule, stop };
 }
 
 /** The planning loop: debounce, plan, propose, wait until applied, again. */
