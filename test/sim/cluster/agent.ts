@@ -56,7 +56,8 @@ import { createCrashPoints, type CrashPoints } from "./crash-points.ts";
 import type { AgentLife, HostContext, SimHost } from "./host.ts";
 import { openSimJournal } from "./journal.ts";
 import type { Certificate } from "./network.ts";
-import { emptyStateFile, startStateThread } from "./state-thread.ts";
+import { emptyStateFile } from "./state-store.ts";
+import { startStateThread } from "./state-thread.ts";
 import { createLine } from "./threads.ts";
 import type { Process } from "./virtual-time.ts";
 

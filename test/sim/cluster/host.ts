@@ -16,7 +16,7 @@ import type { SimEngine } from "./engine.ts";
 import type { ClusterFaults } from "./faults.ts";
 import { emptyJournal, type JournalFile } from "./journal.ts";
 import type { SimNetwork } from "./network.ts";
-import { emptyStateFile, type StateFile, type StateObserver } from "./state-thread.ts";
+import { emptyStateFile, type StateFile, type StateObserver } from "./state-store.ts";
 import type { Clock, Process, VirtualTime } from "./virtual-time.ts";
 
 /** What node.json and the certificate say. */

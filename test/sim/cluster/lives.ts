@@ -2,7 +2,7 @@
 import { assert } from "../../../core/assert.ts";
 import { startAgent } from "./agent.ts";
 import type { HostContext, SimHost } from "./host.ts";
-import { loseStateTail } from "./state-thread.ts";
+import { loseStateTail } from "./state-store.ts";
 import type { Process } from "./virtual-time.ts";
 
 /** The agent is gone, whatever it was doing. */

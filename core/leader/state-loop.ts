@@ -1,0 +1,305 @@
+/**
+ * The state worker's message loop. It applies committed Raft entries to the store, reports the results to the main and
+ * consensus threads, and runs the leader's duties (worker-leader.ts) while this manager is the leader.
+ *
+ * The store, clocks, timers and message ports are injected, so worker.ts and the cluster simulator run the same code.
+ */
+import { chooseNodePlaces } from "../allocator/node-index.ts";
+import { assert, unreachable } from "../assert.ts";
+import { createRecent, type Recent } from "../dispatcher/recent.ts";
+import { ClusterError } from "../errors.ts";
+import type { RaftIndex } from "../ids.ts";
+import type { Random } from "../random.ts";
+import { clusterLevel } from "../store/levels.ts";
+import type { Planner } from "../store/plan.ts";
+import type { AppliedBatch, Entry, StateStore } from "../store/sqlite-store.ts";
+import type {
+  ConsensusToState,
+  StateAnswer,
+  StateInput,
+  StateOutput,
+  StateToConsensus,
+} from "../threads/protocol.ts";
+import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
+
+/** A longer backlog, such as the log replay after a start, is applied in several transactions. */
+const ENTRIES_PER_TRANSACTION_MAX = 1_000;
+/**
+ * The applied index is reported to the consensus thread at this interval, or after this many entries. Consensus needs
+ * it only to bound its backlog (which is much larger) and to compact its log, and each report wakes that thread.
+ */
+const APPLIED_REPORT_MS = 20;
+const APPLIED_REPORT_ENTRIES = 1_000;
+/**
+ * Unless a request is waiting, state.db is written at this interval, or after this many entries. Batching saves
+ * writes: a task changes four times before it runs, and a thousand tasks may start at once.
+ */
+const PERSIST_MS = 50;
+const PERSIST_ENTRIES = 1_000;
+
+export type LoopStore = Omit<StateStore, "applyEntries">;
+
+export type StateLoopDeps = {
+  store: LoopStore;
+  /** The highest feature level that this binary supports. */
+  levelMax: number;
+  planners: readonly Planner[];
+  random: Random;
+  time: LeaderTime;
+  toMain(output: StateOutput): void;
+  toConsensus(message: StateToConsensus, transfer?: ArrayBuffer[]): void;
+  /** Ends the thread, once the response to `stop` has been sent. */
+  exit(): void;
+  /** Called before the leader's duties start or stop. */
+  onLeadershipChange?(isLeader: boolean): void;
+};
+
+export type StateLoop = {
+  /** Handles a message from the main thread. The caller handles `init` by opening the store and starting the loop. */
+  fromMain(input: LoopInput): Promise<StateAnswer> | StateAnswer | undefined;
+  fromConsensus(message: ConsensusToState): void;
+};
+
+type LoopInput = Exclude<StateInput, { type: "init" }>;
+
+type Loop = StateLoopDeps & {
+  publisher: ReturnType<typeof createPublisher>;
+  recent: Recent;
+  leader: Leader | undefined;
+  leaderTerm: number;
+  /** A request on the main thread is waiting for an entry, so batches are persisted without delay. */
+  isAwaited: boolean;
+  /** How far this host's clock is ahead of the cluster's time. */
+  aheadMs: number;
+  /** While the disk is full, the leader's proposals are dropped; they are proposed again later. */
+  isHeld: boolean;
+  /** Set by `halt`. Messages from the consensus thread are then ignored. */
+  isOutdated: boolean;
+};
+
+/** Starts the loop over an open store, and sends the store's applied index to the consensus thread. */
+export function startStateLoop(deps: StateLoopDeps): StateLoop {
+  const loop: Loop = {
+    ...deps,
+    publisher: createPublisher(deps),
+    recent: createRecent(),
+    leader: undefined,
+    leaderTerm: 0,
+    isAwaited: false,
+    aheadMs: 0,
+    isHeld: false,
+    isOutdated: false,
+  };
+  deps.toConsensus({ type: "opened", appliedIndex: deps.store.appliedIndex });
+  const level = clusterLevel(deps.store.rows);
+  if (level > deps.levelMax) halt(loop, level);
+  return {
+    fromMain: (input) => handleMain(loop, input),
+    fromConsensus: (message) => handleConsensus(loop, message),
+  };
+}
+
+function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMain"]> {
+  const { leader, store } = loop;
+  switch (input.type) {
+    case "session-open": {
+      const { type: _, nowMs: __, held, ...session } = input;
+      return { type: "session", ...requireLeader(loop).openSession(session, held) };
+    }
+    case "session-close":
+      leader?.closeSession(input.sessionId);
+      return { type: "done" };
+    case "heartbeat": {
+      const { sessionId } = input;
+      if (leader) leader.heartbeat(input);
+      else loop.toMain({ type: "session-end", sessionId, reason: "leadership lost" });
+      return undefined;
+    }
+    case "assignments-applied":
+      leader?.assignmentsApplied(input);
+      return undefined;
+    case "choose-places":
+      return { type: "places", places: chooseNodePlaces(store.rows, input.count) };
+    case "farewell":
+      requireLeader(loop).farewell(input);
+      return { type: "done" };
+    case "pulse":
+      leader?.pulse();
+      return undefined;
+    case "clock":
+      loop.aheadMs = input.aheadMs;
+      return undefined;
+    case "silent-members":
+      leader?.silentMembers(input.nodeIds);
+      return undefined;
+    case "awaited":
+      loop.isAwaited = input.isAwaited;
+      if (loop.isAwaited) loop.publisher.flush();
+      return undefined;
+    case "report-status":
+      return requireLeader(loop)
+        .report(input)
+        .then(() => ({ type: "done" }));
+    case "hold":
+      loop.isHeld = input.isHeld;
+      return undefined;
+    case "snapshot":
+      return { type: "snapshot", ...store.snapshot() };
+    case "stop":
+      loop.publisher.stop();
+      stopLeading(loop);
+      store.close();
+      loop.exit();
+      return { type: "done" };
+    default:
+      return unreachable(input);
+  }
+}
+
+function handleConsensus(loop: Loop, message: ConsensusToState): void {
+  if (loop.isOutdated) return;
+  switch (message.type) {
+    case "apply":
+      applyCommitted(loop, message.entries);
+      break;
+    case "restore":
+      restoreSnapshot(loop, message);
+      break;
+    case "leadership":
+      if (loop.leader && message.isLeader && message.term === loop.leaderTerm) break;
+      stopLeading(loop);
+      if (message.isLeader) startLeading(loop, message.term);
+      break;
+    case "proposal-refused":
+      loop.leader?.refused(message.id, message.error);
+      break;
+    case "take-snapshot": {
+      const { index, data } = loop.store.snapshot();
+      loop.toConsensus({ type: "snapshot", index, data }, [data.buffer]);
+      break;
+    }
+    default:
+      unreachable(message);
+  }
+}
+
+function applyCommitted(loop: Loop, entries: readonly Entry[]): void {
+  for (let from = 0; from < entries.length; from += ENTRIES_PER_TRANSACTION_MAX) {
+    const batch = loop.store.takeEntries(entries.slice(from, from + ENTRIES_PER_TRANSACTION_MAX));
+    loop.recent.take(batch);
+    loop.publisher.add(batch, loop.isAwaited);
+    loop.leader?.applied(batch);
+    for (const digest of batch.digests ?? []) loop.toMain({ type: "digest", ...digest });
+    if (batch.neededLevel !== undefined) {
+      halt(loop, batch.neededLevel);
+      return;
+    }
+  }
+}
+
+function restoreSnapshot(loop: Loop, snapshot: Extract<ConsensusToState, { type: "restore" }>) {
+  // Only followers receive snapshots, so this manager has lost any leadership it had.
+  stopLeading(loop);
+  // Persist and publish pending changes before the snapshot replaces the state.
+  loop.publisher.flush();
+  const { neededLevel } = loop.store.restore(snapshot.data, snapshot);
+  loop.recent.clear();
+  if (neededLevel === undefined) loop.publisher.restored();
+  else halt(loop, neededLevel);
+}
+
+/** Stops leading and applying entries, because the cluster's feature level is higher than this binary supports. */
+function halt(loop: Loop, level: number): void {
+  loop.isOutdated = true;
+  stopLeading(loop);
+  loop.publisher.flush();
+  loop.toMain({ type: "outdated", level });
+}
+
+function startLeading(loop: Loop, term: number): void {
+  assert(!loop.leader, "The previous term's leader is still running");
+  loop.leaderTerm = term;
+  loop.publisher.flush();
+  loop.onLeadershipChange?.(true);
+  loop.leader = startLeader({
+    view: loop.store.rows,
+    planners: loop.planners,
+    random: loop.random,
+    recent: loop.recent,
+    propose: (id, data) => {
+      if (!loop.isHeld) loop.toConsensus({ type: "propose", id, data });
+    },
+    output: loop.toMain,
+    time: { ...loop.time, wallMs: () => loop.time.wallMs() - loop.aheadMs },
+  });
+}
+
+function stopLeading(loop: Loop): void {
+  if (!loop.leader) return;
+  loop.onLeadershipChange?.(false);
+  loop.leader.stop();
+  loop.leader = undefined;
+}
+
+function requireLeader({ leader }: Loop): Leader {
+  if (leader) return leader;
+  throw new ClusterError("not-leader", "This manager does not lead");
+}
+
+/**
+ * Batches applied entries into writes of state.db. The other threads are notified only after the write, because the
+ * main thread reads the state from that file.
+ */
+function createPublisher({ store, time, toMain, toConsensus }: StateLoopDeps) {
+  let pending: AppliedBatch = { outcomes: [], changes: [] };
+  let publishedIndex: RaftIndex = store.appliedIndex;
+  let cancelFlush: (() => void) | undefined;
+  let reported = { index: 0, atMs: Number.NEGATIVE_INFINITY };
+  let cancelReport: (() => void) | undefined;
+
+  const reportApplied = () => {
+    const waitMs = reported.atMs + APPLIED_REPORT_MS - time.monotonicMs();
+    if (waitMs > 0 && publishedIndex - reported.index < APPLIED_REPORT_ENTRIES) {
+      cancelReport ??= time.after(waitMs, () => {
+        cancelReport = undefined;
+        reportApplied();
+      });
+      return;
+    }
+    cancelReport?.();
+    cancelReport = undefined;
+    reported = { index: publishedIndex, atMs: time.monotonicMs() };
+    toConsensus({ type: "applied", index: publishedIndex });
+  };
+
+  const flush = () => {
+    cancelFlush?.();
+    cancelFlush = undefined;
+    if (store.appliedIndex === publishedIndex) return;
+    store.persist();
+    publishedIndex = store.appliedIndex;
+    toMain({ type: "applied", index: publishedIndex, ...pending });
+    pending = { outcomes: [], changes: [] };
+    reportApplied();
+  };
+
+  return {
+    flush,
+    add: (batch: AppliedBatch, isUrgent: boolean) => {
+      for (const outcome of batch.outcomes) pending.outcomes.push(outcome);
+      for (const change of batch.changes) pending.changes.push(change);
+      if (isUrgent || store.appliedIndex - publishedIndex >= PERSIST_ENTRIES) flush();
+      else cancelFlush ??= time.after(PERSIST_MS, flush);
+    },
+    /** Announces that a snapshot has replaced the state. */
+    restored: () => {
+      publishedIndex = store.appliedIndex;
+      toMain({ type: "restored", index: publishedIndex });
+      toConsensus({ type: "applied", index: publishedIndex });
+    },
+    stop: () => {
+      cancelReport?.();
+      cancelFlush?.();
+    },
+  };
+}
