@@ -2,19 +2,12 @@
  * Which published ports have open connections now: on the node that each came to, and the task that answers it. Counted
  * in the kernel's table of connections while somebody asks, and not otherwise.
  */
-import { z } from "zod";
 import { type Flow, kernelFlows } from "../../net/mesh/flows.ts";
 import { addressDigits } from "../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../net/mesh/plan/names.ts";
-import type { NodeConnections, PortConnections } from "../../net/rpc/methods.ts";
+import type { PortConnections } from "../../net/rpc/methods.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
-import { askNodes, type AskNodesPorts } from "../manager/ask-nodes.ts";
-
-/** How many lines a node gives: those with the most connections. */
-const LINES_MAX = 1_000;
-const NODE_TIMEOUT_MS = 4_000;
-/** How long the leader's answer may take. */
-export const CONNECTIONS_TIMEOUT_MS = 6_000;
+import { PORT_CONNECTIONS_MAX } from "../../net/rpc/schemas.ts";
 
 /** Counts on this node, once at a time: who asks meanwhile gets the same. It fails when the kernel does not tell. */
 export function createConnectionCount(
@@ -79,39 +72,11 @@ export function connectionsOf(
     if (known) known.count += 1;
     else counts.set(key, { port: publishedPort, protocol, taskId: endpoint.taskId, count: 1 });
   }
-  return [...counts.values()].toSorted((one, other) => other.count - one.count).slice(0, LINES_MAX);
+  return [...counts.values()]
+    .toSorted((one, other) => other.count - one.count)
+    .slice(0, PORT_CONNECTIONS_MAX);
 }
 
 function bothOf({ address, address6 }: { address: string; address6?: string }): string[] {
   return address6 === undefined ? [address] : [address, address6];
-}
-
-const answerSchema = z
-  .array(
-    z.object({
-      port: z.number().int().min(0).max(65_535),
-      protocol: z.enum(["tcp", "udp", "sctp"]),
-      taskId: z.string().max(64),
-      count: z.number().int().nonnegative(),
-    } satisfies Record<keyof PortConnections, z.ZodType>),
-  )
-  .max(LINES_MAX);
-
-/** On the leader: of every node, or why it does not say. */
-export async function askAllConnections({
-  own,
-  ...ports
-}: AskNodesPorts & { own(): Promise<PortConnections[]> }): Promise<NodeConnections[]> {
-  const answers = await askNodes(ports, {
-    own,
-    ask: async (session) => {
-      const answer = await session.request("net-count", {}, { timeoutMs: NODE_TIMEOUT_MS });
-      return answerSchema.parse(answer.ports);
-    },
-  });
-  return answers.map((one) =>
-    "answer" in one
-      ? { nodeId: one.nodeId, ports: one.answer }
-      : { nodeId: one.nodeId, ports: [], problem: one.problem },
-  );
 }

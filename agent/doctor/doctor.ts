@@ -3,15 +3,15 @@
  *
  * 1. Nothing is changed anywhere, and nothing is kept but the turn of the samples.
  * 2. A node looks once at a time: who asks meanwhile gets the same report.
- * 3. The leader waits {@link NODE_TIMEOUT_MS} for a node; one that does not answer is a finding.
+ * 3. The leader waits for each node until the `net-check` query times out; a missing response is a finding.
  * 4. A node's answer is checked for its shape before it is believed or shown.
  */
-import { ClusterError } from "../../core/errors.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
+import { askNode } from "../manager/ask-nodes.ts";
 import { findNode } from "../specs/request/lookup.ts";
 import {
   checkClock,
@@ -27,9 +27,8 @@ import { checkNode } from "./check-node.ts";
 import type { NodeFacts } from "./facts.ts";
 import { gatherFacts } from "./gather.ts";
 import type { Probes } from "./probes.ts";
-import { inOrder, makeReport, parseNodeReport } from "./report.ts";
+import { inOrder, makeReport, sanitizeReport } from "./report.ts";
 
-export const NODE_TIMEOUT_MS = 5_000;
 /** How long the leader's answer may take. */
 export const DOCTOR_TIMEOUT_MS = 9_000;
 /** How many nodes one report has, all asked at once; with ?node= each can be had. */
@@ -37,7 +36,7 @@ const NODES_MAX = 256;
 
 /** How a node examines itself. */
 export type NodeDoctor = {
-  /** Within {@link NODE_TIMEOUT_MS}. */
+  /** Finishes within the timeout of the `net-check` query. */
   examine(): Promise<NetNodeReport>;
 };
 
@@ -115,7 +114,7 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
       cluster: findings,
     };
   });
-  const seen = await Promise.all(nodes.map((node) => askNode(ports, node)));
+  const seen = await Promise.all(nodes.map((node) => examineNode(ports, node)));
   return makeReport({
     scope: "cluster",
     ...(leftOut > 0
@@ -126,17 +125,15 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
   });
 }
 
-async function askNode(ports: ClusterDoctorPorts, node: NodeObject): Promise<Seen> {
+async function examineNode(ports: ClusterDoctorPorts, node: NodeObject): Promise<Seen> {
   const hostname = node.description?.Hostname ?? node.id;
   const sentAtMs = ports.nowMs();
-  let report: NetNodeReport;
-  try {
-    report = await askForReport(ports, node);
-  } catch (failure) {
-    if (!(failure instanceof ClusterError)) throw failure;
-    const findings = [unanswered(node, hostname, failure.message)];
-    return { node, hostname, findings };
+  const local = { "net-check": () => ports.doctor.examine() };
+  const outcome = await askNode({ ...ports, local }, node.id, "net-check", {});
+  if ("problem" in outcome) {
+    return { node, hostname, findings: [unanswered(node, hostname, outcome.problem)] };
   }
+  const report = node.id === ports.selfId ? outcome.result : sanitizeReport(outcome.result);
   const gotAtMs = ports.nowMs();
   const findings = [
     ...report.findings,
@@ -146,18 +143,4 @@ async function askNode(ports: ClusterDoctorPorts, node: NodeObject): Promise<See
     ...checkDataPath(node, hostname, report.underlayPrefixLength),
   ];
   return { node, hostname, findings, report };
-}
-
-async function askForReport(ports: ClusterDoctorPorts, node: NodeObject): Promise<NetNodeReport> {
-  if (node.id === ports.selfId) return ports.doctor.examine();
-  const session = ports.sessionOf(node.id);
-  if (!session) throw new ClusterError("unavailable", "it has no session with the leader");
-  const { report } = await session
-    .request("net-check", {}, { timeoutMs: NODE_TIMEOUT_MS })
-    .catch((failure: unknown) => {
-      if (!(failure instanceof ClusterError)) throw failure;
-      if (failure.code !== "deadline") throw failure;
-      throw new ClusterError("deadline", `nothing came in ${NODE_TIMEOUT_MS} ms`);
-    });
-  return parseNodeReport(report);
 }

@@ -1,11 +1,8 @@
 /** Findings and reports: how they are made, counted, bounded, and read when they come from a node. Pure. */
-import { z } from "zod";
-import { ClusterError } from "../../core/errors.ts";
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
+import { FINDINGS_MAX } from "../../net/rpc/schemas.ts";
 import { plainLine } from "../host/plain-text.ts";
 
-/** How many findings a node's report has; what is beyond is counted in the last one. */
-export const FINDINGS_MAX = 300;
 const TEXT_CHARACTERS_MAX = 600;
 
 /** All is well with so many targets of a check. */
@@ -81,34 +78,15 @@ function compareText(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }
 
-/** Texts of other nodes, made fit for a terminal: no control characters, one line, bounded. */
-const text = z.string().transform((value) => plainLine(value).slice(0, TEXT_CHARACTERS_MAX));
-const finding = z.object({
-  check: text,
-  severity: z.enum(["ok", "warning", "error"]),
-  about: text,
-  seen: text,
-  fix: text.exactOptional(),
-  count: z.number().int().nonnegative().max(100_000),
-} satisfies Record<keyof NetFinding, z.ZodType>);
-const nodeReport = z.object({
-  findings: z.array(finding).max(FINDINGS_MAX),
-  receivedAtMs: z.number(),
-  answeredAtMs: z.number(),
-  underlayMtu: z.number().int().exactOptional(),
-  underlayPrefixLength: z.number().int().min(0).max(32).exactOptional(),
-} satisfies Record<keyof NetNodeReport, z.ZodType>);
-
-/**
- * What a node answered, which is less trusted than a manager.
- * @throws {ClusterError} invalid-argument when it is no report.
- */
-export function parseNodeReport(answer: unknown): NetNodeReport {
-  const parsed = nodeReport.safeParse(answer);
-  if (parsed.success) return parsed.data;
-  const [issue] = parsed.error.issues;
-  throw new ClusterError(
-    "invalid-argument",
-    `its answer cannot be read (${issue?.path.join(".") ?? ""}: ${issue?.message ?? ""}): bring all nodes to one version of shoal`,
-  );
+/** Makes the texts from another node safe for a terminal: one line each, bounded, without control characters. */
+export function sanitizeReport(report: NetNodeReport): NetNodeReport {
+  const clean = (text: string) => plainLine(text).slice(0, TEXT_CHARACTERS_MAX);
+  const findings = report.findings.map((finding) => ({
+    ...finding,
+    check: clean(finding.check),
+    about: clean(finding.about),
+    seen: clean(finding.seen),
+    ...(finding.fix === undefined ? {} : { fix: clean(finding.fix) }),
+  }));
+  return { ...report, findings };
 }

@@ -1,43 +1,122 @@
-/** What the leader asks of many nodes, over their sessions. Who does not answer is told, with the reason. */
-import { z } from "zod";
+/** Runs the queries of net/rpc/node-queries.ts on the leader, which reaches each node over that node's session. */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
+import type { NodeQueryDeclaration } from "../../net/rpc/declare.ts";
+import {
+  type FanOutMethods,
+  NODE_QUERIES,
+  type NodeQuery,
+  nodeQueries,
+  type QueryParams,
+  type QueryResult,
+} from "../../net/rpc/node-queries.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
+import type { RpcHandlers } from "../../net/rpc/serving.ts";
 
-/** How many nodes are asked at once; the others wait for their turn. */
-const AT_ONCE_MAX = 256;
+/** How many nodes are queried concurrently. */
+const CONCURRENCY_MAX = 256;
 
-export type AskNodesPorts = {
-  nodeIds: readonly NodeId[];
+/** A node's implementation of each query. */
+export type QueryHandlers = {
+  [Q in NodeQuery]: (params: QueryParams<Q>) => Promise<QueryResult<Q>>;
+};
+
+export type AskNodeDeps<Q extends NodeQuery = NodeQuery> = {
   selfId: NodeId;
+  /** The leader's own handlers, which it calls directly. */
+  local: Pick<QueryHandlers, Q>;
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
 };
 
-/** `ask` may throw a ZodError for an answer that it cannot read. In the order of the nodes. */
-export async function askNodes<T extends object>(
-  { nodeIds, selfId, sessionOf }: AskNodesPorts,
-  { own, ask }: { own(): Promise<T>; ask(session: RpcConnection): Promise<T> },
-): Promise<({ nodeId: NodeId; answer: T } | { nodeId: NodeId; problem: string })[]> {
-  const askOne = async (nodeId: NodeId) => {
-    try {
-      if (nodeId === selfId) return { nodeId, answer: await own() };
-      const session = sessionOf(nodeId);
-      if (!session) return { nodeId, problem: "it has no session with the leader" };
-      return { nodeId, answer: await ask(session) };
-    } catch (error) {
-      if (error instanceof z.ZodError) return { nodeId, problem: "its answer cannot be read" };
-      if (!(error instanceof ClusterError)) throw error;
-      const isOld = error.code === "not-implemented";
-      return { nodeId, problem: isOld ? "its shoal is older" : error.message };
-    }
+export type FanOutHandlers = {
+  [M in keyof FanOutMethods]: (
+    params: FanOutMethods[M]["params"],
+  ) => Promise<FanOutMethods[M]["result"]>;
+};
+
+/** Turns a node's query handlers into the RPC handlers for its session. */
+export function serveQueries(handlers: QueryHandlers): RpcHandlers {
+  const entries = nodeQueries().map(([query, { envelope }]) => [
+    query,
+    async (params: never) => {
+      const result = await handlers[query](params);
+      return envelope === undefined ? result : { [envelope]: result };
+    },
+  ]);
+  return Object.fromEntries(entries) as RpcHandlers;
+}
+
+/** Runs a query on one node. Returns the validated result, or the reason why there is none. */
+export async function askNode<Q extends NodeQuery>(
+  { selfId, local, sessionOf }: AskNodeDeps<Q>,
+  nodeId: NodeId,
+  query: Q,
+  params: QueryParams<Q>,
+): Promise<{ result: QueryResult<Q> } | { problem: string }> {
+  const { result: schema, envelope, timeoutMs }: NodeQueryDeclaration = NODE_QUERIES[query];
+  try {
+    if (nodeId === selfId) return { result: await local[query](params) };
+    const session = sessionOf(nodeId);
+    if (!session) return { problem: "the node is not connected to the leader" };
+    const response: unknown = await session.request(query, params, { timeoutMs });
+    const fields = response as Record<string, unknown> | null;
+    const parsed = schema.safeParse(envelope === undefined ? fields : fields?.[envelope]);
+    if (parsed.success) return { result: parsed.data as QueryResult<Q> };
+    const [issue] = parsed.error.issues;
+    return {
+      problem: `the node sent an invalid response (${issue?.path.join(".") ?? ""}: ${issue?.message ?? ""}); run the same shoal version on all nodes`,
+    };
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    if (error.code === "not-implemented")
+      return { problem: "the node runs an older shoal version" };
+    if (error.code === "deadline") return { problem: `no response within ${timeoutMs} ms` };
+    return { problem: error.message };
+  }
+}
+
+/** Creates the handlers of all fan-out methods. Each lists one entry per node, in the order of `nodeIds()`. */
+export function fanOutHandlers(
+  deps: AskNodeDeps & { nodeIds(): readonly NodeId[]; monotonicMs(): number },
+): FanOutHandlers {
+  const entries = nodeQueries().flatMap(([query, { fanOut }]) => {
+    if (!fanOut) return [];
+    const { method, emptyResult, cacheMs } = fanOut;
+    let cached: { atMs: number; nodes: Promise<object[]> } | undefined;
+    const askAll = (nodeIds: readonly NodeId[], params: object) =>
+      mapConcurrently(nodeIds, async (nodeId) => {
+        const outcome = await askNode(deps, nodeId, query, params as never);
+        return {
+          nodeId,
+          ...("result" in outcome ? outcome.result : { ...emptyResult, ...outcome }),
+        };
+      });
+    const handler = async ({ nodeId, ...params }: { nodeId?: NodeId }) => {
+      if (nodeId !== undefined) return { nodes: await askAll([nodeId], params) };
+      if (cacheMs === undefined || Object.keys(params).length > 0) {
+        return { nodes: await askAll(deps.nodeIds(), params) };
+      }
+      const atMs = deps.monotonicMs();
+      if (!cached || atMs - cached.atMs > cacheMs) {
+        cached = { atMs, nodes: askAll(deps.nodeIds(), params) };
+      }
+      return { nodes: await cached.nodes };
+    };
+    return [[method, handler]];
+  });
+  return Object.fromEntries(entries) as FanOutHandlers;
+}
+
+async function mapConcurrently<T>(
+  nodeIds: readonly NodeId[],
+  ask: (nodeId: NodeId) => Promise<T>,
+): Promise<T[]> {
+  const results: T[] = [];
+  // The workers share one iterator, so each node is taken once.
+  const queue = nodeIds.entries();
+  const work = async () => {
+    for (const [index, nodeId] of queue) results[index] = await ask(nodeId);
   };
-  const answers: Awaited<ReturnType<typeof askOne>>[] = [];
-  let next = 0;
-  const takeTurns = async () => {
-    for (let at = next++; at < nodeIds.length; at = next++) {
-      answers[at] = await askOne(nodeIds[at] ?? "");
-    }
-  };
-  await Promise.all(Array.from({ length: Math.min(AT_ONCE_MAX, nodeIds.length) }, takeTurns));
-  return answers;
+  await Promise.all(Array.from({ length: Math.min(CONCURRENCY_MAX, nodeIds.length) }, work));
+  return results;
 }

@@ -3,8 +3,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
-import type { NodeConnections, NodeUse, RpcMethods } from "../../net/rpc/methods.ts";
-import { CONNECTIONS_TIMEOUT_MS } from "../doctor/connections.ts";
+import type { ManagerMethod, RpcMethods } from "../../net/rpc/methods.ts";
 import type { LogPorts } from "../logs/collect.ts";
 import { openLogLink } from "../logs/relay.ts";
 import { currentReadMark } from "../manager/stale.ts";
@@ -23,8 +22,7 @@ import { identityOf, type ManagerParts, managerOf, type Member } from "./lifecyc
 const START_WAIT_MS = 5_000;
 const ASK_TIMEOUT_MS = 2_000;
 const FIND_TIMEOUT_MS = 3_000;
-/** How long the leader may take to hear all nodes. */
-const USE_TIMEOUT_MS = 10_000;
+const CONNECTIONS_TIMEOUT_MS = 6_000;
 
 /** Calls that change what the node is. */
 export type LifeSteps = Pick<ApiPorts, "init" | "join" | "leave" | "unlock" | "restore">;
@@ -33,6 +31,8 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
   const { options, vault, attachments, clusterEvents, specVersions } = host;
   const mustManage = () => managingMember(life, host);
   const node = () => statusOf(life, host);
+  const callLeader: ApiPorts["callLeader"] = async (method, params, limits) =>
+    callOnLeader(await mustManage(), method, params, limits);
   return {
     ...steps,
     engineSocket: options.engineSocket,
@@ -85,8 +85,10 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
       const { createAskDoctor } = await import("../doctor/ask.ts");
       return createAskDoctor({ doctor: host.doctor, nodeId, manager }).examine(ref);
     },
-    connections: async () => connections(await mustManage()),
-    use: async (wish) => use(await mustManage(), wish),
+    callLeader,
+    connections: async () =>
+      (await callLeader("net-connections", {}, { timeoutMs: CONNECTIONS_TIMEOUT_MS })).nodes,
+    use: async (params) => (await callLeader("use", params)).nodes,
     backup: async () => backup(host, await mustManage()),
     logs: logPorts(life, host),
     rotateDataKey: async () => {
@@ -161,39 +163,26 @@ async function clusterStatus({ member, parts: { manager } }: Managing): Promise<
   }
 }
 
-async function connections(managing: Managing): Promise<NodeConnections[]> {
-  const { member, parts } = managing;
-  const leader = otherLeader(managing);
-  if (!leader) return (await parts.beside.connections?.()) ?? [];
-  const limits = { timeoutMs: CONNECTIONS_TIMEOUT_MS };
-  const { nodeId, addr } = leader;
-  return (await member.pool.request(nodeId, addr, "net-connections", {}, limits)).nodes;
-}
-
-async function use(managing: Managing, wish: RpcMethods["use"]["params"]): Promise<NodeUse[]> {
-  const { member, parts } = managing;
-  const leader = otherLeader(managing);
-  if (!leader) return (await parts.beside.use?.(wish)) ?? [];
-  const { nodeId, addr } = leader;
+async function callOnLeader<M extends ManagerMethod>(
+  { member, parts }: Managing,
+  method: M,
+  params: RpcMethods[M]["params"],
+  limits: { timeoutMs?: number } | undefined,
+): Promise<RpcMethods[M]["result"]> {
+  const { isLeader, leaderId, members } = parts.manager.status();
+  const { methods } = parts.beside;
+  if (isLeader && methods) return methods[method](params);
+  const leader = members.find((one) => one.nodeId === leaderId);
+  if (!leader) throw new ClusterError("unavailable", "The cluster has no leader at the moment");
   try {
-    const limits = { timeoutMs: USE_TIMEOUT_MS };
-    return (await member.pool.request(nodeId, addr, "use", wish, limits)).nodes;
+    return await member.pool.request(leader.nodeId, leader.addr, method, params, limits);
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-implemented") throw error;
     throw new ClusterError(
       "failed-precondition",
-      "The leader's shoal is older, and cannot ask what hosts use: install this manager's version on it",
+      "The leader runs an older shoal version that does not support this request; upgrade the leader",
     );
   }
-}
-
-/** Who alone has sessions with all nodes; undefined on the leader itself. @throws {ClusterError} unavailable */
-function otherLeader({ parts }: Managing) {
-  const { isLeader, leaderId, members } = parts.manager.status();
-  if (isLeader) return undefined;
-  const leader = members.find((one) => one.nodeId === leaderId);
-  if (!leader) throw new ClusterError("unavailable", "There is no leader, who alone can ask all");
-  return leader;
 }
 
 async function backup(

@@ -9,10 +9,10 @@ import { readCertificate, tlsInfo } from "../../net/pki/read.ts";
 import { savePki } from "../../net/pki/store.ts";
 import { createPool } from "../../net/rpc/pool.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "../../net/rpc/relay.ts";
-import type { RpcHandlers } from "../../net/rpc/server.ts";
 import { localAddresses, orNothing } from "../host/address.ts";
 import { saveIdentity } from "../host/identity.ts";
 import { serveOver } from "../logs/stream.ts";
+import { serveQueries } from "../manager/ask-nodes.ts";
 import { createDataKeyKeeper } from "../manager/data-key-controller.ts";
 import { clearForRebuild, isRebuildPending, putLogAside } from "../manager/rebuild.ts";
 import { answerLine } from "../streams/streams.ts";
@@ -23,6 +23,7 @@ import type { LifeNow, LifePorts, NodeFiles } from "./lifecycle/context.ts";
 import type { ManagerPorts } from "./manager-deps.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { managerOf, type Member } from "./lifecycle/state.ts";
+import { queryHandlers } from "./query-handlers.ts";
 
 /** How long a manager may take to accept a connection; short, for the next one may be the one that lives. */
 export const CONNECT_TIMEOUT_MS = 2_000;
@@ -109,11 +110,7 @@ export function createPatience() {
 /** What the leader may ask over the node's session. */
 function sessionHandlers(host: NodeHost, member: Member) {
   const { serveLine: serve } = host.options;
-  const handlers: RpcHandlers = {
-    "net-check": async () => ({ report: await host.doctor.examine() }),
-    "use-here": async ({ past }) => ({ use: await member.local.use(past) }),
-    "net-count": async () => ({ ports: await host.countConnections() }),
-  };
+  const handlers = serveQueries(queryHandlers(host, member));
   if (serve) handlers["line-open"] = (wish) => answerLine(wish, { tls: member.tls, serve });
   return handlers;
 }

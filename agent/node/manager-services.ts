@@ -1,6 +1,7 @@
 /** What works beside a manager on a real host: its lock, its keys, the check of its state, and what the API hears. */
 import { join } from "node:path";
-import { askAllConnections } from "../doctor/connections.ts";
+import type { RpcConnection } from "../../net/rpc/peer.ts";
+import type { RpcHandlers } from "../../net/rpc/server.ts";
 import { keepJournal } from "../event-log/event-log.ts";
 import { createLogRelay } from "../logs/relay.ts";
 import { startLevelKeeper } from "../manager/level-controller.ts";
@@ -8,14 +9,13 @@ import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { startMeshKeys } from "../manager/mesh-keys.ts";
 import { startStateCheck } from "../manager/state-check.ts";
-import { createAskUse } from "../usage/ask-all.ts";
 import { keepLock } from "../sealing/lock.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
 import type { Life } from "./lifecycle/context.ts";
-import { managerStatus, statusOf } from "./lifecycle/manager-status.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { rebuildState } from "./lifecycle/rebuilding.ts";
-import type { Beside, Member } from "./lifecycle/state.ts";
+import type { Beside, ManagerMethods, Member } from "./lifecycle/state.ts";
+import { managerMethods } from "./manager-methods.ts";
 
 /** How long another manager may take to give its digest: it may have to apply much before. */
 const DIGEST_TIMEOUT_MS = 15_000;
@@ -61,39 +61,10 @@ export function startBeside(
   const tasksChanged = () => {
     for (const listener of taskListeners) listener();
   };
-  const nodeIds = () => manager.readLocal((view) => view.nodes().map(({ id }) => id));
-  const use = createAskUse({
-    nodeIds,
-    selfId: member.identity.nodeId,
-    sessionOf: rpc.sessionOf,
-    own: member.local.use,
-    steadyMs: () => performance.now(),
-  });
-  const connections = () =>
-    askAllConnections({
-      nodeIds: nodeIds(),
-      selfId: member.identity.nodeId,
-      own: host.countConnections,
-      sessionOf: rpc.sessionOf,
-    });
+  const methods = managerMethods(life, host, member, { manager, rpc });
   return {
-    connections,
-    use,
-    handlers: {
-      ...check.handlers,
-      "net-connections": async (_params, connection) => {
-        rpc.admitManager(connection);
-        return { nodes: await connections() };
-      },
-      use: async (wish, connection) => {
-        rpc.admitManager(connection);
-        return { nodes: await use(wish) };
-      },
-      "manager-status": async (_params, connection) => {
-        rpc.admitManager(connection);
-        return managerStatus(host, statusOf(life, host));
-      },
-    },
+    methods,
+    handlers: { ...check.handlers, ...forManagersOnly(methods, rpc) },
     logs: createLogRelay({
       sessionOf: rpc.sessionOf,
       isLeader: () => manager.status().isLeader,
@@ -132,4 +103,16 @@ export function startBeside(
       await journal.close();
     },
   };
+}
+
+/** Rejects a caller that has a manager's certificate but was demoted or removed. */
+function forManagersOnly(methods: ManagerMethods, rpc: ManagerRpc): RpcHandlers {
+  const entries = Object.entries(methods).map(([name, handle]) => [
+    name,
+    async (params: never, connection: RpcConnection) => {
+      rpc.admitManager(connection);
+      return handle(params);
+    },
+  ]);
+  return Object.fromEntries(entries) as RpcHandlers;
 }

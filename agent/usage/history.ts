@@ -6,14 +6,13 @@
 import { appendFileSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { UsePoint } from "../../net/rpc/methods.ts";
+import { USAGE_POINTS_MAX } from "../../net/rpc/schemas.ts";
 import { read } from "./cgroups.ts";
 
 export const PAST_MS = 8 * 3_600_000;
 const FLUSH_MS = 600_000;
 /** How many tasks a line has at most: with them some 15 MB are written a day. */
 const TASKS_MAX = 300;
-/** How many points a curve has at most: an agent that starts again and again makes one each time. */
-export const POINTS_MAX = 1_000;
 const FILE_NAME = /^use-(\d+)$/;
 const HOST = "host";
 
@@ -79,7 +78,7 @@ export function openPast(dir: string): Past {
           .filter(({ atMs }) => atMs > nowMs - PAST_MS && atMs <= nowMs)
           // A clock that was put back has written some hours twice.
           .toSorted((one, other) => one.atMs - other.atMs)
-          .slice(-POINTS_MAX)
+          .slice(-USAGE_POINTS_MAX)
       );
     },
     flush,

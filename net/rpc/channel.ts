@@ -27,9 +27,9 @@ import {
   encodeNote,
 } from "./codec.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
+import { isBulkNote, paramsBytesMax } from "./methods.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import { createRequests } from "./requests.ts";
-import { BULK_NOTES, paramsBytesMax } from "./schemas.ts";
 import { type ServingOptions, createServing, encodeError } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
@@ -114,7 +114,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
       if (closedReason !== undefined) return false;
       const payload = encodeNote(note, body);
       if (payload.length > FRAME_BYTES_MAX || !writer.hasRoom(payload)) return false;
-      writer.add(payload, BULK_NOTES.has(note));
+      writer.add(payload, isBulkNote(note));
       return true;
     },
     onNote: (note, handler) => serving.onNote(note, handler),

@@ -1,448 +1,382 @@
 /**
- * The inter-node RPC: methods, the role each needs, and their shapes. One port (2377/tcp), mutual
- * TLS; msgpack frames. `any` means that no client certificate is needed (join). A removed node's
- * certificate is refused by the handler that checks membership.
+ * Declares every RPC between nodes: its name, the role that may call it, and its schema. The TypeScript types are
+ * derived from these declarations. Released versions use the names and fields, so never change them.
  */
-import type { Farewell } from "../../core/dispatcher/absence.ts";
-import type { AssignmentsMessage, Held } from "../../core/dispatcher/assignment.ts";
-import type { NodeId, RaftIndex, TaskId, UnixMs } from "../../core/ids.ts";
-import type { AttachmentNames } from "../../core/objects/attachment.ts";
+import { z } from "zod";
+import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Network } from "../../core/objects/network.ts";
-import type {
-  NodeAvailability,
-  NodeDescription,
-  NodeEncryption,
-  NodeRole,
-  ShownCertificate,
-} from "../../core/objects/node.ts";
-import type { TaskStatus } from "../../core/objects/task.ts";
+import type { NodeRole } from "../../core/objects/node.ts";
 import type { NamedManagers, RaftStatus } from "../../core/threads/protocol.ts";
+import {
+  type MethodDeclaration,
+  type MethodTypes,
+  type NoteDeclaration,
+  returns,
+} from "./declare.ts";
+import { type FanOutMethods, type QueryMethods, queryMethodDeclarations } from "./node-queries.ts";
+import type { LayerPart, ManagerAddress, ManagerStatus, NetReport } from "./payloads.ts";
+import {
+  ATTACHMENT_NAMES_MAX,
+  assignmentsMessage,
+  attachmentNames,
+  bytes,
+  count,
+  DETACH_MAX,
+  encryption,
+  FORM_BYTES_MAX,
+  LAYER_DIGEST,
+  LOG_TASKS_MAX,
+  layerSource,
+  logEnd,
+  logOpen,
+  logTask,
+  nothing,
+  pem,
+  relayedPeer,
+  sessionOpen,
+  shortText,
+  streamRequest,
+  taskStatus,
+  text,
+} from "./schemas.ts";
 
-export type ManagerAddress = { nodeId: NodeId; addr: string };
+export type * from "./payloads.ts";
 
-/** A task whose log is wanted. `tail` and `since` are its own, so that a lost stream can go on. */
-export type LogTask = {
-  id: string;
-  /** What the engine of its node knows its container by. */
-  container: string;
-  isTty: boolean;
-  /** Lines before now; absent: all. */
-  tail?: number;
-  /** Unix seconds with a fraction, as the engine takes them. */
-  since?: string;
+/** The default limit, which keeps a node from stalling a manager. 0.1.0 nodes send their description uncut. */
+const PARAMS_BYTES_MAX = 1024 * 1024;
+/** Aliases of one container on one network. */
+const ALIASES_MAX = 100;
+/** Statuses in one report. The agent sends smaller batches. */
+const STATUSES_MAX = 1_000;
+/** Serving tasks that one node may report to its peers. */
+const SERVING_MAX = 10_000;
+
+type SessionOpened = {
+  sessionId: string;
+  /** The called manager relays the session to the leader. The node calls the same manager when the session ends. */
+  isRelayed?: boolean;
+  /** Both ends derive the keepalive interval from the heartbeat period (keepalive.ts). */
+  isQuiet?: boolean;
+  heartbeatPeriodMs: number;
+  managers: ManagerAddress[];
+  named?: NamedManagers;
+  /** The cluster's feature level (core/store/levels.ts). 0.1.0 managers omit it. */
+  level?: number;
 };
-/** One node's part of a log stream (agent/logs/DESIGN.md). */
-export type LogOpen = {
-  nodeId: NodeId;
-  tasks: LogTask[];
-  stdout: boolean;
-  stderr: boolean;
-  follow: boolean;
-  /** Whether lines have the attributes of the log driver. */
-  details: boolean;
-  /** Bytes that may be sent before the first grant. */
-  windowBytes: number;
-};
-/** `taskCount`: how many of the tasks named so far were served. `reason`: why some was not. */
-export type LogEnd = { taskCount: number; reason?: string };
-
-/** A node as the manager knows it by its certificate through which it speaks. */
-export type RelayedPeer = {
-  nodeId: NodeId;
-  clusterId: string;
-  role: NodeRole;
-  certificate?: ShownCertificate;
-  address: string;
-};
-
-/** A line that a manager waits for, at its own address, under this token. */
-export type LineOpen = { nodeId: NodeId; managerId: NodeId; addr: string; token: string };
 
 /**
- * Where a layer is from, and with whose credentials (as in X-Registry-Auth): the asked host gets it by its own engine's
- * settings for that registry.
+ * Methods that API routes reach through `callLeader`. The compiler requires a handler for each in
+ * agent/node/manager-methods.ts.
  */
-export type LayerSource = { registry: string; repository: string; auth?: string };
-/** `isWaiting`: nothing has come yet, for the host has other layers to get first. */
-export type LayerPart = { bytes: Uint8Array; isWaiting?: boolean };
+const MANAGER_METHODS = {
+  /** Returns the called manager's version, disk state and certificate expiry. 0.1.0 managers lack the method. */
+  "manager-status": { role: "manager", params: nothing, result: returns<ManagerStatus>() },
+} satisfies Record<string, MethodDeclaration & { role: "manager" }>;
 
-/** One thing that `shoal net doctor` looked at (agent/doctor/DESIGN.md). */
-export type NetFinding = {
-  /** Which check: mesh, tunnel, managers, … */
-  check: string;
-  severity: "ok" | "warning" | "error";
-  /** What was looked at. */
-  about: string;
-  seen: string;
-  /** What to do; absent where nothing is wrong. */
-  fix?: string;
-  /** How many targets of the check it stands for. */
-  count: number;
-};
-/** What one node found, with what the leader compares between nodes. */
-export type NetNodeReport = {
-  findings: NetFinding[];
-  /** The node's clock when it was asked and when it answered. */
-  receivedAtMs: number;
-  answeredAtMs: number;
-  /** The MTU of the device that carries the data path address. */
-  underlayMtu?: number;
-  underlayPrefixLength?: number;
-};
-/** Open connections to a published port that came to one node, and are answered by one task. */
-export type PortConnections = {
-  port: number;
-  protocol: "tcp" | "udp" | "sctp";
-  taskId: TaskId;
-  count: number;
-};
-/** `problem`: why the node does not say. */
-export type NodeConnections = { nodeId: NodeId; ports: PortConnections[]; problem?: string };
-
-/**
- * What a host, or a task's container, uses. `cpus`: 0.5 is half of one processor. What the kernel does not tell is
- * absent, and so is the limit of a container that may have all of its host's memory.
- */
-export type Use = {
-  cpus: number;
-  memoryBytes: number;
-  memoryLimitBytes?: number;
-  /** Read and written. */
-  diskBytesPerS?: number;
-  /** Received and sent. */
-  networkBytesPerS?: number;
-};
-export type TaskUse = { taskId: TaskId } & Use;
-/** `space`: of the disk that the engine's data are on. */
-export type HostUse = Use & { space?: { sizeBytes: number; freeBytes: number } };
-/** The average of the two minutes before `atMs`. */
-export type UsePoint = { atMs: UnixMs } & Omit<Use, "memoryLimitBytes">;
-/**
- * What one node tells of itself (agent/usage). `past`: where it was asked for, the last hours of the host or a task.
- */
-export type UseHere = { host?: HostUse; tasks: TaskUse[]; past?: UsePoint[] };
-/** `problem`: why the node does not say. */
-export type NodeUse = { nodeId: NodeId; problem?: string } & UseHere;
-
-/** What a manager says of itself. */
-export type ManagerStatus = {
-  version: string;
-  /** The file system of its data directory. */
-  disk?: { state: "ok" | "low" | "critical"; freeBytes: number };
-  certificateEndMs?: UnixMs;
-  /** Of the last backup that was made of it. */
-  backedUpAtMs?: UnixMs;
-  /** While it serves the API to other machines. */
-  apiCertificateEndMs?: UnixMs;
-  /** As in `docker info`. */
-  error?: string;
-};
-
-export type NetReport = {
-  /** `node`: the asked node alone, for the reason in `note`. */
-  scope: "cluster" | "node";
-  note?: string;
-  /** Findings about the cluster as a whole. */
-  cluster: NetFinding[];
-  nodes: { nodeId: NodeId; hostname: string; findings: NetFinding[] }[];
-  checks: number;
-  warnings: number;
-  errors: number;
-};
-
-/** Request/response methods. */
-export type RpcMethods = {
-  /** A first certificate against a join token. The answer comes once the node object is committed. */
+/** Methods of the cluster protocol. Each handler lives with the component that owns the state. */
+const PROTOCOL_METHODS = {
+  /** Exchanges a join token for the node's first certificate. Responds once the node object is committed. */
   "issue-certificate": {
-    role: "any";
-    params: {
-      csrPem: string;
-      token: string;
-      availability: NodeAvailability;
-      hostname: string;
-      dataPathAddr: string;
-    };
-    result: {
+    role: "any",
+    params: z.object({
+      csrPem: pem,
+      token: shortText,
+      availability: z.enum(["active", "pause", "drain"]),
+      hostname: shortText,
+      dataPathAddr: shortText,
+    }),
+    result: returns<{
       nodeId: NodeId;
       clusterId: string;
       role: NodeRole;
       certificatePem: string;
       caCertificatePem: string;
       managers: ManagerAddress[];
-    };
-  };
+    }>(),
+  },
   /**
-   * Manager → a host that joins as one, over the connection of its join: from now on it listens at `addr`, and says the
-   * word to whoever calls (agent/manager/probe-joiner.ts). One of the first release does not know the method.
+   * Asks a host that is joining as a manager to listen at `addr` and send the nonce `word` to each caller, so that
+   * the manager can test that address (agent/manager/probe-joiner.ts). 0.1.0 nodes lack the method.
    */
   "join-listen": {
-    role: "manager";
-    params: Record<string, never>;
-    /** `dialsFrom`: as in `session-open`. */
-    result: { addr: string; word: string; dialsFrom?: string };
-  };
-  /** Between hosts that are to be one cluster and share a secret, by which both are sealed. */
-  form: { role: "any"; params: { sealed: Uint8Array }; result: { sealed: Uint8Array } };
-  /** A new certificate for the caller, with the role its node object has. */
+    role: "manager",
+    params: nothing,
+    result: returns<{ addr: string; word: string; dialsFrom?: string }>(),
+  },
+  /** Carries an automatic bootstrap message. The hosts' shared secret encrypts the request and the response. */
+  form: {
+    role: "any",
+    params: z.object({ sealed: bytes.refine((sealed) => sealed.length <= FORM_BYTES_MAX) }),
+    result: returns<{ sealed: Uint8Array }>(),
+  },
+  /** Issues a new certificate to the caller, with the role that its node object has. */
   "renew-certificate": {
-    role: "worker";
-    params: { csrPem: string };
-    result: { role: NodeRole; certificatePem: string; caCertificatePem: string };
-  };
-  /** Answers not-leader with details `{ leader?: ManagerAddress }` on a follower. */
-  "session-open": {
-    role: "worker";
-    params: {
-      description: NodeDescription;
-      dataPathAddr: string;
-      /** Absent: it has nothing, or is of the first release. */
-      held?: Held;
-      /** It takes an answer with `isQuiet`, and heartbeats' answers without what it knows. */
-      mayBeQuiet?: boolean;
-      /** The address of its end of the connection, as its host has it. */
-      dialsFrom?: string;
-      /** Where managers would reach it as one of them, `host:port`. */
-      advertiseAddr?: string;
-      /** It may speak with the leader through another manager. */
-      mayBeRelayed?: boolean;
-    };
-    result: {
-      sessionId: string;
-      /** The manager that was asked brings it to the leader, and is to be asked again when the session ends. */
-      isRelayed?: boolean;
-      /** Both ends go by the tick of the heartbeat's period (connection.ts). */
-      isQuiet?: boolean;
-      heartbeatPeriodMs: number;
-      managers: ManagerAddress[];
-      named?: NamedManagers;
-      /** The cluster's feature level (core/store/levels.ts); absent from the first release. */
-      level?: number;
-    };
-  };
-  /** The caller brings sessions of nodes to this leader from now on, over this connection (relay.ts). */
-  "relay-begin": { role: "manager"; params: Record<string, never>; result: Record<string, never> };
-  /** Opens the session of a node that speaks through the caller, by what the node has said and shown there. */
+    role: "worker",
+    params: z.object({ csrPem: pem }),
+    result: returns<{ role: NodeRole; certificatePem: string; caCertificatePem: string }>(),
+  },
+  /** Opens the caller's session. A follower fails with not-leader and the details `{ leader?: ManagerAddress }`. */
+  "session-open": { role: "worker", params: sessionOpen, result: returns<SessionOpened>() },
+  /** Announces that the calling manager will relay node sessions over this connection (relay.ts). */
+  "relay-begin": { role: "manager", params: nothing, result: returns() },
+  /** Opens the session of a node that is connected to the calling manager. */
   "relay-open": {
-    role: "manager";
-    params: {
-      /** A number of the caller's, of this connection only. */
-      id: number;
-      peer: RelayedPeer;
-      /** By the node's hello. */
-      level: number;
-      aheadMs?: number;
-      open: RpcMethods["session-open"]["params"];
-    };
-    result: RpcMethods["session-open"]["result"];
-  };
-  /** The digest of this manager's state after the entry at `index`, which asked for it; waits for it. */
+    role: "manager",
+    params: z.object({
+      /** Identifies the node on this connection. The caller chooses the number. */
+      id: count,
+      peer: relayedPeer,
+      /** The feature level and clock offset from the node's hello message. */
+      level: count,
+      aheadMs: z.number().exactOptional(),
+      open: sessionOpen,
+    }),
+    result: returns<SessionOpened>(),
+  },
+  /** Waits until the digest request at `index` is applied, then returns the digest of this manager's state. */
   "state-digest": {
-    role: "manager";
-    params: { index: number };
-    result: { digest: string };
-  };
-  /** The leader has found that this manager's state after that entry is not the others'. */
+    role: "manager",
+    params: z.object({ index: count }),
+    result: returns<{ digest: string }>(),
+  },
+  /** Informs a manager that its state at `index` differs from the state of the other managers. */
   "state-differs": {
-    role: "manager";
-    params: { index: number; digest: string };
-    result: Record<string, never>;
-  };
+    role: "manager",
+    params: z.object({ index: count, digest: shortText }),
+    result: returns(),
+  },
   heartbeat: {
-    role: "worker";
-    params: { sessionId: string };
-    /**
-     * `named`: who takes part in consensus; absent from the first release, as is `generation`: the last one sent.
-     * No managers: they are as this session was told last.
-     */
-    result: { managers: ManagerAddress[]; named?: NamedManagers; generation?: number };
-  };
-  /**
-   * `hasToldAll`: with these the node has told of every task, as it is since the session began. Absent: the node is of
-   * an older version, which does so with its first report.
-   */
+    role: "worker",
+    params: z.object({ sessionId: shortText }),
+    // `managers` is empty if unchanged. `named` lists the Raft members, and `generation` is the last assignment
+    // generation sent; 0.1.0 managers omit both.
+    result: returns<{ managers: ManagerAddress[]; named?: NamedManagers; generation?: number }>(),
+  },
   "report-status": {
-    role: "worker";
-    params: {
-      sessionId: string;
-      statuses: { taskId: string; status: TaskStatus }[];
-      hasToldAll?: boolean;
-    };
-    result: Record<string, never>;
-  };
-  /**
-   * The caller's agent is being stopped on purpose, and its session with it. A leader of an older version does not know
-   * the word: to it the node falls silent. `isUpgrade`: it restarts as another program, which may take longer.
-   */
+    role: "worker",
+    params: z.object({
+      sessionId: shortText,
+      statuses: z.array(z.object({ taskId: shortText, status: taskStatus })).max(STATUSES_MAX),
+      /** The node has now reported every task in this session. Older nodes omit it and send all in one report. */
+      hasToldAll: z.boolean().exactOptional(),
+    }),
+    result: returns(),
+    // A node whose report is rejected as too large sends smaller batches.
+    paramsBytesMax: 4 * PARAMS_BYTES_MAX,
+  },
+  /** Announces a planned agent shutdown. A 0.1.0 leader lacks the method and only notices the missed heartbeats. */
   farewell: {
-    role: "worker";
-    params: { farewell: Exclude<Farewell, "upgrades">; isUpgrade?: boolean };
-    result: Record<string, never>;
-  };
+    role: "worker",
+    params: z.object({
+      farewell: z.enum(["restarts", "shuts-down"]),
+      /** The agent restarts with a new binary, which can take longer than a plain restart. */
+      isUpgrade: z.boolean().exactOptional(),
+    }),
+    result: returns(),
+  },
   /**
-   * An address for a container that a user puts on an attachable network of the caller's node; `network`
-   * is a name or an id. Held until `detach`. Without address and gateway the engine chooses them. A
-   * manager of an older version gives another address than the wanted one.
+   * Allocates an address on an attachable network for a standalone container on the caller's node, until `detach`.
+   * If the result has no address and gateway, the engine chooses them. Older managers ignore the requested address.
    */
   attach: {
-    role: "worker";
-    params: { network: string; name: string; aliases: string[]; address?: string };
-    /** `address6` where the network has IPv6. */
-    result: {
+    role: "worker",
+    params: z.object({
+      /** The network's name or ID. */
+      network: shortText,
+      name: shortText,
+      aliases: z.array(shortText).max(ALIASES_MAX),
+      address: shortText.exactOptional(),
+    }),
+    result: returns<{
       id: string;
       networkName: string;
       address: string;
+      /** Present if the network has IPv6. */
       address6?: string;
       gateway: string;
-      /** The network's id; absent from a manager of an older version. */
+      /** Older managers omit the network ID. */
       networkId?: string;
-      /** Present for a network of a local driver: the configuration that the caller's node must have. */
+      /** For a network with a local driver: the config-only network that the caller's node must have. */
       configFrom?: string;
-    };
-  };
-  /**
-   * The network of this id, name or beginning of an id; none when the cluster has no such one. A manager of an
-   * older version does not know the word.
-   */
-  "find-network": { role: "worker"; params: { ref: string }; result: { network?: Network } };
+    }>(),
+  },
+  /** Looks up a network by ID, ID prefix or name. Older managers lack the method. */
+  "find-network": {
+    role: "worker",
+    params: z.object({ ref: shortText }),
+    result: returns<{ network?: Network }>(),
+  },
   /** Updates the names of the caller's attachments; other IDs are ignored. Managers up to 0.2.0 lack the method. */
   "attachment-names": {
-    role: "worker";
-    params: { attachments: AttachmentNames[] };
-    result: Record<string, never>;
-  };
-  /** No container of the caller has these addresses any more; ids that are not its own are ignored. */
-  detach: { role: "worker"; params: { ids: string[] }; result: Record<string, never> };
-  /** What the caller says of encrypted networks: whether it can, and what the others send to it by. */
-  "mesh-state": {
-    role: "worker";
-    params: { encryption: NodeEncryption };
-    result: Record<string, never>;
-  };
-  /** The caller leaves: its node is marked down at once (a manager is removed from raft first). */
-  "node-leave": { role: "worker"; params: { force: boolean }; result: Record<string, never> };
-  /**
-   * Forwarded write: answered once committed; the caller learns the outcome when it applies the
-   * entry itself. `data` is encodeProposal's. `term`: in which the caller knows the callee to lead; in
-   * another one it is refused (not-leader), and nothing was appended.
-   */
+    role: "worker",
+    params: z.object({ attachments: z.array(attachmentNames).max(ATTACHMENT_NAMES_MAX) }),
+    result: returns(),
+  },
+  /** Releases the addresses of the caller's attachments; other IDs are ignored. */
+  detach: {
+    role: "worker",
+    params: z.object({ ids: z.array(shortText).max(DETACH_MAX) }),
+    result: returns(),
+  },
+  /** Reports whether the caller supports encrypted networks, and which keys other nodes may use to send to it. */
+  "mesh-state": { role: "worker", params: z.object({ encryption }), result: returns() },
+  /** Marks the caller's node down at once because it is leaving. A manager is first removed from Raft. */
+  "node-leave": { role: "worker", params: z.object({ force: z.boolean() }), result: returns() },
+  /** Forwards a write to the leader and responds once it is committed. The caller learns the outcome on apply. */
   propose: {
-    role: "manager";
-    params: { data: Uint8Array; term?: number };
-    result: { index: RaftIndex };
-  };
-  /** The caller, certified as manager, becomes a learner and then a voter. */
+    role: "manager",
+    params: z.object({
+      /** The output of `encodeProposal`. */
+      data: bytes,
+      /** The leader's term as the caller knows it. In any other term the call fails and nothing is appended. */
+      term: count.exactOptional(),
+    }),
+    result: returns<{ index: RaftIndex }>(),
+  },
+  /** Adds the calling manager to Raft, first as a learner and then as a voter. */
   "raft-join": {
-    role: "manager";
-    params: { addr: string };
-    result: { members: RaftStatus["members"] };
-  };
+    role: "manager",
+    params: z.object({ addr: shortText }),
+    result: returns<{ members: RaftStatus["members"] }>(),
+  },
   /**
-   * The caller's log is lost: it is taken out of raft, so that it may come back with an empty one
-   * (raft-join). Refused when the others would have no majority.
+   * Removes a manager that lost its log from Raft, so that it can rejoin with an empty log. Fails if the remaining
+   * managers would have no quorum.
    */
-  "raft-leave": { role: "manager"; params: Record<string, never>; result: Record<string, never> };
-  /** The keys by which secrets are sealed at rest, of any manager that has them. `key`: base64. */
+  "raft-leave": { role: "manager", params: nothing, result: returns() },
+  /** Returns the base64-encoded keys that encrypt secrets at rest. Any manager that has the keys serves it. */
   "data-keys": {
-    role: "manager";
-    params: Record<string, never>;
-    result: { keys: { id: string; createdAtMs: number; key: string }[] };
-  };
-  /** Raft status as the leader sees it. */
-  "cluster-status": {
-    role: "manager";
-    params: Record<string, never>;
-    result: { status: RaftStatus };
-  };
-  /** How the asked manager is. One of an older version does not know the word. */
-  "manager-status": { role: "manager"; params: Record<string, never>; result: ManagerStatus };
-  /** The leader has every node, or the named one, look at its network. Changes nothing. */
-  "net-doctor": { role: "manager"; params: { node?: string }; result: { report: NetReport } };
-  /** The leader has every node count the open connections to published ports. */
-  "net-connections": {
-    role: "manager";
-    params: Record<string, never>;
-    result: { nodes: NodeConnections[] };
-  };
-  /** Manager → agent on the session's connection; likewise. */
-  "net-count": {
-    role: "manager";
-    params: Record<string, never>;
-    result: { ports: PortConnections[] };
-  };
-  /** Manager → agent on the session's connection. The answer is of a node, so the asker checks its shape. */
-  "net-check": {
-    role: "manager";
-    params: Record<string, never>;
-    result: { report: NetNodeReport };
-  };
+    role: "manager",
+    params: nothing,
+    result: returns<{ keys: { id: string; createdAtMs: number; key: string }[] }>(),
+  },
+  /** Returns the Raft status as the leader sees it. */
+  "cluster-status": { role: "manager", params: nothing, result: returns<{ status: RaftStatus }>() },
+  /** Asks the leader to run the `net-check` query on all nodes, or on `node`, and to compare the reports. */
+  "net-doctor": {
+    role: "manager",
+    params: z.object({ node: shortText.exactOptional() }),
+    result: returns<{ report: NetReport }>(),
+  },
   /**
-   * The leader has every node, or the named one, say what is used there. `past`: also the last hours of a task, or of
-   * the `host`.
+   * Asks node `nodeId`, through the leader, to dial the calling manager and serve container API calls on that stream
+   * (net/stream). Responds once the node has dialled.
    */
-  use: {
-    role: "manager";
-    params: { nodeId?: NodeId; past?: string };
-    result: { nodes: NodeUse[] };
-  };
-  /** Manager → agent on the session's connection; likewise. The answer is of a node, so the asker checks its shape. */
-  "use-here": { role: "manager"; params: { past?: string }; result: { use: UseHere } };
+  "line-open": { role: "manager", params: streamRequest, result: returns() },
   /**
-   * Manager → leader → agent on the session's connection: `nodeId` dials the manager that asks (stream/dial.ts), and
-   * serves calls of its tasks' containers there (agent/api/DESIGN.md). Answered once it has dialled.
-   */
-  "line-open": { role: "manager"; params: LineOpen; result: Record<string, never> };
-  /**
-   * Between hosts of a site (agent/images/DESIGN.md): the next bytes of an image's layer, which the asked one gets from
-   * the registry if it does not have them. None where none came for some seconds.
+   * Returns the next bytes of an image layer to another host of the same site (agent/images/DESIGN.md). The called
+   * host downloads the layer if necessary, and returns no bytes if none arrive within a few seconds.
    */
   "layer-part": {
-    role: "worker";
-    params: { digest: string; size: number; at: number; source: LayerSource };
-    result: LayerPart;
+    role: "worker",
+    params: z.object({
+      digest: z.string().regex(LAYER_DIGEST),
+      size: count,
+      at: count,
+      source: layerSource,
+    }),
+    result: returns<LayerPart>(),
+  },
+} satisfies Record<string, MethodDeclaration>;
+
+const relayedUp = z.object({ id: count, message: bytes });
+const relayedDown = z.object({ ids: z.array(count), message: bytes });
+const logTasks = z.array(logTask).max(LOG_TASKS_MAX);
+
+/** Notes: one-way messages, delivered in order on each connection. */
+const NOTE_TABLE = {
+  /** An encoded Raft message between managers. */
+  raft: { role: "manager", body: z.object({ data: bytes }) },
+  /** Leader to node: the node's own assignments. */
+  assignments: {
+    role: "manager",
+    body: z.object({ sessionId: shortText, message: assignmentsMessage }),
+    isBulk: true,
+  },
+  /** Leader to node: an update to the assignments that all nodes share (core/leader/worker-update.ts). */
+  shared: { role: "manager", body: z.object({ step: bytes }), isBulk: true },
+  /** Node to leader: the node's load balancer has applied the assignments up to this generation. */
+  "assignments-applied": {
+    role: "worker",
+    body: z.object({ sessionId: shortText, generation: count }),
+  },
+  /** Node to node, while no manager is reachable: the sender's serving tasks (agent/node/offline/peer-health.ts). */
+  serving: {
+    role: "worker",
+    body: z.object({
+      taskIds: z.array(shortText).max(SERVING_MAX),
+      awaitingIds: z.array(shortText).max(SERVING_MAX).exactOptional(),
+    }),
+  },
+  /** Leader to node: the session has ended, and the node must open a new one. */
+  "session-end": { role: "manager", body: z.object({ sessionId: shortText, reason: text }) },
+
+  /** Relay to leader: one encoded message from the relayed node `id`. */
+  "relay-up": { role: "manager", body: relayedUp },
+  "relay-up-bulk": { role: "manager", body: relayedUp, isBulk: true },
+  /** Leader to relay: one encoded message for each of the relayed nodes `ids`. */
+  "relay-down": { role: "manager", body: relayedDown },
+  "relay-down-bulk": { role: "manager", body: relayedDown, isBulk: true },
+  /** Either direction: closes the relayed connection. Bulk, so that it does not overtake the last message. */
+  "relay-end": { role: "manager", body: z.object({ id: count, reason: text }), isBulk: true },
+  /** Leader to relay: sets the keepalive interval between the relay and node `id`. */
+  "relay-tick": { role: "manager", body: z.object({ id: count, tickMs: z.number().positive() }) },
+  /** Relay to leader, several times a second. Without it, the leader excuses the relayed nodes' missed heartbeats. */
+  "relay-alive": { role: "manager", body: nothing },
+
+  // The log protocol of releases up to 0.2.0, which the leader relays between a manager and a node. The opener
+  // numbers its streams per connection.
+  "logs-open": { role: "manager", body: z.object({ stream: count, open: logOpen }) },
+  /** Adds tasks of the same node to the stream. */
+  "logs-more": { role: "manager", body: z.object({ stream: count, tasks: logTasks }) },
+  /** Allows the node to send this many more bytes. */
+  "logs-grant": { role: "manager", body: z.object({ stream: count, bytes: count }) },
+  "logs-close": { role: "manager", body: z.object({ stream: count }) },
+  /** Carries whole log records (agent/logs/record.ts). */
+  "logs-data": { role: "worker", body: z.object({ stream: count, data: bytes }), isBulk: true },
+  /** Ends the stream. Bulk, so that it does not overtake the last data. */
+  "logs-end": { role: "worker", body: logEnd.extend({ stream: count }), isBulk: true },
+} satisfies Record<string, NoteDeclaration>;
+
+/** The methods that API routes can call on the leader. */
+export type ManagerMethod = keyof typeof MANAGER_METHODS | keyof FanOutMethods;
+type AllMethods = MethodTypes<typeof MANAGER_METHODS & typeof PROTOCOL_METHODS> &
+  QueryMethods &
+  FanOutMethods;
+export type RpcMethod = keyof AllMethods;
+/** The `params` and `result` types of each method. */
+export type RpcMethods = { [M in RpcMethod]: AllMethods[M] };
+
+export type RpcNote = keyof typeof NOTE_TABLE;
+/** The `body` type of each note. */
+export type RpcNotes = { [N in RpcNote]: { body: z.output<(typeof NOTE_TABLE)[N]["body"]> } };
+
+// The casts restate what the types above were derived from.
+export const METHODS = {
+  ...MANAGER_METHODS,
+  ...PROTOCOL_METHODS,
+  ...queryMethodDeclarations(),
+} as unknown as {
+  [M in RpcMethod]: Omit<MethodDeclaration, "params"> & {
+    params: z.ZodType<RpcMethods[M]["params"]>;
   };
 };
-export type RpcMethod = keyof RpcMethods;
-
-/** One-way messages, in order per connection. */
-export type RpcNotes = {
-  /** Consensus bytes, between managers. */
-  raft: { role: "manager"; body: { data: Uint8Array } };
-  /** Manager → agent on the session's connection. */
-  assignments: { role: "manager"; body: { sessionId: string; message: AssignmentsMessage } };
-  /** Likewise: a step of what all nodes have (core/leader/worker-update.ts), the same bytes for each of them. */
-  shared: { role: "manager"; body: { step: Uint8Array } };
-  /** Agent → manager: this node balances by what it was sent up to this generation. */
-  "assignments-applied": { role: "worker"; body: { sessionId: string; generation: number } };
-  /**
-   * Node → node, while no manager is in reach: the tasks of the sender that serve (agent/node/offline/peer-health.ts).
-   */
-  serving: { role: "worker"; body: { taskIds: string[]; awaitingIds?: string[] } };
-  /** Manager → leader: what the node of that id says, a whole message. */
-  "relay-up": { role: "manager"; body: { id: number; message: Uint8Array } };
-  /** Likewise, what may wait for all else. */
-  "relay-up-bulk": { role: "manager"; body: { id: number; message: Uint8Array } };
-  /** Leader → manager: the same for each of these nodes. */
-  "relay-down": { role: "manager"; body: { ids: number[]; message: Uint8Array } };
-  /** Likewise, what may wait for all else. */
-  "relay-down-bulk": { role: "manager"; body: { ids: number[]; message: Uint8Array } };
-  /** Both ways: the node of that id speaks no more, or is not to. */
-  "relay-end": { role: "manager"; body: { id: number; reason: string } };
-  /** Leader → manager: how often that node and the manager are to say that they live. */
-  "relay-tick": { role: "manager"; body: { id: number; tickMs: number } };
-  /** Manager → leader, several times a second: while it does not come, the silence of its nodes says nothing. */
-  "relay-alive": { role: "manager"; body: Record<string, never> };
-  /** Manager → agent: open a new session. */
-  "session-end": { role: "manager"; body: { sessionId: string; reason: string } };
-  /** API node → leader → agent. `stream` is a number of the opener's, of this connection only. */
-  "logs-open": { role: "manager"; body: { stream: number; open: LogOpen } };
-  /** Further tasks of the same node. */
-  "logs-more": { role: "manager"; body: { stream: number; tasks: LogTask[] } };
-  /** The reader has taken so many bytes. */
-  "logs-grant": { role: "manager"; body: { stream: number; bytes: number } };
-  "logs-close": { role: "manager"; body: { stream: number } };
-  /** Agent → leader → API node: whole records (agent/logs/record.ts). */
-  "logs-data": { role: "worker"; body: { stream: number; data: Uint8Array } };
-  /** The last of its stream. */
-  "logs-end": { role: "worker"; body: { stream: number } & LogEnd };
+export const NOTES = NOTE_TABLE as unknown as {
+  [N in RpcNote]: Omit<NoteDeclaration, "body"> & { body: z.ZodType<RpcNotes[N]["body"]> };
 };
-export type RpcNote = keyof RpcNotes;
+
+export function isRpcMethod(name: string): name is RpcMethod {
+  return Object.hasOwn(METHODS, name);
+}
+
+export function isRpcNote(name: string): name is RpcNote {
+  return Object.hasOwn(NOTES, name);
+}
+
+export function isBulkNote(name: string): boolean {
+  return isRpcNote(name) && NOTES[name].isBulk === true;
+}
+
+export function paramsBytesMax(method: string): number {
+  return (isRpcMethod(method) ? METHODS[method].paramsBytesMax : undefined) ?? PARAMS_BYTES_MAX;
+}

@@ -10,9 +10,8 @@ import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { nameOfNote } from "./codec.ts";
-import type { ManagerAddress, RpcMethods, RpcNote } from "./methods.ts";
+import { isBulkNote, type ManagerAddress, type RpcMethods } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
-import { BULK_NOTES } from "./schemas.ts";
 
 /** What may wait between two managers: the own parts of hundreds of nodes at once, with their configs. */
 export const RELAY_QUEUE_BYTES_MAX = 256 * 1024 * 1024;
@@ -177,7 +176,7 @@ export function createRelay(options: {
       const id = nextId++;
       const up = (message: Uint8Array) => {
         const name = nameOfNote(message);
-        const isBulk = name === "part" || BULK_NOTES.has(name as RpcNote);
+        const isBulk = name === "part" || isBulkNote(name ?? "");
         const note = isBulk ? "relay-up-bulk" : "relay-up";
         if (!by.connection.note(note, { id, message })) connection.close();
       };

@@ -8,9 +8,8 @@ import type { NodeId } from "../../core/ids.ts";
 import { encodeNote } from "./codec.ts";
 import { FRAME_BYTES_MAX_WORKER } from "./connection.ts";
 import { createExchange, type Exchange } from "./channel.ts";
-import type { RpcNote, RpcNotes } from "./methods.ts";
+import { isBulkNote, type RpcNote, type RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
-import { BULK_NOTES } from "./schemas.ts";
 import type { RpcHandlers, RpcNoteHandlers, ServingOptions } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
@@ -61,7 +60,7 @@ export function noteToAll<N extends RpcNote>(
   }
   if (groups.size === 0) return failed;
   const message = encodeNote(note, body);
-  const down = BULK_NOTES.has(note) ? "relay-down-bulk" : "relay-down";
+  const down = isBulkNote(note) ? "relay-down-bulk" : "relay-down";
   for (const [by, { ids, members }] of groups) {
     if (!by.note(down, { ids, message })) failed.push(...members);
   }

@@ -1,10 +1,10 @@
 /**
- * What a peer may send: the role each method and note needs, and the shape of its parameters. The
- * border of the RPC: behind it, types are trusted. Unknown fields are dropped (a newer build may
- * send them). Texts and lists have bounds, so that no request is larger than what it is for.
+ * Schemas and size limits of the objects that RPCs carry. Strings and lists are bounded, so that a peer cannot make a
+ * message larger than its purpose requires.
  */
 import { z } from "zod";
 import type { AssignmentsMessage, Held } from "../../core/dispatcher/assignment.ts";
+import type { AttachmentNames } from "../../core/objects/attachment.ts";
 import { boundDescription } from "../../core/objects/node-description.ts";
 import {
   ADDRESSES_MAX,
@@ -13,148 +13,56 @@ import {
   type ShownCertificate,
 } from "../../core/objects/node.ts";
 import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
-import type {
-  LayerSource,
-  LineOpen,
-  LogOpen,
-  LogTask,
-  RelayedPeer,
-  RpcMethod,
-  RpcMethods,
-  RpcNote,
-  RpcNotes,
-} from "./methods.ts";
 
-/** `any`: no certificate; `worker`: any node of the cluster; `manager`: OU swarm-manager. */
-export const METHOD_ROLES: { [M in RpcMethod]: RpcMethods[M]["role"] } = {
-  "issue-certificate": "any",
-  "join-listen": "manager",
-  form: "any",
-  "renew-certificate": "worker",
-  "session-open": "worker",
-  heartbeat: "worker",
-  "report-status": "worker",
-  farewell: "worker",
-  attach: "worker",
-  "find-network": "worker",
-  "attachment-names": "worker",
-  detach: "worker",
-  "mesh-state": "worker",
-  "node-leave": "worker",
-  propose: "manager",
-  "raft-join": "manager",
-  "raft-leave": "manager",
-  "data-keys": "manager",
-  "relay-begin": "manager",
-  "relay-open": "manager",
-  "state-digest": "manager",
-  "state-differs": "manager",
-  "cluster-status": "manager",
-  "manager-status": "manager",
-  "net-doctor": "manager",
-  "net-check": "manager",
-  "net-connections": "manager",
-  "net-count": "manager",
-  use: "manager",
-  "use-here": "manager",
-  "line-open": "manager",
-  "layer-part": "worker",
-};
-export const NOTE_ROLES: { [N in RpcNote]: RpcNotes[N]["role"] } = {
-  raft: "manager",
-  assignments: "manager",
-  shared: "manager",
-  "assignments-applied": "worker",
-  serving: "worker",
-  "relay-up": "manager",
-  "relay-up-bulk": "manager",
-  "relay-down": "manager",
-  "relay-down-bulk": "manager",
-  "relay-end": "manager",
-  "relay-tick": "manager",
-  "relay-alive": "manager",
-  "session-end": "manager",
-  "logs-open": "manager",
-  "logs-more": "manager",
-  "logs-grant": "manager",
-  "logs-close": "manager",
-  "logs-data": "worker",
-  "logs-end": "worker",
-};
-
-/** Notes that may be large and many: whatever else there is to say overtakes them, above all signs of life. */
-export const BULK_NOTES: ReadonlySet<RpcNote> = new Set<RpcNote>([
-  "assignments",
-  "shared",
-  "relay-down-bulk",
-  "relay-up-bulk",
-  "logs-data",
-  // Not before the last of them.
-  "logs-end",
-  "relay-end",
-]);
-
-/**
- * Bytes of a method's parameters where they are text, so that no node holds up a manager by what it sends. A
- * description is cut to a part of this by its node; nodes of the first release send it whole. Those who report too
- * much at once are refused, and send less.
- */
-const PARAMS_BYTES_MAX = 1024 * 1024;
-const REPORT_BYTES_MAX = 4 * 1024 * 1024;
-export function paramsBytesMax(method: string): number {
-  return method === "report-status" ? REPORT_BYTES_MAX : PARAMS_BYTES_MAX;
-}
-
-/** How large a sealed message between hosts that form a cluster may be; the largest holds two join tokens. */
+/** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
 export const FORM_BYTES_MAX = 4_096;
-
-/** Names of one container on a network, and addresses given back at once. */
-const ALIASES_MAX = 100;
+/** Attachments in one `detach` request. */
 export const DETACH_MAX = 1_000;
-/** Attachments in one report of their names; the rest follow in the next. */
+/** Attachments in one `attachment-names` request; the rest follow in the next request. */
 export const ATTACHMENT_NAMES_MAX = 50;
-
-/** How many generations, or ids of keys, a node may name; there are two of each at most. */
+/** Cached secrets and configs that a node may list when it opens a session. The leader resends any others. */
+export const PAYLOADS_MAX = 1_000;
+/** Tasks in one `logs-open` or `logs-more` note. */
+export const LOG_TASKS_MAX = 10_000;
+/** Findings in one node's network report. */
+export const FINDINGS_MAX = 300;
+/** Entries in one node's connection count. */
+export const PORT_CONNECTIONS_MAX = 1_000;
+/** Samples in one usage history. An agent in a restart loop adds a sample at each start. */
+export const USAGE_POINTS_MAX = 1_000;
+const USAGE_TASKS_MAX = 10_000;
+/** Key generations, or key IDs, that a node may list. In practice there are at most two of each. */
 const ENCRYPTION_LIST_MAX = 4;
-/** How many kinds of objects a node may name; newer versions know more. */
+/** Object kinds that a node may list as supported, with room for the kinds of newer versions. */
 const KINDS_MAX = 64;
-
-/** Statuses in one report; the agent's batches are smaller. */
-export const STATUSES_MAX = 1_000;
-/** Tasks of one node that serve. */
-const SERVING_MAX = 10_000;
-
-/** Characters of a task's message and error. Each is in the state as long as its task is. */
+/** Characters of a task's status message or error. Both stay in the replicated state as long as the task does. */
 const SHOWN_LENGTH_MAX = 4_096;
 
-/** Tasks of one node in one message about logs. */
-export const LOG_TASKS_MAX = 10_000;
-
-/** The only kind that registries and engines use for layers. */
+/** Registries and engines use only SHA-256 for layers. */
 export const LAYER_DIGEST = /^sha256:[0-9a-f]{64}$/;
-/** A host with its port, and a path below it: nothing that would make another address of them. */
+/** These two patterns exclude every character that could redirect the URL built from them to another address. */
 const REGISTRY_HOST = /^(?:[A-Za-z0-9.-]+|\[[0-9a-fA-F:]+\])(?::\d{1,5})?$/;
 const REPOSITORY = /^[a-z0-9]+(?:(?:[._-]+|\/)[a-z0-9]+)*$/;
-/** Characters of credentials; a registry's tokens take some thousands. */
+/** Characters of registry credentials. Registry tokens can have several thousand. */
 const REGISTRY_AUTH_MAX = 65_536;
 
-/** Every field of a type, optional ones too: one that a schema forgets would be dropped in silence. */
+/** Requires a schema for every field of `T`, including optional fields, which parsing would otherwise drop. */
 type Fields<T> = Record<keyof T, z.ZodType>;
 
-/** Secrets and configs that a node names when it opens a session; of more it is sent again what it has. */
-export const PAYLOADS_MAX = 1_000;
-
-const shortText = z.string().max(256);
-const text = z.string().max(4_096);
-const pem = z.string().max(16_384);
-/** A text that is shown: what is too long is cut, for the rest of the message is worth having. */
+export const shortText = z.string().max(256);
+export const text = z.string().max(4_096);
+export const pem = z.string().max(16_384);
+/** Text for display. It is truncated instead of rejected, so that the rest of the message still arrives. */
 const shownText = z.string().transform(cutText);
-const count = z.number().int().nonnegative();
-/** An instance check that keeps msgpackr's Buffer as what it is. */
-const bytes = z.custom<Uint8Array>((value) => value instanceof Uint8Array, "Expected bytes");
-const nothing = z.object({}).transform((): Record<string, never> => ({}));
+export const count = z.number().int().nonnegative();
+const amount = z.number().nonnegative();
+/** Accepts msgpackr's Buffer without copying it. */
+export const bytes = z.custom<Uint8Array>((value) => value instanceof Uint8Array, "Expected bytes");
+export const nothing = z.object({}).transform((): Record<string, never> => ({}));
 
-/** A node's description. Its lists have no bounds of their own: boundDescription() cuts them by their size. */
+// ---- sessions ---------------------------------------------------------------------------------------
+
+/** A node description. Its lists need no limits here because boundDescription() truncates them by size. */
 const description = z
   .object({
     Hostname: shortText,
@@ -183,15 +91,15 @@ const description = z
   } satisfies Fields<NodeDescription>)
   .transform(boundDescription);
 
-const encryption = z.object({
+export const encryption = z.object({
   lack: text.exactOptional(),
   generations: z.array(shortText).max(ENCRYPTION_LIST_MAX),
   keyIds: z.array(shortText).max(ENCRYPTION_LIST_MAX),
 } satisfies Fields<NodeEncryption>);
 
-// The keys of a constant object are exactly the union.
+// Object.keys() loses the key type; the keys are exactly the task states.
 const taskState = z.enum(Object.keys(TASK_STATE_ORDER) as [TaskState, ...TaskState[]]);
-const taskStatus = z.object({
+export const taskStatus = z.object({
   state: taskState,
   atMs: z.number(),
   message: shownText,
@@ -221,181 +129,175 @@ const taskStatus = z.object({
   startedAgain: z.object({ count, atMs: z.number(), why: shownText }).exactOptional(),
 } satisfies Fields<TaskStatus>);
 
-const sessionOpen = z.object({
+export const sessionOpen = z.object({
   description,
   dataPathAddr: shortText,
+  /** The assignments that the node has cached. Absent if it has none or runs 0.1.0. */
   held: z
     .object({
       mark: shortText,
       payloads: z.array(shortText).max(PAYLOADS_MAX),
     } satisfies Fields<Held>)
     .exactOptional(),
+  /** The node supports `isQuiet` sessions, and heartbeat responses that omit an unchanged manager list. */
   mayBeQuiet: z.boolean().exactOptional(),
+  /** The local address of the node's connection, before any NAT. */
   dialsFrom: shortText.exactOptional(),
+  /** The `host:port` at which managers would reach the node if it were promoted. */
   advertiseAddr: shortText.exactOptional(),
+  /** The node accepts a session that another manager relays to the leader. */
   mayBeRelayed: z.boolean().exactOptional(),
 });
 
-export const PARAMS_SCHEMAS: { [M in RpcMethod]: z.ZodType<RpcMethods[M]["params"]> } = {
-  "issue-certificate": z.object({
-    csrPem: pem,
-    token: shortText,
-    availability: z.enum(["active", "pause", "drain"]),
-    hostname: shortText,
-    dataPathAddr: shortText,
-  }),
-  "join-listen": nothing,
-  form: z.object({ sealed: bytes.refine((sealed) => sealed.length <= FORM_BYTES_MAX) }),
-  "renew-certificate": z.object({ csrPem: pem }),
-  "session-open": sessionOpen,
-  "relay-begin": nothing,
-  "relay-open": z.object({
-    id: count,
-    peer: z.object({
-      nodeId: shortText,
-      clusterId: shortText,
-      role: z.enum(["manager", "worker"]),
-      certificate: z
-        .object({ key: shortText, atMs: z.number() } satisfies Fields<ShownCertificate>)
-        .exactOptional(),
-      address: shortText,
-    } satisfies Fields<RelayedPeer>),
-    level: count,
-    aheadMs: z.number().exactOptional(),
-    open: sessionOpen,
-  }),
-  heartbeat: z.object({ sessionId: shortText }),
-  "report-status": z.object({
-    sessionId: shortText,
-    statuses: z.array(z.object({ taskId: shortText, status: taskStatus })).max(STATUSES_MAX),
-    hasToldAll: z.boolean().exactOptional(),
-  }),
-  farewell: z.object({
-    farewell: z.enum(["restarts", "shuts-down"]),
-    isUpgrade: z.boolean().exactOptional(),
-  }),
-  attach: z.object({
-    network: shortText,
-    name: shortText,
-    aliases: z.array(shortText).max(ALIASES_MAX),
-    address: shortText.exactOptional(),
-  }),
-  "find-network": z.object({ ref: shortText }),
-  "attachment-names": z.object({
-    attachments: z
-      .array(
-        z.object({
-          id: shortText,
-          name: shortText,
-          hostnames: z.array(shortText).max(2),
-          isStopped: z.boolean(),
-        }),
-      )
-      .max(ATTACHMENT_NAMES_MAX),
-  }),
-  detach: z.object({ ids: z.array(shortText).max(DETACH_MAX) }),
-  "mesh-state": z.object({ encryption }),
-  "node-leave": z.object({ force: z.boolean() }),
-  propose: z.object({ data: bytes, term: count.exactOptional() }),
-  "raft-join": z.object({ addr: shortText }),
-  "raft-leave": nothing,
-  "data-keys": nothing,
-  "state-digest": z.object({ index: count }),
-  "state-differs": z.object({ index: count, digest: shortText }),
-  "cluster-status": nothing,
-  "manager-status": nothing,
-  "net-doctor": z.object({ node: shortText.exactOptional() }),
-  "net-check": nothing,
-  "net-connections": nothing,
-  "net-count": nothing,
-  use: z.object({ nodeId: shortText.exactOptional(), past: shortText.exactOptional() }),
-  "use-here": z.object({ past: shortText.exactOptional() }),
-  "line-open": z.object({
-    nodeId: shortText,
-    managerId: shortText,
-    addr: shortText,
-    token: shortText,
-  } satisfies Fields<LineOpen>),
-  "layer-part": z.object({
-    digest: z.string().regex(LAYER_DIGEST),
-    size: count,
-    at: count,
-    source: z.object({
-      registry: shortText.regex(REGISTRY_HOST),
-      repository: shortText.regex(REPOSITORY),
-      auth: z.string().max(REGISTRY_AUTH_MAX).exactOptional(),
-    } satisfies Fields<LayerSource>),
-  }),
-};
-
-const stream = count;
-const logTasks = z
-  .array(
-    z.object({
-      id: shortText,
-      container: shortText,
-      isTty: z.boolean(),
-      tail: count.exactOptional(),
-      since: shortText.exactOptional(),
-    } satisfies Fields<LogTask>),
-  )
-  .max(LOG_TASKS_MAX);
-const logOpen = z.object({
+/** A relayed node's identity, which the relaying manager took from the node's certificate. */
+export const relayedPeer = z.object({
   nodeId: shortText,
-  tasks: logTasks,
+  clusterId: shortText,
+  role: z.enum(["manager", "worker"]),
+  certificate: z
+    .object({ key: shortText, atMs: z.number() } satisfies Fields<ShownCertificate>)
+    .exactOptional(),
+  address: shortText,
+});
+
+/** Validates only the envelope of each item: a set has tens of thousands, and they come from a trusted manager. */
+export const assignmentsMessage: z.ZodType<AssignmentsMessage> = z.object({
+  type: z.enum(["complete", "incremental"]),
+  generation: z.number().int().positive(),
+  put: z.array(z.custom<AssignmentsMessage["put"][number]>(isItem)),
+  removed: z.array(z.string()),
+  isAckWanted: z.literal(true).exactOptional(),
+  isOwn: z.literal(true).exactOptional(),
+  kept: z.array(z.string()).exactOptional(),
+} satisfies Fields<AssignmentsMessage>);
+
+export const attachmentNames: z.ZodType<AttachmentNames> = z.object({
+  id: shortText,
+  name: shortText,
+  hostnames: z.array(shortText).max(2),
+  isStopped: z.boolean(),
+} satisfies Fields<AttachmentNames>);
+
+// ---- streams, logs and image layers -----------------------------------------------------------------
+
+/** Asks node `nodeId` to dial the manager `managerId` at `addr` and to present `token`. */
+export const streamRequest = z.object({
+  nodeId: shortText,
+  managerId: shortText,
+  addr: shortText,
+  token: shortText,
+});
+
+/** A task whose log is requested. `tail` and `since` are per task, so that an interrupted stream can resume. */
+export const logTask = z.object({
+  id: shortText,
+  /** The name of the task's container. */
+  container: shortText,
+  isTty: z.boolean(),
+  /** How many existing lines to send. @default all */
+  tail: count.exactOptional(),
+  /** Unix time in seconds with a fraction, as the engine expects it. */
+  since: shortText.exactOptional(),
+});
+
+/** Requests the logs of tasks on one node (agent/logs/DESIGN.md). */
+export const logOpen = z.object({
+  nodeId: shortText,
+  tasks: z.array(logTask).max(LOG_TASKS_MAX),
   stdout: z.boolean(),
   stderr: z.boolean(),
   follow: z.boolean(),
+  /** Include the log driver's attributes in each line. */
   details: z.boolean(),
+  /** The flow control window: how many bytes may be sent before the reader has consumed any. */
   windowBytes: count,
-} satisfies Fields<LogOpen>);
+});
 
-/**
- * Most notes come from managers, whose objects are the cluster's state already: assignments are
- * checked for their frame, not item by item (a set has tens of thousands of them).
- */
-export const NOTE_SCHEMAS: { [N in RpcNote]: z.ZodType<RpcNotes[N]["body"]> } = {
-  raft: z.object({ data: bytes }),
-  assignments: z.object({
-    sessionId: shortText,
-    message: z.object({
-      type: z.enum(["complete", "incremental"]),
-      generation: z.number().int().positive(),
-      put: z.array(z.custom<RpcNotes["assignments"]["body"]["message"]["put"][number]>(isItem)),
-      removed: z.array(z.string()),
-      isAckWanted: z.literal(true).exactOptional(),
-      isOwn: z.literal(true).exactOptional(),
-      kept: z.array(z.string()).exactOptional(),
-    } satisfies Fields<AssignmentsMessage>),
-  }),
-  shared: z.object({ step: bytes }),
-  "assignments-applied": z.object({ sessionId: shortText, generation: count }),
-  serving: z.object({
-    taskIds: z.array(shortText).max(SERVING_MAX),
-    awaitingIds: z.array(shortText).max(SERVING_MAX).exactOptional(),
-  }),
-  "relay-up": z.object({ id: count, message: bytes }),
-  "relay-up-bulk": z.object({ id: count, message: bytes }),
-  "relay-down": z.object({ ids: z.array(count), message: bytes }),
-  "relay-down-bulk": z.object({ ids: z.array(count), message: bytes }),
-  "relay-end": z.object({ id: count, reason: text }),
-  "relay-tick": z.object({ id: count, tickMs: z.number().positive() }),
-  "relay-alive": nothing,
-  "session-end": z.object({ sessionId: shortText, reason: text }),
-  "logs-open": z.object({ stream, open: logOpen }),
-  "logs-more": z.object({ stream, tasks: logTasks }),
-  "logs-grant": z.object({ stream, bytes: count }),
-  "logs-close": z.object({ stream }),
-  "logs-data": z.object({ stream, data: bytes }),
-  "logs-end": z.object({ stream, taskCount: count, reason: text.exactOptional() }),
-};
+export const logEnd = z.object({
+  /** How many of the requested tasks the node has handled. */
+  taskCount: count,
+  /** Why some logs are missing. */
+  reason: text.exactOptional(),
+});
 
-export function isRpcMethod(name: string): name is RpcMethod {
-  return Object.hasOwn(METHOD_ROLES, name);
-}
-export function isRpcNote(name: string): name is RpcNote {
-  return Object.hasOwn(NOTE_ROLES, name);
-}
+/** The origin of an image layer. The called host contacts the registry with its own engine's settings. */
+export const layerSource = z.object({
+  registry: shortText.regex(REGISTRY_HOST),
+  repository: shortText.regex(REPOSITORY),
+  /** Credentials in the format of the X-Registry-Auth header. */
+  auth: z.string().max(REGISTRY_AUTH_MAX).exactOptional(),
+});
+
+// ---- results of node queries ------------------------------------------------------------------------
+
+/** The result of one check by `shoal net doctor` (agent/doctor/DESIGN.md). */
+export const netFinding = z.object({
+  /** The name of the check, such as mesh, tunnel or managers. */
+  check: z.string(),
+  severity: z.enum(["ok", "warning", "error"]),
+  /** The object that was checked. */
+  about: z.string(),
+  /** The observed result. */
+  seen: z.string(),
+  /** How to fix the problem. Absent if the check passed. */
+  fix: z.string().exactOptional(),
+  /** How many checked targets this finding covers. */
+  count: count.max(100_000),
+});
+
+/** One node's findings, and the values that the leader compares across nodes. */
+export const netNodeReport = z.object({
+  findings: z.array(netFinding).max(FINDINGS_MAX),
+  /** The node's clock when the request arrived and when the response was sent. */
+  receivedAtMs: z.number(),
+  answeredAtMs: z.number(),
+  /** The MTU of the interface that has the data path address. */
+  underlayMtu: z.number().int().exactOptional(),
+  underlayPrefixLength: z.number().int().min(0).max(32).exactOptional(),
+});
+
+/** The open connections that entered through one node, counted by published port and backend task. */
+export const portConnections = z
+  .array(
+    z.object({
+      port: count.max(65_535),
+      protocol: z.enum(["tcp", "udp", "sctp"]),
+      taskId: z.string().max(64),
+      count,
+    }),
+  )
+  .max(PORT_CONNECTIONS_MAX);
+
+/** The resource usage of a host or a container. Values that the kernel does not report are absent. */
+export const usage = z.object({
+  /** 0.5 means half of one CPU. */
+  cpus: amount,
+  memoryBytes: amount,
+  /** Reads plus writes. */
+  diskBytesPerS: amount.exactOptional(),
+  /** Received plus sent. */
+  networkBytesPerS: amount.exactOptional(),
+  /** Absent for a container without a memory limit. */
+  memoryLimitBytes: amount.exactOptional(),
+});
+export const taskUsage = z.object({ taskId: z.string().max(64), ...usage.shape });
+/** The average usage over the two minutes before `atMs`. */
+export const usagePoint = z
+  .object({ atMs: z.number(), ...usage.shape })
+  .omit({ memoryLimitBytes: true });
+
+/** The resource usage that one node reports (agent/usage). */
+export const nodeUsage = z.object({
+  host: usage
+    .extend({
+      /** The disk that holds the engine's data. */
+      space: z.object({ sizeBytes: amount, freeBytes: amount }).exactOptional(),
+    })
+    .exactOptional(),
+  tasks: z.array(taskUsage).max(USAGE_TASKS_MAX),
+  /** The recent history of the host or of one task, if requested. */
+  past: z.array(usagePoint).max(USAGE_POINTS_MAX).exactOptional(),
+});
 
 function cutText(given: string): string {
   if (given.length <= SHOWN_LENGTH_MAX) return given;

@@ -7,17 +7,19 @@ import { ClusterError, type ErrorBody, toErrorBody } from "../../core/errors.ts"
 import type { NodeRole } from "../../core/objects/node.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { type RpcMessage, encodeMessage } from "./codec.ts";
+import type { RpcRole } from "./declare.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
-import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
-import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import {
-  METHOD_ROLES,
-  NOTE_ROLES,
-  NOTE_SCHEMAS,
-  PARAMS_SCHEMAS,
   isRpcMethod,
   isRpcNote,
-} from "./schemas.ts";
+  METHODS,
+  NOTES,
+  type RpcMethod,
+  type RpcMethods,
+  type RpcNote,
+  type RpcNotes,
+} from "./methods.ts";
+import type { PeerIdentity, RpcConnection } from "./peer.ts";
 
 /** Answers of this end. A method without handler is answered not-implemented. */
 export type RpcHandlers = {
@@ -69,19 +71,19 @@ export function createServing(connection: RpcConnection, options: ServingOptions
   const noteHandlers = new Map<RpcNote, ((body: unknown) => void)[]>();
   let servingCount = 0;
 
-  const check = (name: string, role: RpcMethods[RpcMethod]["role"]) => {
+  const check = (name: string, role: RpcRole) => {
     if (role === "any") return;
     checkCertificate(peer, name, role);
     if (peer.nodeId !== undefined) options.admit?.(peer, { level: connection.level, role });
   };
 
   const call = async <M extends RpcMethod>(method: M, params: unknown) => {
-    check(method, METHOD_ROLES[method]);
+    check(method, METHODS[method].role);
     const handler = handlers[method];
     if (!handler) {
       throw new ClusterError("not-implemented", `"${method}" is not served here`);
     }
-    const parsed = PARAMS_SCHEMAS[method].safeParse(params);
+    const parsed = METHODS[method].params.safeParse(params);
     if (!parsed.success) {
       const [issue] = parsed.error.issues;
       throw new ClusterError(
@@ -138,14 +140,14 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     note: ({ note, body }) => {
       if (!isRpcNote(note)) return;
       try {
-        check(note, NOTE_ROLES[note]);
+        check(note, NOTES[note].role);
       } catch (error) {
         // One-way: there is nobody to tell. It is dropped.
         if (error instanceof ClusterError) return;
         throw error;
       }
       // Consensus sends thousands a second, and checks the bytes itself.
-      const parsed = isRaftBody(note, body) ? { data: body } : NOTE_SCHEMAS[note].safeParse(body);
+      const parsed = isRaftBody(note, body) ? { data: body } : NOTES[note].body.safeParse(body);
       if (!parsed.data) return;
       for (const handler of noteHandlers.get(note) ?? []) handler(parsed.data);
     },

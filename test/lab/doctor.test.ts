@@ -183,7 +183,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
         throw new Error([...seen.wrong.values()].map((one) => one.seen).join(", "));
       });
       expect(wrong.get("h3 node h3")?.seen).toBe(
-        "h3 does not answer: it has no session with the leader (docker node ls: down)",
+        "h3 does not answer: the node is not connected to the leader (docker node ls: down)",
       );
       expect(wrong.get("h1 tunnel h3")?.severity).toBe("error");
       expect(wrong.has("h1 tunnel h2")).toBeFalse();

@@ -8,7 +8,13 @@ import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { NetReport, NodeConnections, NodeUse, RpcMethods } from "../../../net/rpc/methods.ts";
+import type {
+  ManagerMethod,
+  NetReport,
+  NodeConnections,
+  NodeUse,
+  RpcMethods,
+} from "../../../net/rpc/methods.ts";
 import type { CertificateStatus } from "../certificates/certificate.ts";
 import type { ManagerLine } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
@@ -141,6 +147,15 @@ export type ApiPorts = {
    * @throws {ClusterError} unavailable outside of a cluster; not-found for a node that is not there.
    */
   netDoctor(request: { node?: string }): Promise<NetReport>;
+  /**
+   * Calls a method on the leader, which may be this node (net/rpc/DESIGN.md). The default timeout is 10 s.
+   * @throws {ClusterError} unavailable without a leader; deadline; failed-precondition if the leader lacks the method.
+   */
+  callLeader<M extends ManagerMethod>(
+    method: M,
+    params: RpcMethods[M]["params"],
+    options?: { timeoutMs?: number },
+  ): Promise<RpcMethods[M]["result"]>;
   /** Open connections to published ports, by the node that they came to. @throws {ClusterError} unavailable, deadline */
   connections(): Promise<NodeConnections[]>;
   /**

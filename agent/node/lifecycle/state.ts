@@ -2,16 +2,14 @@
  * What a node is at the moment, as a type: whoever has a `Member` has its certificate, its connections and its local
  * parts, and whoever has `ManagerParts` has a manager that runs. Only the life steps (context.ts) change it.
  */
-import type { AskUse } from "../../usage/ask-all.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { StateOutput } from "../../../core/threads/protocol.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import type { ManagerAddress } from "../../../net/rpc/methods.ts";
+import type { ManagerAddress, ManagerMethod, RpcMethods } from "../../../net/rpc/methods.ts";
 import type { RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcHandlers, RpcServer } from "../../../net/rpc/server.ts";
 import type { NodeIdentity } from "../../host/identity.ts";
-import type { NodeConnections } from "../../../net/rpc/methods.ts";
 import type { Journal } from "../../event-log/event-log.ts";
 import type { LogRelay } from "../../logs/relay.ts";
 import type { Departures } from "../../manager/departures.ts";
@@ -79,6 +77,10 @@ export type ManagerParts = {
   stop(): Promise<void>;
 };
 
+export type ManagerMethods = {
+  [M in ManagerMethod]: (params: RpcMethods[M]["params"]) => Promise<RpcMethods[M]["result"]>;
+};
+
 /** The port on which a manager is heard. */
 export type ManagerPort = Pick<RpcServer, "connections" | "end" | "setTls">;
 
@@ -95,10 +97,8 @@ export type Beside = {
   statusChanged(status: RaftStatus): void;
   /** What has happened; absent where nothing is written down. */
   journal?: Pick<Journal, "read" | "write">;
-  /** On the leader: what every node counts. */
-  connections?(): Promise<NodeConnections[]>;
-  /** Likewise, or of one node: what is used there. */
-  use?: AskUse;
+  /** The handlers that `callLeader` uses when this manager is the leader. Absent in the simulator. */
+  methods?: ManagerMethods;
   stop(): void | Promise<void>;
 };
 

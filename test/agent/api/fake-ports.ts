@@ -221,6 +221,9 @@ export function createFakePorts(engineSocket: string): FakePorts {
       warnings: 0,
       errors: 0,
     }),
+    callLeader: async (method) => {
+      throw new ClusterError("not-implemented", `The fake leader does not serve "${method}"`);
+    },
     connections: async () => [
       {
         nodeId: "node2",

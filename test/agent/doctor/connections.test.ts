@@ -1,9 +1,7 @@
 import { expect, test } from "bun:test";
-import { askAllConnections, connectionsOf } from "../../../agent/doctor/connections.ts";
+import { connectionsOf } from "../../../agent/doctor/connections.ts";
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
-import { ClusterError } from "../../../core/errors.ts";
 import { addressDigits } from "../../../net/mesh/plan/family.ts";
-import type { RpcConnection } from "../../../net/rpc/peer.ts";
 
 const TCP = 6;
 const service: ServiceEntry = {
@@ -56,32 +54,4 @@ test("open connections to published ports are counted by the task that answers",
     { port: 8080, protocol: "tcp", taskId: "b", count: 2 },
     { port: 8080, protocol: "tcp", taskId: "a", count: 1 },
   ]);
-});
-
-test("a node that does not say is told with the reason, and keeps nobody waiting", async () => {
-  const answers: Record<string, () => Promise<unknown>> = {
-    good: async () => ({ ports: [{ port: 1, protocol: "udp", taskId: "t", count: 4 }] }),
-    strange: async () => ({ ports: [{ port: "all" }] }),
-    old: async () => {
-      throw new ClusterError("not-implemented", "no method");
-    },
-  };
-  const nodeIds = ["self", "good", "strange", "old", "away"];
-  const found = await askAllConnections({
-    nodeIds,
-    selfId: "self",
-    own: async () => [],
-    sessionOf: (id) =>
-      // All of a connection that is used.
-      answers[id] && ({ request: answers[id] } as unknown as RpcConnection),
-  });
-  expect(found.map(({ nodeId, ports, problem }) => `${nodeId} ${ports.length} ${problem}`)).toEqual(
-    [
-      "self 0 undefined",
-      "good 1 undefined",
-      "strange 0 its answer cannot be read",
-      "old 0 its shoal is older",
-      "away 0 it has no session with the leader",
-    ],
-  );
 });

@@ -6,19 +6,13 @@ import {
   type NodeDoctor,
 } from "../../../agent/doctor/doctor.ts";
 import { renderReport } from "../../../agent/doctor/render.ts";
-import {
-  error,
-  FINDINGS_MAX,
-  inOrder,
-  ok,
-  parseNodeReport,
-  warning,
-} from "../../../agent/doctor/report.ts";
+import { error, inOrder, ok, sanitizeReport, warning } from "../../../agent/doctor/report.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { emptyTable } from "../../../net/endpoints/table.ts";
 import type { NetFinding, NetNodeReport } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
+import { FINDINGS_MAX, netNodeReport } from "../../../net/rpc/schemas.ts";
 import { createFakePorts, makeNode, NODE_ID, START_MS } from "../api/fake-ports.ts";
 
 const OTHER_ID = "node2aaaaaaaaaaaaaaaaaaaa";
@@ -74,18 +68,18 @@ describe("the leader", () => {
   });
 
   test.each([
-    ["no session", undefined, "it has no session with the leader"],
+    ["no session", undefined, "the node is not connected to the leader"],
     [
       "silence",
       async () => Promise.reject(new ClusterError("deadline", "x")),
-      "nothing came in 5000 ms",
+      "no response within 5000 ms",
     ],
     [
       "an older build",
       async () => Promise.reject(new ClusterError("not-implemented", '"net-check" is no method')),
-      '"net-check" is no method',
+      "the node runs an older shoal version",
     ],
-    ["rubbish", async () => ({ report: { findings: 7 } }), "its answer cannot be read"],
+    ["rubbish", async () => ({ report: { findings: 7 } }), "the node sent an invalid response"],
   ])("names a node with %s", async (_what, answer, words) => {
     const session = answer && sessionOf(answer);
     const report = await examineCluster(makeCluster(session), "beta");
@@ -132,7 +126,7 @@ describe("a node", () => {
     expect(looks).toBe(1);
     expect(first).toEqual(second);
     expect(named(first.findings)?.[0]).toBe("mesh error");
-    expect(parseNodeReport(first)).toEqual(first);
+    expect(sanitizeReport(netNodeReport.parse(first))).toEqual(first);
     await doctor.examine();
     expect(looks).toBe(2);
   });
@@ -161,9 +155,9 @@ describe("reports", () => {
 
   test("text from a node cannot steer the terminal", () => {
     const bad = { ...ok("mesh", "x", "\u001b[2Jgone\nnext"), seen: "\u001b[2Jgone\nnext" };
-    const parsed = parseNodeReport(reportOf([bad]));
+    const parsed = sanitizeReport(reportOf([bad]));
     expect(parsed.findings[0]?.seen).toBe(" [2Jgone next");
-    expect(() => parseNodeReport(undefined)).toThrow("cannot be read");
+    expect(netNodeReport.safeParse(undefined).success).toBe(false);
   });
 
   test("as text: a group for each node, what to do below what is wrong, the sums last", () => {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { DESCRIPTION_BYTES_MAX } from "../../../core/objects/node-description.ts";
-import { NOTE_SCHEMAS, PARAMS_SCHEMAS, isRpcMethod, isRpcNote } from "../../../net/rpc/schemas.ts";
+import { isRpcMethod, isRpcNote, METHODS, NOTES } from "../../../net/rpc/methods.ts";
 
 const status = {
   state: "running",
@@ -11,7 +11,7 @@ const status = {
   ports: [{ Protocol: "tcp", TargetPort: 80, PublishedPort: 8080, PublishMode: "host" }],
 };
 
-describe("PARAMS_SCHEMAS", () => {
+describe("method schemas", () => {
   test("keep every field of a status and drop what no build here knows", () => {
     const params = { sessionId: "s", statuses: [{ taskId: "t", status }] };
     const sent = {
@@ -19,7 +19,7 @@ describe("PARAMS_SCHEMAS", () => {
       fromTheFuture: 1,
       statuses: [{ taskId: "t", status: { ...status, new: 1 } }],
     };
-    expect(PARAMS_SCHEMAS["report-status"].parse(sent)).toEqual(params as never);
+    expect(METHODS["report-status"].params.parse(sent)).toEqual(params as never);
   });
 
   test("refuse states that are none, long texts and too many statuses", () => {
@@ -30,14 +30,14 @@ describe("PARAMS_SCHEMAS", () => {
       { sessionId: "s", statuses: [{ taskId: "t", status: { ...status, atMs: "1" } }] },
     ];
     for (const params of refused) {
-      expect(PARAMS_SCHEMAS["report-status"].safeParse(params).success).toBe(false);
+      expect(METHODS["report-status"].params.safeParse(params).success).toBe(false);
     }
   });
 
   test("cut what is shown of a task, so that the rest of its status is known", () => {
     const long = { ...status, err: "x".repeat(70_000), message: "y".repeat(5_000) };
     const params = { sessionId: "s", statuses: [{ taskId: "t", status: long }] };
-    const [read] = PARAMS_SCHEMAS["report-status"].parse(params).statuses;
+    const [read] = METHODS["report-status"].params.parse(params).statuses;
     expect(read?.status.state).toBe("running");
     expect(read?.status.err).toMatch(/^x{4096}… \(65904 more characters\)$/);
     expect(read?.status.message).toMatch(/^y{4096}… /);
@@ -46,7 +46,7 @@ describe("PARAMS_SCHEMAS", () => {
   test("take layers of registries, and no other addresses", () => {
     const digest = `sha256:${"a".repeat(64)}`;
     const isTaken = (registry: string, repository: string) =>
-      PARAMS_SCHEMAS["layer-part"].safeParse({
+      METHODS["layer-part"].params.safeParse({
         digest,
         size: 7,
         at: 0,
@@ -81,30 +81,30 @@ describe("PARAMS_SCHEMAS", () => {
       },
     };
     const params = { description, dataPathAddr: "" };
-    const read = PARAMS_SCHEMAS["session-open"].parse(params);
+    const read = METHODS["session-open"].params.parse(params);
     expect(JSON.stringify(read).length).toBeLessThan(DESCRIPTION_BYTES_MAX + 1_000);
     expect(read.description.cut).toContain("engine labels");
   });
 
   test("take bytes only where bytes belong", () => {
-    expect(PARAMS_SCHEMAS.propose.safeParse({ data: new Uint8Array(1) }).success).toBe(true);
-    expect(PARAMS_SCHEMAS.propose.safeParse({ data: [1] }).success).toBe(false);
+    expect(METHODS.propose.params.safeParse({ data: new Uint8Array(1) }).success).toBe(true);
+    expect(METHODS.propose.params.safeParse({ data: [1] }).success).toBe(false);
   });
 });
 
-describe("NOTE_SCHEMAS", () => {
+describe("note schemas", () => {
   test("check the frame of assignments and leave their bodies alone", () => {
     const item = { key: "task/t", kind: "task", body: { id: "t", anything: [1] } };
     const message = { type: "complete", generation: 1, put: [item], removed: [] };
     const note = { sessionId: "s", message };
-    expect(NOTE_SCHEMAS.assignments.parse(note)).toEqual(note as never);
+    expect(NOTES.assignments.body.parse(note)).toEqual(note as never);
     for (const wrong of [
       { ...message, generation: 0 },
       { ...message, type: "partial" },
       { ...message, put: [{ key: "k" }] },
       { ...message, removed: [1] },
     ]) {
-      expect(NOTE_SCHEMAS.assignments.safeParse({ sessionId: "s", message: wrong }).success).toBe(
+      expect(NOTES.assignments.body.safeParse({ sessionId: "s", message: wrong }).success).toBe(
         false,
       );
     }
@@ -119,4 +119,21 @@ describe("isRpcMethod() and isRpcNote()", () => {
     for (const name of ["propose", "toString", "__proto__", ""])
       expect(isRpcNote(name)).toBe(false);
   });
+});
+
+test("every RPC of 0.2.0 keeps its name and its role", () => {
+  const released = {
+    any: "issue-certificate form",
+    worker: `renew-certificate session-open heartbeat report-status farewell attach find-network detach mesh-state
+      node-leave layer-part assignments-applied serving logs-data logs-end`,
+    manager: `join-listen propose raft-join raft-leave data-keys relay-begin relay-open state-digest state-differs
+      cluster-status manager-status net-doctor net-check net-connections net-count use use-here line-open raft
+      assignments shared relay-up relay-up-bulk relay-down relay-down-bulk relay-end relay-tick relay-alive
+      session-end logs-open logs-more logs-grant logs-close`,
+  };
+  const declared: Record<string, { role: string }> = { ...METHODS, ...NOTES };
+  for (const [role, names] of Object.entries(released)) {
+    for (const name of names.split(/\s+/))
+      expect([name, declared[name]?.role]).toEqual([name, role]);
+  }
 });

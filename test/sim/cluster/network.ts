@@ -10,9 +10,14 @@ import { ClusterError, fromErrorBody, toErrorBody } from "../../../core/errors.t
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Admit, RpcHandlers, RpcNoteHandlers } from "../../../net/rpc/serving.ts";
-import type { RpcMethod, RpcNote } from "../../../net/rpc/methods.ts";
+import {
+  isBulkNote,
+  METHODS,
+  NOTES,
+  type RpcMethod,
+  type RpcNote,
+} from "../../../net/rpc/methods.ts";
 import type { PeerIdentity, RpcConnection } from "../../../net/rpc/peer.ts";
-import { BULK_NOTES, METHOD_ROLES, NOTE_ROLES } from "../../../net/rpc/schemas.ts";
 import type { ClusterFaults } from "./faults.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
 
@@ -222,11 +227,12 @@ export function createSimNetwork(options: {
     return waiter;
   };
   const serve = async (side: Side, method: RpcMethod, params: unknown): Promise<unknown> => {
-    if (METHOD_ROLES[method] === "manager" && side.peer.role !== "manager") {
+    const { role } = METHODS[method];
+    if (role === "manager" && side.peer.role !== "manager") {
       throw new ClusterError("forbidden", `Method ${method} is for managers`);
     }
-    if (METHOD_ROLES[method] !== "any") {
-      side.admit(side.peer, { level: side.connection.level, role: METHOD_ROLES[method] });
+    if (role !== "any") {
+      side.admit(side.peer, { level: side.connection.level, role });
     }
     const handler = side.handlers[method];
     if (!handler) throw new ClusterError("not-implemented", `Method ${method} is not served`);
@@ -248,12 +254,12 @@ export function createSimNetwork(options: {
     const other = otherOf(side);
     if (!side.isOpen || !other) return false;
     const deliver = () => {
-      if (NOTE_ROLES[note] === "manager" && other.peer.role !== "manager") return;
-      if (isRefused(other, NOTE_ROLES[note])) return;
+      if (NOTES[note].role === "manager" && other.peer.role !== "manager") return;
+      if (isRefused(other, NOTES[note].role)) return;
       other.noteHandlers.get(note)?.(body as never); // of that note
     };
-    if (BULK_NOTES.has(note) && random.next() < faults.noteDropRate) return false;
-    if (BULK_NOTES.has(note) && random.next() < faults.noteLossRate) return true;
+    if (isBulkNote(note) && random.next() < faults.noteDropRate) return false;
+    if (isBulkNote(note) && random.next() < faults.noteLossRate) return true;
     if (note !== "raft") {
       carry(side, other, deliver);
       return true;

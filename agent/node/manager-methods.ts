@@ -1,0 +1,28 @@
+/**
+ * The handlers for `MANAGER_METHODS` in net/rpc/methods.ts. Other managers call them by RPC, and the leader's own API
+ * routes call them directly.
+ */
+import { fanOutHandlers } from "../manager/ask-nodes.ts";
+import type { Life } from "./lifecycle/context.ts";
+import { managerStatus, statusOf } from "./lifecycle/manager-status.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import type { ManagerMethods, ManagerParts, Member } from "./lifecycle/state.ts";
+import { queryHandlers } from "./query-handlers.ts";
+
+export function managerMethods(
+  life: Life,
+  host: NodeHost,
+  member: Member,
+  { manager, rpc }: Pick<ManagerParts, "manager" | "rpc">,
+): ManagerMethods {
+  return {
+    "manager-status": async () => managerStatus(host, statusOf(life, host)),
+    ...fanOutHandlers({
+      selfId: member.identity.nodeId,
+      local: queryHandlers(host, member),
+      sessionOf: rpc.sessionOf,
+      nodeIds: () => manager.readLocal((view) => view.nodes().map(({ id }) => id)),
+      monotonicMs: () => performance.now(),
+    }),
+  };
+}

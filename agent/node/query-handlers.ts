@@ -1,0 +1,12 @@
+/** This node's handlers for the queries in net/rpc/node-queries.ts. */
+import type { QueryHandlers } from "../manager/ask-nodes.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import type { Member } from "./lifecycle/state.ts";
+
+export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
+  return {
+    "use-here": ({ past }) => member.local.use(past),
+    "net-count": async () => ({ ports: await host.countConnections() }),
+    "net-check": () => host.doctor.examine(),
+  };
+}

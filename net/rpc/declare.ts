@@ -1,0 +1,59 @@
+/** Helpers for declaring RPCs. methods.ts and node-queries.ts hold the declarations; DESIGN.md has the recipe. */
+import type { z } from "zod";
+
+/**
+ * The certificate that a caller needs. `any`: none (a joining node). `worker`: the certificate of any cluster node.
+ * `manager`: a manager's certificate (OU swarm-manager).
+ */
+export type RpcRole = "any" | "worker" | "manager";
+
+/** Carries a result type to the compiler and has no runtime value. */
+type ResultType<T> = { readonly type?: T };
+
+/** Declares a method's result type. The caller does not validate the result. */
+export function returns<T = Record<string, never>>(): ResultType<NoInfer<T>> {
+  return {};
+}
+
+export type MethodDeclaration = {
+  role: RpcRole;
+  /** Validates the parameters before the handler runs, and drops unknown fields, which newer versions may send. */
+  params: z.ZodType;
+  result: ResultType<unknown>;
+  /** Size limit of the JSON-encoded parameters. @default 1 MiB */
+  paramsBytesMax?: number;
+};
+
+export type NoteDeclaration = {
+  role: Exclude<RpcRole, "any">;
+  body: z.ZodType;
+  /** Bulk notes keep their order among themselves, but all other messages overtake them (send-queue.ts). */
+  isBulk?: true;
+};
+
+/** A read-only request that the leader sends to many nodes over their sessions. Only managers may call it. */
+export type NodeQueryDeclaration = {
+  params: z.ZodObject;
+  /** Validates each node's result: workers are less trusted than managers. */
+  result: z.ZodType<object>;
+  /** How long the leader waits for each node. */
+  timeoutMs: number;
+  /** The response field that wraps the result on the wire. New queries do not need one. */
+  envelope?: string;
+  /** Declares the manager method that runs this query on all nodes, or on `nodeId`, and lists the results. */
+  fanOut?: {
+    method: string;
+    /** Stands in for the result of a node that fails to respond. */
+    emptyResult: object;
+    /** How long the results of a query without parameters are reused. @default not at all */
+    cacheMs?: number;
+  };
+};
+
+/** The parameter and result types of a table of method declarations. */
+export type MethodTypes<Table extends Record<string, MethodDeclaration>> = {
+  [M in keyof Table]: {
+    params: z.output<Table[M]["params"]>;
+    result: Table[M]["result"] extends ResultType<infer Result> ? Result : never;
+  };
+};

@@ -1,0 +1,83 @@
+/**
+ * The queries that the leader sends to all nodes. Each entry declares the node's RPC method and, with `fanOut`, the
+ * manager method that collects the results. agent/node/query-handlers.ts has the handlers.
+ */
+import { z } from "zod";
+import type { NodeId } from "../../core/ids.ts";
+import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
+import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
+
+export const NODE_QUERIES = {
+  /** Returns the resource usage of the host and its tasks. `past` ("host" or a task ID) adds that object's history. */
+  "use-here": {
+    params: z.object({ past: shortText.exactOptional() }),
+    result: nodeUsage,
+    envelope: "use",
+    timeoutMs: 4_000,
+    fanOut: { method: "use", emptyResult: { tasks: [] }, cacheMs: 2_000 },
+  },
+  /** Counts the open connections to published ports. */
+  "net-count": {
+    params: z.object({}),
+    result: z.object({ ports: portConnections }),
+    timeoutMs: 4_000,
+    fanOut: { method: "net-connections", emptyResult: { ports: [] } },
+  },
+  /** Runs the node's network checks. The `net-doctor` method merges the reports. */
+  "net-check": {
+    params: z.object({}),
+    result: netNodeReport,
+    envelope: "report",
+    timeoutMs: 5_000,
+  },
+} as const satisfies Record<string, NodeQueryDeclaration>;
+
+type Queries = typeof NODE_QUERIES;
+export type NodeQuery = keyof Queries;
+export type QueryParams<Q extends NodeQuery> = z.output<Queries[Q]["params"]>;
+export type QueryResult<Q extends NodeQuery> = z.output<Queries[Q]["result"]>;
+/** One node's entry in the result of a fan-out method. `problem` explains why the node has no result. */
+export type NodeResult<Q extends NodeQuery> = { nodeId: NodeId; problem?: string } & QueryResult<Q>;
+
+/** The RPC methods that nodes serve for the queries. */
+export type QueryMethods = {
+  [Q in NodeQuery]: {
+    params: QueryParams<Q>;
+    result: Queries[Q] extends { envelope: infer Field extends string }
+      ? Record<Field, QueryResult<Q>>
+      : QueryResult<Q>;
+  };
+};
+
+type FanOutName<Q extends NodeQuery> = Queries[Q] extends {
+  fanOut: { method: infer Name extends string };
+}
+  ? Name
+  : never;
+/** The RPC methods that the leader serves for the queries. */
+export type FanOutMethods = {
+  [Q in NodeQuery as FanOutName<Q>]: {
+    params: { nodeId?: NodeId } & Pick<
+      QueryParams<Q>,
+      keyof Queries[Q]["params"]["shape"] & keyof QueryParams<Q>
+    >;
+    result: { nodes: NodeResult<Q>[] };
+  };
+};
+
+/** Lists the queries with their declarations. */
+export function nodeQueries(): [NodeQuery, NodeQueryDeclaration][] {
+  return Object.entries(NODE_QUERIES) as [NodeQuery, NodeQueryDeclaration][];
+}
+
+/** Returns the declarations of all RPC methods that the queries imply. */
+export function queryMethodDeclarations(): Record<string, MethodDeclaration> {
+  const methods: Record<string, MethodDeclaration> = {};
+  for (const [name, { params, fanOut }] of nodeQueries()) {
+    methods[name] = { role: "manager", params, result: {} };
+    if (!fanOut) continue;
+    const withNode = params.extend({ nodeId: shortText.exactOptional() });
+    methods[fanOut.method] = { role: "manager", params: withNode, result: {} };
+  }
+  return methods;
+}
