@@ -5,12 +5,13 @@
  * 1. A layer comes once at a time, however many ask.
  * 2. Bytes are given on before the whole was looked at: the engine that gets them does so itself.
  */
-import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { LayerPart, LayerSource } from "../../net/rpc/methods.ts";
+import type { BlobStore } from "../blobs/store.ts";
+import { pullBlob } from "../blobs/transfer.ts";
 import type { Logger } from "../host/logger.ts";
-import type { LayerStore } from "./layer-store.ts";
+import { blobIdOf } from "./layer-store.ts";
 import type { Registry } from "./registry.ts";
 
 /** As many as an engine gets at once by itself. */
@@ -21,8 +22,7 @@ const WANTED_MAX = 1_000;
 const PART_WAIT_MS = 5_000;
 /** A layer that nobody has asked for since is not got any further. */
 const ASKED_WITHIN_MS = 60_000;
-const RETRY_MS_MIN = 100;
-const RETRY_MS_MAX = 5_000;
+const RETRY_MS = { min: 100, max: 5_000 };
 
 export type LayerWish = { digest: string; size: number; at: number; source: LayerSource };
 
@@ -32,8 +32,8 @@ export type LayerDownloads = {
    * @throws {ClusterError} when this host cannot get the layer: another one may.
    */
   part(wish: LayerWish): Promise<LayerPart>;
-  /** Layers on their way. */
-  digests(): ReadonlySet<string>;
+  /** Returns the blob IDs of the layers that are queued or downloading. */
+  activeIds(): ReadonlySet<string>;
   end(): void;
 };
 
@@ -49,7 +49,7 @@ type Download = {
 };
 
 export function createLayerDownloads(ports: {
-  store: LayerStore;
+  store: BlobStore;
   /** By the settings of this host's engine. */
   openRegistry(source: LayerSource): Promise<Registry>;
   log: Pick<Logger, "info" | "warn">;
@@ -70,68 +70,31 @@ export function createLayerDownloads(ports: {
   const isWanted = (download: Download) =>
     !ended.signal.aborted && performance.now() - download.askedAtMs < ASKED_WITHIN_MS;
 
-  const get = async (digest: string, download: Download): Promise<void> => {
-    const { length: before } = download;
-    const registry = await ports.openRegistry(download.source);
-    // Ends the connection also where nothing is read of it.
-    const over = new AbortController();
-    const signal = AbortSignal.any([ended.signal, over.signal]);
-    try {
-      const { from, chunks } = await registry.layer(digest, before, signal);
-      if (from > before) {
-        throw new ClusterError(
-          "failed-precondition",
-          "the registry leaves out a part of the layer",
-        );
-      }
-      await store.append(digest, behind(chunks, before - from), (length) => {
-        download.length = length;
-        wakeAll(download);
-        if (length > download.size || !isWanted(download)) {
-          throw new ClusterError("unavailable", "nobody wants it any more");
-        }
-      });
-    } finally {
-      over.abort();
-    }
-    // Else it would be asked again at once, and without an end.
-    if (download.length === before) {
-      throw new ClusterError("unavailable", "the registry sends nothing of the layer");
-    }
-  };
+  const activeIds = () => new Set([...downloads.keys()].map(blobIdOf));
 
-  /** Until the layer is whole, nobody wants it, or it cannot be had here. */
   const run = async (digest: string, download: Download): Promise<void> => {
-    let length = await store.length(digest);
-    let failures = 0;
-    let wrongCount = 0;
-    while (isWanted(download)) {
-      if (length >= download.size) {
-        if (length === download.size && (await store.check(digest))) {
-          proven.add(digest);
-          return;
-        }
-        await store.remove(digest);
-        length = 0;
-        wrongCount += 1;
-        if (wrongCount > 1) {
-          throw new ClusterError("failed-precondition", "its bytes are not its digest's");
-        }
-      }
-      download.length = length;
-      try {
-        await store.makeRoom(digest, download.size, new Set(downloads.keys()));
-        await get(digest, download);
-      } catch (error) {
-        if (!(error instanceof ClusterError) || error.code !== "unavailable") throw error;
-        if (!isWanted(download)) return;
-        if (download.length > length) failures = 0;
-        const about = { layer: digest, size: download.size, length: download.length };
-        log.info({ ...about, err: error.message }, "A layer broke off, and goes on");
-        await Bun.sleep(backOffMs(failures++, RETRY_MS_MIN, RETRY_MS_MAX));
-      }
-      ({ length } = download);
-    }
+    const { size } = download;
+    const open = async (at: number, signal: AbortSignal) => {
+      const registry = await ports.openRegistry(download.source);
+      return registry.layer(digest, at, AbortSignal.any([ended.signal, signal]));
+    };
+    const isComplete = await pullBlob(
+      store,
+      { id: blobIdOf(digest), size, pinned: activeIds, open },
+      {
+        retryMs: RETRY_MS,
+        isWanted: () => isWanted(download),
+        onProgress: (length) => {
+          download.length = length;
+          wakeAll(download);
+        },
+        onInterrupted: ({ error, offset }) => {
+          const about = { layer: digest, size, length: offset, err: error.message };
+          log.info(about, "Layer download interrupted; resuming");
+        },
+      },
+    );
+    if (isComplete) proven.add(digest);
   };
 
   const start = (digest: string, size: number, source: LayerSource): Download => {
@@ -175,7 +138,7 @@ export function createLayerDownloads(ports: {
     part: async ({ digest, size, at, source }) => {
       if (ended.signal.aborted) throw new ClusterError("unavailable", "this host's agent stops");
       if (proven.has(digest)) {
-        const bytes = await store.read(digest, at);
+        const bytes = await store.read(blobIdOf(digest), at);
         if (bytes.length > 0) return { bytes };
         // Removed since, to make room.
         proven.delete(digest);
@@ -192,9 +155,9 @@ export function createLayerDownloads(ports: {
         await nextWake(download, restMs);
       }
       if (download.failure !== undefined) throw asRefusal(download.failure);
-      return { bytes: await store.read(digest, at) };
+      return { bytes: await store.read(blobIdOf(digest), at) };
     },
-    digests: () => new Set(downloads.keys()),
+    activeIds,
     end: () => {
       ended.abort();
       for (const download of downloads.values()) wakeAll(download);
@@ -212,18 +175,6 @@ function nextWake({ wake }: Download, timeoutMs: number): Promise<void> {
     const timer = setTimeout(done, timeoutMs);
     wake.add(done);
   });
-}
-
-/** Leaves out what is there already, where a registry begins anew. */
-async function* behind(
-  chunks: AsyncIterable<Uint8Array>,
-  count: number,
-): AsyncGenerator<Uint8Array> {
-  let left = count;
-  for await (const chunk of chunks) {
-    if (chunk.length > left) yield left === 0 ? chunk : chunk.subarray(left);
-    left = Math.max(0, left - chunk.length);
-  }
 }
 
 /** A full or broken disk is no reason to end anything. */

@@ -90,7 +90,7 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
   const look = () => {
     server.look();
     if (seedCount === 0) layers.rest();
-    store.sweep(KEPT_MS, downloads.digests()).catch((error: unknown) => {
+    store.sweep(KEPT_MS, downloads.activeIds()).catch((error: unknown) => {
       log.warn({ err: reasonOf(error) }, "Old layers of the site could not be removed");
     });
   };

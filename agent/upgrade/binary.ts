@@ -1,5 +1,5 @@
 /** The program that runs here: its file, by whose exchange a host is upgraded, and what it says of itself. */
-import { createReadStream, readdirSync, rmSync, statSync } from "node:fs";
+import { readdirSync, rmSync, statSync } from "node:fs";
 import { arch } from "node:os";
 import { basename, dirname, join } from "node:path";
 import { z } from "zod";
@@ -54,12 +54,6 @@ export function sweepTried(program: string, kept: readonly string[]): void {
       TRIED_SUFFIX.test(whole) && whole.replace(TRIED_SUFFIX, "") === basename(program);
     if (wasTried && !kept.includes(path)) rmSync(path, { force: true });
   }
-}
-
-export async function sha256Of(path: string): Promise<string> {
-  const hash = new Bun.CryptoHasher("sha256");
-  for await (const bytes of createReadStream(path)) hash.update(bytes as Buffer);
-  return hash.digest("hex");
 }
 
 /** `x86-64`, `arm64`; undefined for what is no program of Linux that we know. */

@@ -1,10 +1,11 @@
 /** What this host does when a manager brings it a new program: take it, look at it, and give the process over to it. */
-import { existsSync, linkSync, rmSync } from "node:fs";
+import { linkSync, rmSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { type BlobChunk, sha256OfFile } from "../blobs/store.ts";
 import type { Logger } from "../host/logger.ts";
-import { createIntake, type Part } from "./staging.ts";
+import { createPatchStore } from "./staging.ts";
 import { applyPatch } from "./patch.ts";
 import {
   architectureOf,
@@ -14,7 +15,6 @@ import {
   ownVersion,
   programPath,
   type ProgramVersion,
-  sha256Of,
   triedPath,
 } from "./binary.ts";
 import {
@@ -55,7 +55,7 @@ export type Exchange = {
 export type HostUpgrade = {
   /** `id`: of a patch. */
   report(id?: string): Promise<ProgramReport>;
-  take(part: Part): Promise<number>;
+  take(part: BlobChunk): Promise<number>;
   /**
    * Resolves when the new program is about to be tried.
    * @throws {ClusterError} invalid-argument, failed-precondition saying why it will not be; nothing has changed then.
@@ -77,18 +77,16 @@ export function createHostUpgrade(options: {
   const dir = join(options.dataDir, "upgrade");
   const program = programPath();
   const files: TrialFiles | undefined = program === undefined ? undefined : { dir, program };
-  const intake = createIntake(dir);
+  const patches = createPatchStore(dir);
   /** What is being looked at, or about to be tried. */
   let coming: Trial | undefined;
   let ownSha256: Promise<string> | undefined;
-  const own = () => (ownSha256 ??= sha256Of(OWN_FILE));
+  const own = () => (ownSha256 ??= sha256OfFile(OWN_FILE));
   const trial = files && findTrial(files);
   if (trial) log.info({ sha256: trial.sha256 }, "This program is on trial");
 
   const prepare = async ({ program: path }: TrialFiles, wish: Exchange): Promise<string> => {
-    const patch = intake.pathOf(wish.id);
-    if (!existsSync(patch) || (await sha256Of(patch)) !== wish.id) {
-      await intake.clear();
+    if (!(await patches.verify(wish.id))) {
       throw refuse("what came is not what was sent; it is to be sent anew");
     }
     if (wish.base !== undefined && wish.base !== (await own())) {
@@ -99,7 +97,7 @@ export function createHostUpgrade(options: {
     const fresh = `${tried}.part`;
     try {
       const made = await applyPatch({
-        patch,
+        patch: patches.pathOf(wish.id),
         base: OWN_FILE,
         to: fresh,
         bytesMax: PROGRAM_BYTES_MAX,
@@ -121,12 +119,12 @@ export function createHostUpgrade(options: {
         ...ownVersion(),
         sha256: await own(),
         architecture: ownArchitecture(),
-        received: id === undefined ? 0 : await intake.length(id),
+        received: id === undefined ? 0 : await patches.length(id),
         ...(last ? { trial: last } : {}),
       };
     },
     take: (part) =>
-      intake.take(part).catch((error: unknown) => {
+      patches.put(part).catch((error: unknown) => {
         throw plainly(error);
       }),
     exchange: async (wish) => {
@@ -157,7 +155,7 @@ export function createHostUpgrade(options: {
         missing,
         settled: () => {
           log.info({ path: files.program }, "This program is well, and stays");
-          intake.clear().catch((error: unknown) => {
+          patches.sweep(0).catch((error: unknown) => {
             log.warn({ err: reasonOf(error) }, "What came with the program was not removed");
           });
         },

@@ -5,7 +5,8 @@
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import { type Carrier, createCarrier, type Program, sha256 } from "../upgrade/upload.ts";
+import { sha256, sha256OfFile } from "../../blobs/store.ts";
+import { type Carrier, createCarrier, type Program } from "../upgrade/upload.ts";
 import type { Exchange, ProgramReport } from "../../upgrade/host-upgrade.ts";
 import { createNodeCalls, type NodeCalls, NodeRefusal } from "../upgrade/node-calls.ts";
 import { groupsOf, type Host, quorumProblem } from "../../upgrade/order.ts";
@@ -15,7 +16,6 @@ import {
   OWN_FILE,
   ownArchitecture,
   ownVersion,
-  sha256Of,
 } from "../../upgrade/binary.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Picture } from "../../specs/overview.ts";
@@ -228,7 +228,7 @@ function planRows(hosts: Surveyed[], program: Program): string[][] {
 async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void> {
   const { calls, program } = site;
   const carrier = createCarrier(calls, program, {
-    sha256: await sha256Of(OWN_FILE),
+    sha256: await sha256OfFile(OWN_FILE),
     read: () => readFile(OWN_FILE),
   });
   const todo = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));

@@ -2,22 +2,17 @@
  * Carries a program to a host, as its difference from what runs there where that is known. A part is on its way at a
  * time, of a size that takes a fraction of a second: on a poor line heartbeats are not to wait behind it.
  */
-import { backOffMs } from "../../../core/back-off.ts";
 import { ClusterError } from "../../../core/errors.ts";
+import { sha256 } from "../../blobs/store.ts";
+import { pushBlob } from "../../blobs/transfer.ts";
 import type { Exchange, ProgramReport } from "../../upgrade/host-upgrade.ts";
-import { PART_BYTES_MAX } from "../../upgrade/staging.ts";
 import { type NodeCalls, NodeRefusal } from "./node-calls.ts";
 import { makePatch } from "../../upgrade/patch.ts";
 
-const PART_BYTES_MIN = 4_096;
-const PART_BYTES_FIRST = 16_384;
-/** Parts that take longer get smaller, those that take less than half of it larger. */
-const PART_MS = 500;
 const PART_TIMEOUT_MS = 60_000;
 /** For so long a line may be broken before the host is given up; what it has stays there. */
 const BROKEN_MS_MAX = 15 * 60_000;
-const RETRY_MS_MIN = 500;
-const RETRY_MS_MAX = 15_000;
+const RETRY_MS = { min: 500, max: 15_000 };
 
 export type Program = { bytes: Uint8Array; sha256: string };
 type Patch = { id: string; bytes: Uint8Array; base?: string };
@@ -33,9 +28,6 @@ export type Carrier = {
     onProgress: (received: number, total: number) => void,
   ): Promise<Pick<Exchange, "id" | "sha256" | "base">>;
 };
-
-export const sha256 = (bytes: Uint8Array) =>
-  new Bun.CryptoHasher("sha256").update(bytes).digest("hex");
 
 /** `known`: another program, which hosts may have; read when it is needed. */
 export function createCarrier(
@@ -56,11 +48,11 @@ export function createCarrier(
     return { id: sha256(bytes), bytes, ...(isKnown ? { base: known.sha256 } : {}) };
   };
 
-  const send = async (nodeId: string, { id, bytes }: Patch, at: number, size: number) => {
+  const send = async (nodeId: string, { id }: Patch, at: number, body: Uint8Array) => {
     const answer = await calls.call(nodeId, {
       method: "POST",
       path: `/patches/${id}?at=${at}`,
-      body: bytes.subarray(at, at + size),
+      body,
       timeoutMs: PART_TIMEOUT_MS,
     });
     return receivedOf(answer);
@@ -69,36 +61,25 @@ export function createCarrier(
   return {
     carry: async (nodeId, report, onProgress) => {
       const patch = await patchFor(report.sha256);
-      let at = (await calls.report(nodeId, patch.id)).received;
-      let size = PART_BYTES_FIRST;
-      let failures = 0;
-      let movedAtMs = performance.now();
-      while (at < patch.bytes.length) {
-        onProgress(at, patch.bytes.length);
-        const sentAtMs = performance.now();
-        try {
-          const received = await send(nodeId, patch, at, size);
-          if (received !== at) movedAtMs = performance.now();
-          at = received;
-          failures = 0;
-          const tookMs = performance.now() - sentAtMs;
-          if (tookMs > PART_MS) size = Math.max(PART_BYTES_MIN, size / 2);
-          else if (tookMs < PART_MS / 2) size = Math.min(PART_BYTES_MAX, size * 2);
-        } catch (error) {
-          if (!(error instanceof ClusterError)) throw error;
-          if (performance.now() - movedAtMs > BROKEN_MS_MAX) {
-            const percent = Math.floor((at / patch.bytes.length) * 100);
+      const { bytes } = patch;
+      const { received: offset } = await calls.report(nodeId, patch.id);
+      onProgress(offset, bytes.length);
+      await pushBlob(
+        { bytes, offset, send: (at, chunk) => send(nodeId, patch, at, chunk) },
+        {
+          retryMs: RETRY_MS,
+          onProgress: (received) => onProgress(received, bytes.length),
+          onInterrupted: ({ error, offset: received, stalledMs }) => {
+            if (stalledMs <= BROKEN_MS_MAX) return;
+            const percent = Math.floor((received / bytes.length) * 100);
             throw new ClusterError(
               "unavailable",
-              `it has ${percent} % of the program, and cannot be reached any more: ${error.message}`,
+              `the node became unreachable after receiving ${percent}% of the binary: ${error.message}`,
               { cause: error },
             );
-          }
-          await Bun.sleep(backOffMs(failures++, RETRY_MS_MIN, RETRY_MS_MAX));
-          size = PART_BYTES_FIRST;
-        }
-      }
-      onProgress(at, patch.bytes.length);
+          },
+        },
+      );
       const { id, base } = patch;
       return { id, sha256: program.sha256, ...(base === undefined ? {} : { base }) };
     },

@@ -58,7 +58,7 @@ test("an answer of which nothing is read is ended", async () => {
     given = signal;
     return { from: 500, chunks: (async function* () {})() };
   });
-  expect(part(WISH)).rejects.toThrow("leaves out a part");
+  expect(part(WISH)).rejects.toThrow("resumed at byte 500 instead of byte 0");
   while (!given?.aborted) await Bun.sleep(5);
 });
 

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
 import { arch, tmpdir } from "node:os";
 import { join } from "node:path";
-import { sha256 } from "../../../agent/client/upgrade/upload.ts";
+import { sha256 } from "../../../agent/blobs/store.ts";
 import { tryRun } from "../../../scripts/lab/command.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-upgrade-"));

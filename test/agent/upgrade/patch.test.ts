@@ -2,7 +2,7 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { sha256 } from "../../../agent/client/upgrade/upload.ts";
+import { sha256 } from "../../../agent/blobs/store.ts";
 import { applyPatch, makePatch } from "../../../agent/upgrade/patch.ts";
 import { seededRandom } from "../../../core/random.ts";
 

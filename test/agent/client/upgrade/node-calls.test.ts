@@ -17,7 +17,7 @@ import {
   type NodeCalls,
   NodeRefusal,
 } from "../../../../agent/client/upgrade/node-calls.ts";
-import { sha256 } from "../../../../agent/client/upgrade/upload.ts";
+import { sha256 } from "../../../../agent/blobs/store.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { createLab } from "../../api/lab.ts";
 import { NODE_ID } from "../../api/fake-ports.ts";

@@ -2,9 +2,10 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createCarrier, sha256 } from "../../../../agent/client/upgrade/upload.ts";
+import { sha256 } from "../../../../agent/blobs/store.ts";
+import { createCarrier } from "../../../../agent/client/upgrade/upload.ts";
 import type { ProgramReport } from "../../../../agent/upgrade/host-upgrade.ts";
-import { createIntake } from "../../../../agent/upgrade/staging.ts";
+import { createPatchStore } from "../../../../agent/upgrade/staging.ts";
 import type { NodeCalls } from "../../../../agent/client/upgrade/node-calls.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { seededRandom } from "../../../../core/random.ts";
@@ -22,33 +23,33 @@ const report: ProgramReport = {
   received: 0,
 };
 
-/** A host's real intake behind a line that breaks at every third part, once before and once after it has come. */
+/** A host's real store behind a line that breaks at every third part, once before and once after it has come. */
 function poorLine() {
   let count = 0;
   let sentBytes = 0;
-  const intake = createIntake(dir);
+  const store = createPatchStore(dir);
   const calls: NodeCalls = {
     call: async (_, { path = "", body = new Uint8Array() }) => {
       const [, id = "", at = ""] = /patches\/(\w+)\?at=(\d+)/.exec(path) ?? [];
       count += 1;
       sentBytes += body.length;
       if (count % 6 === 3) throw new ClusterError("unavailable", "broken");
-      const received = await intake.take({ id, at: Number(at), bytes: body });
+      const received = await store.put({ id, at: Number(at), bytes: body });
       if (count % 6 === 0) throw new ClusterError("unavailable", "broken");
       return { received };
     },
-    report: async (_, patch) => ({ ...report, received: await intake.length(patch ?? "") }),
+    report: async (_, patch) => ({ ...report, received: await store.length(patch ?? "") }),
     close: () => undefined,
   };
-  return { intake, calls, sent: () => sentBytes };
+  return { store, calls, sent: () => sentBytes };
 }
 
 test("a program comes over a line that breaks, and goes on from where it was", async () => {
-  const { intake, calls, sent } = poorLine();
+  const { store, calls, sent } = poorLine();
   const known = { read: () => expect.unreachable(), sha256: "" };
   const carrier = createCarrier(calls, { bytes: program, sha256: sha256(program) }, known);
   const { id } = await carrier.carry("n1", report, () => undefined);
-  expect(sha256(readFileSync(intake.pathOf(id)))).toBe(id);
+  expect(sha256(readFileSync(store.pathOf(id)))).toBe(id);
   expect(sent()).toBeLessThan(program.length * 2);
 
   // Another command, later: all of it is there.
@@ -62,15 +63,17 @@ test("a program comes over a line that breaks, and goes on from where it was", a
 });
 
 test("a part is taken once, at the end of what is there; another patch begins anew", async () => {
-  const intake = createIntake(dir);
+  const store = createPatchStore(dir);
   const [one, other] = ["1".repeat(64), "2".repeat(64)];
   const bytes = Buffer.from("abc");
-  expect(await intake.take({ id: one, at: 0, bytes })).toBe(3);
-  const twice = [intake.take({ id: one, at: 3, bytes }), intake.take({ id: one, at: 3, bytes })];
+  expect(await store.put({ id: one, at: 0, bytes })).toBe(3);
+  const twice = [store.put({ id: one, at: 3, bytes }), store.put({ id: one, at: 3, bytes })];
   expect(await Promise.all(twice)).toEqual([6, 6]);
-  expect(await intake.take({ id: one, at: 9, bytes })).toBe(6);
-  expect(await intake.take({ id: other, at: 0, bytes })).toBe(3);
-  expect(await intake.length(one)).toBe(0);
+  expect(await store.put({ id: one, at: 9, bytes })).toBe(6);
+  expect(await store.put({ id: other, at: 0, bytes })).toBe(3);
+  expect(await store.length(one)).toBe(0);
   const large = new Uint8Array(2 * 1024 * 1024);
-  expect(intake.take({ id: other, at: 3, bytes: large })).rejects.toThrow("a part has at most");
+  expect(store.put({ id: other, at: 3, bytes: large })).rejects.toThrow(
+    "the limit is 1048576 bytes",
+  );
 });
