@@ -14,35 +14,30 @@
  * R5. While no manager is in reach, tasks that end are started again here (local-restart.ts): a site that has lost its
  *     way to the managers, or power as well, keeps its services.
  */
-import { assert } from "../../core/assert.ts";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
-import type { Task } from "../../core/objects/task.ts";
-import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { createAlone } from "./offline-mode.ts";
 import { createEngineLink } from "./engine-link.ts";
-import { type ExecutePorts, executeStep } from "./execute.ts";
-import { createHostEnds } from "./reboot-detection.ts";
+import type { ExecutePorts } from "./execute.ts";
 import type { Journal } from "./local-store.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
 import type { Running } from "../usage/sampler.ts";
-import { createFetchNotice } from "./fetch-notice.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
 import { createLook, RESYNC_PERIOD_MS } from "./engine-snapshot.ts";
 import { createNetworkChanges } from "./network-changes.ts";
-import { dockerNetworkName } from "./networks.ts";
 import { createObserver } from "./observe.ts";
 import type { Observed } from "./observed.ts";
-import { type PlanInput, planNetworks, planTasks } from "./plan.ts";
+import { createOfflineReports } from "./offline-reports.ts";
+import { createPass, type PassInputs } from "./pass.ts";
 import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
-import { awaitedServices, type TaskElsewhere } from "./start-order.ts";
+import type { TaskElsewhere } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createTaskRecords } from "./task-records.ts";
-import type { EngineStep, TaskRecord, TaskStep } from "./task-step.ts";
+import type { TaskRecord } from "./task-step.ts";
 import { createWantedSet } from "./desired-set.ts";
 
 export type ReconcilerPorts = ExecutePorts & {
@@ -82,8 +77,6 @@ export type Reconciler = {
 /** Wakings within this time become one pass. */
 const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
-/** How many states a task may report in one pass: from assigned to rejected or complete there are eight. */
-const REPORT_ROUNDS_MAX = 10;
 
 /** Starts from the journal at once, before any manager or even the engine is reached. */
 export function startReconciler(ports: ReconcilerPorts): Reconciler {
@@ -121,179 +114,22 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
   });
   const look = createLook({ ports, set, engine, observer, steps, records, networks });
   const alone = createAlone(nowMs);
+  const offline = createOfflineReports({ set, records, alone, nowMs, output });
   const processes = startProcessWatch({
     probes,
     set,
     records,
     engine,
     nowMs,
-    onChecked: () => void tellServing(set.now().tasks),
+    onChecked: () => void offline.publishServing(),
   });
-  const noteHostEnds = ports.isFirstSinceBoot ? createHostEnds(records) : undefined;
-  let aheadMs = 0;
-  let elsewhere: readonly TaskElsewhere[] | undefined;
-  let networkLastUsedMs = new Map<string, UnixMs>();
-  let onWiped: (() => void) | undefined;
-
-  /** One look at the engine, and what follows from it. @throws {ClusterError} when it cannot be observed. */
-  const pass = async (): Promise<UnixMs | undefined> => {
-    const clusterId = set.now().settings?.clusterId;
-    if (clusterId === undefined) return undefined; // R4
-    steps.abortUnwanted(set.now());
-    const { unansweredTaskIds, wakeAtMs = Infinity } = await look.anew(clusterId);
-    if (loop.isStopped()) return undefined;
-    engine.observed();
-    await processes.confirmExits(look.seen().containers);
-    if (loop.isStopped()) return undefined;
-    return Math.min(wakeAtMs, act(look.seen(), clusterId, unansweredTaskIds) ?? Infinity);
-  };
-
-  const act = (
-    seen: Observed,
-    clusterId: string,
-    unansweredTaskIds: ReadonlySet<string>,
-  ): UnixMs | undefined => {
-    const untouchable = () => steps.busyTaskIds().union(unansweredTaskIds);
-    const wanted = set.now();
-    // R4: without a set, a container whose task is not known may well be wanted.
-    const containers = journal.hasCompleteSet()
-      ? seen.containers
-      : new Map([...seen.containers].filter(([taskId]) => wanted.tasks.has(taskId)));
-    noteHostEnds?.(containers);
-    const input: PlanInput = {
-      ...wanted,
-      records: records.all,
-      attempts: steps.attempts,
-      busyTaskIds: untouchable(),
-      observed: { containers, networks: seen.networks },
-      dockerNetworkName,
-      attachedNetworkIds: new Set(set.attachedNetworks().values()),
-      nowMs: nowMs(),
-      aheadMs,
-      elsewhere,
-      aloneFromMs: alone.fromMs(),
-      lostAtMs: alone.lostAtMs(),
-    };
-    const plan = reportAll(input);
-    processes.track(containers);
-    records.looked();
-    for (const step of plan.steps) if (!isRecordStep(step)) begin(step);
-    const aloneAtMs = tellServing(wanted.tasks);
-    if (noteHostEnds && alone.lostAtMs() !== undefined) tellAwaited(wanted.tasks);
-    const wakesAtMs = changeNetworks({ ...input, busyTaskIds: untouchable() }, clusterId);
-    networks.tell(seen);
-    const left = [seen.containers, seen.networks, records.all, unansweredTaskIds];
-    if (left.every(({ size }) => size === 0)) onWiped?.();
-    const times = [plan.wakeAtMs, aloneAtMs, ...wakesAtMs].filter((ms) => ms !== undefined);
-    return times.length > 0 ? Math.min(...times) : undefined;
-  };
-
-  let toldServing: string | undefined;
-  /** Nobody else says which tasks serve while no manager is in reach. Gives the time from which on it is told. */
-  const tellServing = (tasks: ReadonlyMap<string, Task>): UnixMs | undefined => {
-    const fromMs = alone.fromMs();
-    if (fromMs === undefined || nowMs() < fromMs) {
-      toldServing = undefined;
-      return fromMs;
-    }
-    const taskIds = [...tasks.values()]
-      .filter(({ id, desiredState }) => {
-        const status = records.all.get(id)?.status;
-        return desiredState === "running" && status?.state === "running" && !status.hasExited;
-      })
-      .map(({ id }) => id)
-      .sort();
-    const awaitingIds = [...tasks.values()]
-      .filter(({ id, desiredState }) => {
-        return desiredState === "running" && records.all.get(id)?.status.isAwaitingPorts;
-      })
-      .map(({ id }) => id);
-    const text = `${taskIds.join()} ${awaitingIds.join()}`;
-    const awaiting = awaitingIds.length > 0 ? { awaitingIds } : {};
-    if (text !== toldServing) output({ type: "serving", taskIds, ...awaiting });
-    toldServing = text;
-    return undefined;
-  };
-
-  let toldAwaited = "";
-  const tellAwaited = (tasks: ReadonlyMap<string, Task>) => {
-    const serviceNames = awaitedServices({ tasks, records: records.all });
-    const text = serviceNames.join();
-    if (text !== toldAwaited) output({ type: "awaited", serviceNames });
-    toldAwaited = text;
-  };
-
-  /** Reports and forgets until nothing is left but steps of the engine; gives the plan of these. */
-  const reportAll = (input: PlanInput) => {
-    let plan = planTasks(input);
-    for (let round = 0; plan.steps.some(isRecordStep); round++) {
-      assert(round < REPORT_ROUNDS_MAX, "A task reports a bounded number of states in one pass");
-      for (const step of plan.steps) {
-        if (!isRecordStep(step)) continue;
-        const { taskId } = step;
-        const before = records.all.get(taskId)?.status.state;
-        // What the last step was to do has been observed, or does not matter any more.
-        if (step.type === "forget" || step.record.status.state !== before) {
-          steps.attempts.delete(taskId);
-        }
-        if (step.type === "report") records.report(taskId, step.record);
-        else {
-          ports.files.remove(taskId);
-          records.forget(taskId);
-        }
-      }
-      plan = planTasks(input);
-    }
-    return plan;
-  };
-
-  /** Gives when to look again. */
-  const changeNetworks = (input: PlanInput, clusterId: string): (UnixMs | undefined)[] => {
-    const { observed } = input;
-    const unused = () => new Map([...observed.networks.keys()].map((id) => [id, 0]));
-    const lastUsedMs = onWiped ? unused() : networkLastUsedMs;
-    const plan = planNetworks({ ...input, lastUsedMs });
-    networkLastUsedMs = plan.lastUsedMs;
-    const created = plan.create.map((network) =>
-      networks.begin(network.id, () => ports.networks.ensure(network, clusterId)),
-    );
-    const removed = plan.remove.map((id) => {
-      const dockerId = observed.networks.get(id)?.dockerId;
-      return dockerId ? networks.begin(id, () => ports.networks.remove(dockerId)) : undefined;
-    });
-    return [plan.wakeAtMs, ...created, ...removed];
-  };
-
-  const begin = (step: EngineStep) =>
-    steps.begin(step, (signal) => {
-      const notice = createFetchNotice(records, step.taskId);
-      return executeStep(ports, {
-        step,
-        plugin: look.pluginOf(step),
-        wanted: set.now(),
-        platform: engine.platform(),
-        container: look.seen().containers.get(step.taskId),
-        signal,
-        onFetch: notice.begin,
-      }).finally(notice.end);
-    });
-
-  /** For an agent that starts while no manager is in reach: others count from the same moment. */
-  const noteLoss = () => {
-    const sinceMs = alone.lostAtMs();
-    for (const { id, serviceLabels } of set.now().tasks.values()) {
-      const record = records.all.get(id);
-      if (!record || stopsAfterMs(serviceLabels) === undefined) continue;
-      const { lostAtMs: known, ...rest } = record;
-      const lostAtMs = sinceMs === undefined ? undefined : Math.min(known ?? sinceMs, sinceMs);
-      if (known === lostAtMs) continue;
-      records.put(id, lostAtMs === undefined ? rest : { ...rest, lostAtMs });
-    }
-  };
+  const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
+  const parts = { set, records, engine, steps, networks, look, alone, offline, processes };
+  const pass = createPass({ ports, ...parts, inputs, isStopped: loop.isStopped });
   const managerHeard = () => {
     if (alone.lostAtMs() === undefined) return;
     alone.managerHeard();
-    noteLoss();
+    offline.storeLossTime();
   };
   wake();
 
@@ -320,29 +156,30 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     },
     managersLost: () => {
       const isNews = alone.managersLost();
-      noteLoss();
+      offline.storeLossTime();
       if (isNews) wake();
     },
     runsElsewhere: (tasks) => {
-      elsewhere = tasks;
+      inputs.elsewhere = tasks;
       wake();
     },
     followClock: (error) => {
-      aheadMs = Math.round(error?.aheadMs ?? 0);
+      inputs.aheadMs = Math.round(error?.aheadMs ?? 0);
       // Nobody knows better yet: it is at least as late as when the last run was.
-      if (error?.isGuess) aheadMs = Math.min(aheadMs, nowMs() - lastKnownRunMs(records.all));
+      if (error?.isGuess)
+        inputs.aheadMs = Math.min(inputs.aheadMs, nowMs() - lastKnownRunMs(records.all));
       wake();
     },
     wipe: async () => {
       if (set.wantNothing()) {
         const { promise: wiped, resolve } = Promise.withResolvers<boolean>();
         const timer = setTimeout(() => resolve(false), WIPE_TIMEOUT_MS);
-        onWiped = () => resolve(true);
+        inputs.onWiped = () => resolve(true);
         networks.forgetTries();
         wake();
         const isDone = await wiped;
         clearTimeout(timer);
-        onWiped = undefined;
+        inputs.onWiped = undefined;
         if (!isDone) throw notWiped(look.seen());
       }
       set.forget();
@@ -360,10 +197,6 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       journal.close();
     },
   };
-}
-
-function isRecordStep(step: TaskStep): step is Exclude<TaskStep, EngineStep> {
-  return step.type === "report" || step.type === "forget";
 }
 
 function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {

@@ -1,0 +1,174 @@
+/**
+ * One pass of the reconciler: observe the engine, report status changes and start the planned steps. R1 to R5 are in
+ * reconciler.ts.
+ */
+import { assert } from "../../core/assert.ts";
+import type { UnixMs } from "../../core/ids.ts";
+import type { WantedSet } from "./desired-set.ts";
+import type { EngineLink } from "./engine-link.ts";
+import type { Look } from "./engine-snapshot.ts";
+import { type ExecutePorts, executeStep } from "./execute.ts";
+import { createFetchNotice } from "./fetch-notice.ts";
+import type { Journal } from "./local-store.ts";
+import type { NetworkChanges } from "./network-changes.ts";
+import { dockerNetworkName } from "./networks.ts";
+import type { Observed } from "./observed.ts";
+import type { Alone } from "./offline-mode.ts";
+import type { OfflineReports } from "./offline-reports.ts";
+import { type PlanInput, planNetworks, planTasks } from "./plan.ts";
+import type { ProcessWatch } from "./process-watch.ts";
+import { createHostEnds } from "./reboot-detection.ts";
+import type { TaskElsewhere } from "./start-order.ts";
+import type { StepRunner } from "./step-runner.ts";
+import type { TaskRecords } from "./task-records.ts";
+import type { EngineStep, TaskStep } from "./task-step.ts";
+
+/** How many states a task may report in one pass: from assigned to rejected or complete there are eight. */
+const REPORT_ROUNDS_MAX = 10;
+
+/** Values that the reconciler updates between passes. */
+export type PassInputs = {
+  /** How far this host's clock is ahead of the cluster's. */
+  aheadMs: number;
+  elsewhere: readonly TaskElsewhere[] | undefined;
+  /** Set during a wipe, and called once no container, network or task record is left. */
+  onWiped: (() => void) | undefined;
+};
+
+export type PassDeps = {
+  ports: ExecutePorts & { journal: Journal; isFirstSinceBoot?: boolean; nowMs(): UnixMs };
+  set: WantedSet;
+  records: TaskRecords;
+  engine: EngineLink;
+  steps: StepRunner;
+  networks: NetworkChanges;
+  look: Look;
+  alone: Alone;
+  offline: OfflineReports;
+  processes: ProcessWatch;
+  inputs: Readonly<PassInputs>;
+  isStopped(): boolean;
+};
+
+/** Returns a function that runs one pass and resolves with the time at which the next pass is due, if any. */
+export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
+  const { ports, set, records, engine, steps, networks, look } = deps;
+  const { alone, offline, processes, inputs, isStopped } = deps;
+  const { journal, nowMs } = ports;
+  const noteHostEnds = ports.isFirstSinceBoot ? createHostEnds(records) : undefined;
+  let networkLastUsedMs = new Map<string, UnixMs>();
+
+  /** One look at the engine, and what follows from it. @throws {ClusterError} when it cannot be observed. */
+  const pass = async (): Promise<UnixMs | undefined> => {
+    const clusterId = set.now().settings?.clusterId;
+    if (clusterId === undefined) return undefined; // R4
+    steps.abortUnwanted(set.now());
+    const { unansweredTaskIds, wakeAtMs = Infinity } = await look.anew(clusterId);
+    if (isStopped()) return undefined;
+    engine.observed();
+    await processes.confirmExits(look.seen().containers);
+    if (isStopped()) return undefined;
+    return Math.min(wakeAtMs, act(look.seen(), clusterId, unansweredTaskIds) ?? Infinity);
+  };
+
+  const act = (
+    seen: Observed,
+    clusterId: string,
+    unansweredTaskIds: ReadonlySet<string>,
+  ): UnixMs | undefined => {
+    const untouchable = () => steps.busyTaskIds().union(unansweredTaskIds);
+    const wanted = set.now();
+    // R4: without a set, a container whose task is not known may well be wanted.
+    const containers = journal.hasCompleteSet()
+      ? seen.containers
+      : new Map([...seen.containers].filter(([taskId]) => wanted.tasks.has(taskId)));
+    noteHostEnds?.(containers);
+    const input: PlanInput = {
+      ...wanted,
+      records: records.all,
+      attempts: steps.attempts,
+      busyTaskIds: untouchable(),
+      observed: { containers, networks: seen.networks },
+      dockerNetworkName,
+      attachedNetworkIds: new Set(set.attachedNetworks().values()),
+      nowMs: nowMs(),
+      aheadMs: inputs.aheadMs,
+      elsewhere: inputs.elsewhere,
+      aloneFromMs: alone.fromMs(),
+      lostAtMs: alone.lostAtMs(),
+    };
+    const plan = reportAll(input);
+    processes.track(containers);
+    records.looked();
+    for (const step of plan.steps) if (!isRecordStep(step)) begin(step);
+    const aloneAtMs = offline.publishServing();
+    if (noteHostEnds && alone.lostAtMs() !== undefined) offline.publishAwaited();
+    const wakesAtMs = changeNetworks({ ...input, busyTaskIds: untouchable() }, clusterId);
+    networks.tell(seen);
+    const left = [seen.containers, seen.networks, records.all, unansweredTaskIds];
+    if (left.every(({ size }) => size === 0)) inputs.onWiped?.();
+    const times = [plan.wakeAtMs, aloneAtMs, ...wakesAtMs].filter((ms) => ms !== undefined);
+    return times.length > 0 ? Math.min(...times) : undefined;
+  };
+
+  /** Reports and forgets until nothing is left but steps of the engine; gives the plan of these. */
+  const reportAll = (input: PlanInput) => {
+    let plan = planTasks(input);
+    for (let round = 0; plan.steps.some(isRecordStep); round++) {
+      assert(round < REPORT_ROUNDS_MAX, "A task reports a bounded number of states in one pass");
+      for (const step of plan.steps) {
+        if (!isRecordStep(step)) continue;
+        const { taskId } = step;
+        const before = records.all.get(taskId)?.status.state;
+        // What the last step was to do has been observed, or does not matter any more.
+        if (step.type === "forget" || step.record.status.state !== before) {
+          steps.attempts.delete(taskId);
+        }
+        if (step.type === "report") records.report(taskId, step.record);
+        else {
+          ports.files.remove(taskId);
+          records.forget(taskId);
+        }
+      }
+      plan = planTasks(input);
+    }
+    return plan;
+  };
+
+  /** Gives when to look again. */
+  const changeNetworks = (input: PlanInput, clusterId: string): (UnixMs | undefined)[] => {
+    const { observed } = input;
+    const unused = () => new Map([...observed.networks.keys()].map((id) => [id, 0]));
+    const lastUsedMs = inputs.onWiped ? unused() : networkLastUsedMs;
+    const plan = planNetworks({ ...input, lastUsedMs });
+    networkLastUsedMs = plan.lastUsedMs;
+    const created = plan.create.map((network) =>
+      networks.begin(network.id, () => ports.networks.ensure(network, clusterId)),
+    );
+    const removed = plan.remove.map((id) => {
+      const dockerId = observed.networks.get(id)?.dockerId;
+      return dockerId ? networks.begin(id, () => ports.networks.remove(dockerId)) : undefined;
+    });
+    return [plan.wakeAtMs, ...created, ...removed];
+  };
+
+  const begin = (step: EngineStep) =>
+    steps.begin(step, (signal) => {
+      const notice = createFetchNotice(records, step.taskId);
+      return executeStep(ports, {
+        step,
+        plugin: look.pluginOf(step),
+        wanted: set.now(),
+        platform: engine.platform(),
+        container: look.seen().containers.get(step.taskId),
+        signal,
+        onFetch: notice.begin,
+      }).finally(notice.end);
+    });
+
+  return pass;
+}
+
+function isRecordStep(step: TaskStep): step is Exclude<TaskStep, EngineStep> {
+  return step.type === "report" || step.type === "forget";
+}
