@@ -36,6 +36,7 @@ test("an agent starts without what only managers need, or those who ask for it",
     "core/store/sqlite-store.ts",
     "@peculiar/x509",
     "dockerode",
+    "re2js",
     "yaml",
   ];
   expect(rare.filter((path) => loaded.has(path))).toEqual([]);

@@ -30,7 +30,7 @@ const { pattern } = fc.letrec<{ pattern: string }>((tie) => ({
 const text = fc.string({ unit: fc.constantFrom("a", "b", "c", "-", ".", "7", " "), maxLength: 6 });
 
 describe("compilePattern()", () => {
-  test("finds what JavaScript's patterns find", () => {
+  test("matches the same texts as RegExp", () => {
     fc.assert(
       fc.property(pattern, fc.array(text, { minLength: 1, maxLength: 5 }), (source, texts) => {
         const found = compilePattern(source);
@@ -42,21 +42,41 @@ describe("compilePattern()", () => {
   });
 
   test.each(["(a+)+$", "^(a|a)*$", "(a*)*b", "(.*)(.*)(.*)(.*)(.*)x$"])(
-    "%s is read in one go however long the text is",
+    "%s does not backtrack on a long text",
     (source) => {
       expect(compilePattern(source)?.(`${"a".repeat(20_000)}!`)).toBe(false);
     },
   );
 
-  test.each(["(", "a)", "[a", "*a", "a**", "(?i)a", "(?<n>a)", "[[:alpha:]]", "\\p{L}", "[b-a]"])(
-    "%s is none",
+  test.each([
+    ["(?i)^web$", "WEB", "WEB1"],
+    ["^(?P<stack>shop)_", "shop_net", "bank_net"],
+    ["^[[:alpha:]]+$", "web", "web1"],
+    ["^\\p{Lu}", "Web", "web"],
+    ["\\A\\Qa.b\\E\\z", "a.b", "a-b"],
+    ["^[0-9a-f]{64}$", "a".repeat(64), "a".repeat(63)],
+    ["^(\\d{1,3}\\.){3}\\d{1,3}$", "10.0.0.1", "10.0.1"],
+  ])("supports the Go syntax in %s", (source, matching, other) => {
+    const isMatch = compilePattern(source);
+    expect([isMatch?.(matching), isMatch?.(other)]).toEqual([true, false]);
+  });
+
+  test.each(["(", "a)", "[a", "*a", "a**", "(?=a)", "(?<=a)b", "(a)\\1", "[b-a]", "a{1001}"])(
+    "rejects the invalid pattern %s",
     (source) => {
       expect(compilePattern(source)).toBeUndefined();
     },
   );
 
-  test("one that becomes too large is none", () => {
-    expect(compilePattern("((a{100}){100}){100}")).toBeUndefined();
-    expect(compilePattern("(".repeat(10_000))).toBeUndefined();
+  test.each([
+    ["nested repetitions", "((a{100}){100}){100}"],
+    ["deep nesting", "(".repeat(10_000)],
+    ["a long source", "a".repeat(1_001)],
+    ["a large program", ".{1000}".repeat(3)],
+    ["a long repeated group", `(?:${".".repeat(900)}){1000}`],
+    ["a repeated Unicode class", "^\\pL{900}$"],
+    ["many Unicode ranges", `(?i)${"[B-\\x{1e942}]".repeat(5)}`],
+  ])("rejects a pattern with %s", (_kind, source) => {
+    expect(compilePattern(source)).toBeUndefined();
   });
 });
