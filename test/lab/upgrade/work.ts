@@ -66,15 +66,20 @@ export async function work(managers: readonly Host[], round: number): Promise<vo
   const docker = (line: string) => next().docker(...line.split(" "));
   const last = round - 1;
 
+  // The update finishes before any host creates a network. Docker Engine removes its jump to DOCKER-USER for a moment
+  // while it creates one, so the FORWARD policy drops SYNs. The client resends a SYN after a second to the same task,
+  // which refuses it if the update has stopped that task in the meantime.
+  const order = round % 2 === 0 ? "start-first" : "stop-first";
+  await docker(
+    `service update -d --update-order ${order} --env-add VERSION=round${round} changing`,
+  );
+  await waitUpdated(next(), "changing", `VERSION=round${round}`);
+
   await next().run(["docker", "secret", "create", `key${round}`, "-"], { stdin: `word${round}` });
   await docker(`network create -d overlay net${round}`);
   await create(
     next(),
     `--name app${round} --replicas 2 --network net${round} --secret key${round} lab:latest`,
-  );
-  const order = round % 2 === 0 ? "start-first" : "stop-first";
-  await docker(
-    `service update -d --update-order ${order} --env-add VERSION=round${round} changing`,
   );
   await create(next(), `--name job${round} --mode replicated-job --replicas 2 lab:latest true`);
   const file = JSON.stringify({
@@ -122,9 +127,25 @@ type ApiService = {
   UpdateStatus?: { State?: string };
   ServiceStatus: { RunningTasks: number; DesiredTasks: number; CompletedTasks: number };
 };
-type ApiTask = { ID: string; ServiceID: string; DesiredState: string; Status: { State: string } };
+type ApiTask = {
+  ID: string;
+  Spec: { ContainerSpec: { Env?: string[] } };
+  DesiredState: string;
+  Status: { State: string };
+};
 
 const ENDED = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
+
+/** Waits until every task of the service that lacks the environment entry has exited. */
+async function waitUpdated(manager: Host, service: string, env: string): Promise<void> {
+  const filters = encodeURIComponent(JSON.stringify({ service: [service] }));
+  await waitFor(`the old tasks of ${service} to exit`, async () => {
+    const tasks = await get<ApiTask[]>(manager, `/tasks?filters=${filters}`);
+    return tasks.every(
+      ({ Spec, Status }) => Spec.ContainerSpec.Env?.includes(env) || ENDED.includes(Status.State),
+    );
+  });
+}
 
 /** Waits until all updates are through, all jobs complete, and what is wanted runs, and nothing else. */
 export async function waitSettled(manager: Host): Promise<void> {
