@@ -16,6 +16,7 @@ import { join } from "node:path";
 import { tryRun } from "../../scripts/lab/command.ts";
 
 const SCRIPT = join(import.meta.dir, "../../scripts/install.sh");
+const isRoot = process.getuid?.() === 0;
 const workDir = mkdtempSync(join(tmpdir(), "shoal-install-"));
 afterAll(() => rmSync(workDir, { recursive: true, force: true }));
 
@@ -247,25 +248,29 @@ describe("install.sh", () => {
     expect(await portsClosed("none", "ACCEPT")).toBeUndefined();
   });
 
-  test("--check only notes a kernel whose nftables lacks what the mesh asks of it", async () => {
-    // Others are not asked that far.
-    if (process.getuid?.() !== 0) return;
-    const bin = join(newRoot(), "bin");
-    mkdirSync(bin, { recursive: true });
-    writeFileSync(join(bin, "nft"), "#!/bin/sh\nexit 1\n", { mode: 0o755 });
-    const env = { PATH: `${bin}:${process.env["PATH"] ?? ""}` };
-    const { stdout } = await tryRun(["sh", SCRIPT, "--check"], { env });
-    expect(stdout).toMatch(/^ *note +a kernel without nftables .*: the mesh uses iptables/m);
-    expect(stdout).not.toMatch(/MISSING.*nft/);
-  });
+  // Without root, --check does not probe the kernel.
+  test.skipIf(!isRoot)(
+    "--check only notes a kernel whose nftables lacks what the mesh asks of it",
+    async () => {
+      const bin = join(newRoot(), "bin");
+      mkdirSync(bin, { recursive: true });
+      writeFileSync(join(bin, "nft"), "#!/bin/sh\nexit 1\n", { mode: 0o755 });
+      const env = { PATH: `${bin}:${process.env["PATH"] ?? ""}` };
+      const { stdout } = await tryRun(["sh", SCRIPT, "--check"], { env });
+      expect(stdout).toMatch(/^ *note +a kernel without nftables .*: the mesh uses iptables/m);
+      expect(stdout).not.toMatch(/MISSING.*nft/);
+    },
+  );
 
-  test("--check refuses a system without glibc", async () => {
-    // Only a static busybox runs there, and only root can make such a place.
-    if (process.getuid?.() !== 0 || !existsSync("/bin/busybox")) return;
-    const hide = `mount -t tmpfs none /lib64 && exec /bin/busybox sh ${SCRIPT} --check`;
-    const result = await tryRun(["unshare", "-m", "sh", "-c", hide]);
-    expect(result.stdout).toMatch(
-      /MISSING {2}(?:64-bit programs|a distribution with glibc): this is/,
-    );
-  });
+  // Hiding glibc needs root, and only a static busybox runs without it.
+  test.skipIf(!isRoot || !existsSync("/bin/busybox"))(
+    "--check refuses a system without glibc",
+    async () => {
+      const hide = `mount -t tmpfs none /lib64 && exec /bin/busybox sh ${SCRIPT} --check`;
+      const result = await tryRun(["unshare", "-m", "sh", "-c", hide]);
+      expect(result.stdout).toMatch(
+        /MISSING {2}(?:64-bit programs|a distribution with glibc): this is/,
+      );
+    },
+  );
 });

@@ -1,4 +1,4 @@
-import { afterEach, describe, expect, test } from "bun:test";
+import { afterEach, describe, expect, mock, test } from "bun:test";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -57,9 +57,14 @@ describe("sayFarewell()", () => {
   });
 
   test("asks nobody when there is no other manager", async () => {
-    const request = () => Promise.reject(new ClusterError("internal", "asked"));
+    const request = mock(() => Promise.reject(new ClusterError("internal", "asked")));
     const pool = { request } as unknown as Parameters<typeof sayFarewell>[0]["pool"]; // all that is used
     await sayFarewell({ pool, managers: [], farewell: "restarts", log });
+    expect(request).not.toHaveBeenCalled();
+    // With a manager the same mock is called, so the check above can fail.
+    const managers = [{ nodeId: "m1", addr: "127.0.0.1:2377" }];
+    await sayFarewell({ pool, managers, farewell: "restarts", log });
+    expect(request).toHaveBeenCalled();
   });
 });
 
