@@ -11,5 +11,5 @@ if [ "$(id -u)" != 0 ]; then
   echo "quickstart: needs root (namespaces, Docker engines); run: sudo $0 $*" >&2
   exit 1
 fi
-scripts/setup.sh
+scripts/setup.sh --lab-only
 exec node_modules/.bin/bun scripts/quickstart.ts "$@"

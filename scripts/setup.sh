@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
-# Installs what building and testing shoal needs: Debian packages for the lab, and the pinned node
-# packages (Bun among them). Does nothing when all is there. Needs Debian or Ubuntu, and root only if
-# a Debian package is missing.
-#   scripts/setup.sh [--build-only]    --build-only leaves out what only the lab uses
+# Installs Debian packages and the pinned npm packages, including Bun. Does nothing if all are present. Needs Debian or
+# Ubuntu, and root only if a Debian package is missing.
+#   scripts/setup.sh                 everything that the tests need
+#   scripts/setup.sh --lab-only      enough to build shoal and run a lab, as the quickstart does
+#   scripts/setup.sh --build-only    enough to build shoal
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-buildOnly=0
+scope=tests
 case "${1:-}" in
-  --build-only) buildOnly=1 ;;
+  --build-only) scope=build ;;
+  --lab-only) scope=lab ;;
   "") ;;
-  *) echo "setup: unknown option $1 (known: --build-only)" >&2; exit 2 ;;
+  *) echo "setup: unknown option $1 (known: --build-only, --lab-only)" >&2; exit 2 ;;
 esac
 
 # ---- Debian packages: command (or file) that shows the package is there, package ----------------
@@ -27,18 +29,26 @@ need() { # need PACKAGE COMMAND-OR-FILE…
 }
 need ca-certificates /etc/ssl/certs/ca-certificates.crt
 if ! command -v npm >/dev/null 2>&1; then missing+=(nodejs npm); fi
-if [ "$buildOnly" = 0 ]; then
+if [ "$scope" != build ]; then
   need docker.io dockerd docker containerd
   need nftables nft
   need iptables iptables iptables-restore
   need iproute2 ip bridge
-  need conntrack conntrack
   need curl curl
   need procps sysctl ps
-  need iputils-ping ping
-  need python3-docker /usr/lib/python3/dist-packages/docker/__init__.py
   need kmod modprobe
+  # `shoal net doctor` probes its peers with ping.
+  need iputils-ping ping
   need util-linux nsenter unshare setsid
+  # The dynamically linked busybox does not run in an otherwise empty image.
+  if ! { [ -x /bin/busybox ] && dpkg -s busybox-static >/dev/null 2>&1; }; then missing+=(busybox-static); fi
+fi
+if [ "$scope" = tests ]; then
+  need shellcheck shellcheck
+  need git git
+  need openssl openssl
+  need conntrack conntrack
+  need python3-docker /usr/lib/python3/dist-packages/docker/__init__.py
   need docker-registry docker-registry
   need golang-cfssl cfssl
   need prometheus prometheus
@@ -54,8 +64,6 @@ if [ "$buildOnly" = 0 ]; then
     need user-mode-linux linux.uml
     need ipvsadm ipvsadm
   fi
-  # busybox alone may be the dynamic one, which does not run in an empty image.
-  if ! { [ -x /bin/busybox ] && dpkg -s busybox-static >/dev/null 2>&1; }; then missing+=(busybox-static); fi
 fi
 
 if [ ${#missing[@]} -gt 0 ]; then
@@ -86,7 +94,7 @@ if [ ${#missing[@]} -gt 0 ]; then
   apt update
   apt install -y --no-install-recommends "${missing[@]}"
   # Since Debian 13 the CLI is a package of its own.
-  if [ "$buildOnly" = 0 ] && ! command -v docker >/dev/null 2>&1; then
+  if [ "$scope" != build ] && ! command -v docker >/dev/null 2>&1; then
     apt install -y --no-install-recommends docker-cli
   fi
   rm -f "$log"
