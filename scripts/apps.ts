@@ -8,7 +8,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { reasonOf } from "../core/errors.ts";
-import { parseJunit, type TestResult } from "./junit.ts";
+import { parseJunit, type TestResult } from "./gate/junit.ts";
 import { removeStaleLabs } from "./lab/lab.ts";
 
 const USAGE = `Usage: bun scripts/apps.ts [--engine DIR] [--updates N]
@@ -51,7 +51,12 @@ const report = join(dir, "junit.xml");
 const reporter = ["--reporter=junit", `--reporter-outfile=${report}`];
 const child = Bun.spawn([process.execPath, "test", ...reporter, "./test/lab/apps.test.ts"], {
   cwd: join(import.meta.dir, ".."),
-  env: { ...process.env, SHOAL_LAB_ENGINE: engine, SHOAL_APPS_UPDATES: flags.updates },
+  env: {
+    ...process.env,
+    SHOAL_LAB_ENGINE: engine,
+    SHOAL_APPS_UPDATES: flags.updates,
+    SHOAL_TEST_FULL: "1",
+  },
   stdio: ["ignore", "inherit", "inherit"],
 });
 for (const signal of ["SIGINT", "SIGTERM"] as const) process.on(signal, () => child.kill());

@@ -1,10 +1,14 @@
 #!/usr/bin/env bash
-# Everything from a clean clone: installs what is needed (Debian, root), then runs the whole gate.
-#   scripts/test.sh [--quick]    --quick leaves out the lab tests
+# Installs the test dependencies (Debian or Ubuntu, as root) and runs the gate. Works in a fresh clone.
+#   scripts/test.sh [--full | --quick] [--shard I/N] [--record] [PATH...]    see --help
 set -euo pipefail
 cd "$(dirname "$0")/.."
 unset BUN_OPTIONS BUN_BE_BUN BUN_INSPECT || true
-quick=0
-for arg in "$@"; do [ "$arg" = --quick ] && quick=1; done
-if [ $quick = 1 ]; then scripts/setup.sh --build-only; else scripts/setup.sh; fi
+scripts/setup.sh --build-only
+# --help validates the other arguments, so a typo fails before the Debian packages are installed.
+node_modules/.bin/bun scripts/check.ts --help "$@" >/dev/null
+case " $* " in
+  *" --quick "* | *" --help "* | *" -h "*) ;;
+  *) scripts/setup.sh ;;
+esac
 exec node_modules/.bin/bun scripts/check.ts "$@"

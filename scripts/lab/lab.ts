@@ -3,6 +3,7 @@
  * removed without a trace. See DESIGN.md.
  */
 import {
+  appendFileSync,
   existsSync,
   mkdirSync,
   readdirSync,
@@ -28,6 +29,7 @@ import { loadImage, makeImageTar } from "./image.ts";
 import {
   clearControlGroup,
   controlGroups,
+  cpuSecondsOf,
   isAlive,
   ownProcessId,
   type ProcessId,
@@ -172,6 +174,9 @@ export function labNames(): string[] {
  */
 export async function removeLab(name: string): Promise<string[]> {
   const group = `${name}-lab`;
+  // The gate adds the lab's CPU time to the cost of the test file.
+  const cpuLog = process.env["SHOAL_LAB_CPU_LOG"];
+  if (cpuLog !== undefined) appendFileSync(cpuLog, `${cpuSecondsOf(group) ?? 0}\n`);
   const left = await clearControlGroup(group);
   for (const namespace of await removeFabric(name)) left.push(`network namespace ${namespace}`);
   const dir = join(LABS_DIR, name);

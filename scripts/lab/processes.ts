@@ -191,6 +191,18 @@ export function controlGroups(name: string): string[] {
   return found;
 }
 
+/** Returns the CPU time that a cgroup and its descendants have used, or undefined without cgroup v2. */
+export function cpuSecondsOf(name: string): number | undefined {
+  const root = hierarchies().find((hierarchy) => hierarchy.version === 2);
+  if (!root) return undefined;
+  try {
+    const stat = readFileSync(join(root.path, name, "cpu.stat"), "utf8");
+    return Number(/^usage_usec (\d+)/m.exec(stat)?.[1] ?? 0) / 1e6;
+  } catch {
+    return undefined; // The cgroup does not exist.
+  }
+}
+
 export function processesIn(groups: readonly string[]): ProcessId[] {
   const pids = new Set<number>();
   for (const group of groups) {

@@ -13,7 +13,7 @@ import { makeSides, type Side } from "./sides.ts";
 
 export type SuiteOptions = {
   /** Of the cases' names; the phases' own steps are always run. @default all */
-  only?: RegExp;
+  only?: Pick<RegExp, "test">;
   /** The compiled agent. @default dist/shoal */
   binary?: string;
   /** Ends the run after the case at hand; both labs are removed. */
@@ -35,6 +35,16 @@ export type SuiteResult = {
 
 export function allCases(): { phase: string; case: Case }[] {
   return PHASES.flatMap((phase) => phase.cases.map((one) => ({ phase: phase.name, case: one })));
+}
+
+/** Later phases restart or rebuild the clusters, and their cases depend on each other. */
+const SHORT_FORM_PHASES = PHASES.slice(0, 3).map((phase) => phase.name);
+const SHORT_FORM_ONE_IN = 10;
+
+/** Selects a fixed sample for the default gate. Hashing the name keeps the sample stable when cases are added. */
+export function isInShortForm(entry: { phase: string; case: Case }): boolean {
+  const isSampled = Bun.hash.crc32(entry.case.name) % SHORT_FORM_ONE_IN === 0;
+  return isSampled && SHORT_FORM_PHASES.includes(entry.phase);
 }
 
 export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {

@@ -5,6 +5,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import type { Host } from "../../scripts/lab/host.ts";
+import { fullTest, fullOnlyObstacle } from "../fixtures/full.ts";
 import { type Artifact, buildArtifact, importImage } from "./apps/images.ts";
 import { describeLab, formSwarm, type Lab, labObstacle, waitFor } from "./lab.ts";
 import type { LoadResult } from "./traffic/load.ts";
@@ -32,7 +33,11 @@ let lab: Lab;
 const loads = new Map<Route, Load>();
 
 /** A test that is skipped by name where the artifact is unavailable. */
-function testWith({ obstacle }: Artifact, title: string, body: () => Promise<void> | void): void {
+function testWith(
+  { obstacle }: { obstacle?: string | undefined },
+  title: string,
+  body: () => Promise<void> | void,
+): void {
   if (obstacle === undefined) test(title, body);
   else test.skip(`${title} (skipped: ${obstacle})`, body);
 }
@@ -180,17 +185,24 @@ describeLab("real applications", LAB, (made) => {
 
   let updated: Map<Route, LoadResult> | undefined;
 
-  test(`update: ${UPDATES} rolling update(s) lose no request through the published port or nginx`, async () => {
-    updated = await underLoad(rollingUpdates);
-    expect(updated.get("port")?.failures).toEqual([]);
-    expect(updated.get("nginx")?.failures).toEqual([]);
-  });
+  fullTest(
+    `update: ${UPDATES} rolling update(s) lose no request through the published port or nginx`,
+    async () => {
+      updated = await underLoad(rollingUpdates);
+      expect(updated.get("port")?.failures).toEqual([]);
+      expect(updated.get("nginx")?.failures).toEqual([]);
+    },
+  );
 
-  testWith(traefik, "update: the same updates lose no request behind default Traefik", () => {
-    expect(updated?.get("traefik")?.failures).toEqual([]);
-  });
+  testWith(
+    { obstacle: fullOnlyObstacle ?? traefik.obstacle },
+    "update: the same updates lose no request behind default Traefik",
+    () => {
+      expect(updated?.get("traefik")?.failures).toEqual([]);
+    },
+  );
 
-  test("drain: no request is lost, and etcd keeps its quorum", async () => {
+  fullTest("drain: no request is lost, and etcd keeps its quorum", async () => {
     const isOnH3 = async () => [...(await appTasks()).values()].includes("h3");
     // A start-first update can leave a host without a replica. Scaling up and down evens that out.
     if (!(await isOnH3()))
@@ -234,33 +246,36 @@ describeLab("real applications", LAB, (made) => {
     },
   );
 
-  test("host failure: tasks are replaced, and the databases return with their data", async () => {
-    const failed = lab.host(2);
-    expect(await get("nginx", "/orders?add=plum")).toBe("apple,plum");
-    await failed.powerOff();
-    await waitFor("h2 to be down", async () => (await docker("node ls")).includes("Down"), POLL);
-    const survivors = async () => {
-      const found = await Promise.all(
-        [1, 3].map((index) => containers(lab.host(index), "shop_app")),
-      );
-      return found.flat().length === 3;
-    };
-    await waitFor("three containers of the application on h1 and h3", survivors, POLL);
-    for (const route of ROUTES) {
-      expect(await waitFor(`the route ${route}`, () => get(route, "/health"), POLL)).toBe("ok");
-    }
-    await expectQuorum("shop_etcd", [lab.host(3)], "failed");
+  fullTest(
+    "host failure: tasks are replaced, and the databases return with their data",
+    async () => {
+      const failed = lab.host(2);
+      expect(await get("nginx", "/orders?add=plum")).toBe("apple,plum");
+      await failed.powerOff();
+      await waitFor("h2 to be down", async () => (await docker("node ls")).includes("Down"), POLL);
+      const survivors = async () => {
+        const found = await Promise.all(
+          [1, 3].map((index) => containers(lab.host(index), "shop_app")),
+        );
+        return found.flat().length === 3;
+      };
+      await waitFor("three containers of the application on h1 and h3", survivors, POLL);
+      for (const route of ROUTES) {
+        expect(await waitFor(`the route ${route}`, () => get(route, "/health"), POLL)).toBe("ok");
+      }
+      await expectQuorum("shop_etcd", [lab.host(3)], "failed");
 
-    await failed.powerOn();
-    await failed.startDockerd();
-    await failed.startAgent();
-    expect(await waitFor("PostgreSQL", () => get("nginx", "/orders"), POLL)).toBe("apple,plum");
-    const cart = () => exec(failed, "shop_redis", "redis-cli -e get cart");
-    expect(await waitFor("Redis", cart, POLL)).toBe("pear");
-    await expectQuorum("shop_etcd", lab.hosts, "recovered");
-    for (const route of ROUTES) {
-      const version = await waitFor(`the route ${route}`, () => get(route, "/", failed), POLL);
-      expect(version).toBe(String(UPDATES + 1));
-    }
-  });
+      await failed.powerOn();
+      await failed.startDockerd();
+      await failed.startAgent();
+      expect(await waitFor("PostgreSQL", () => get("nginx", "/orders"), POLL)).toBe("apple,plum");
+      const cart = () => exec(failed, "shop_redis", "redis-cli -e get cart");
+      expect(await waitFor("Redis", cart, POLL)).toBe("pear");
+      await expectQuorum("shop_etcd", lab.hosts, "recovered");
+      for (const route of ROUTES) {
+        const version = await waitFor(`the route ${route}`, () => get(route, "/", failed), POLL);
+        expect(version).toBe(String(UPDATES + 1));
+      }
+    },
+  );
 });

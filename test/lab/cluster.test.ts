@@ -7,6 +7,7 @@ import { CommandError, waitFor } from "../../scripts/lab/command.ts";
 import { CLIENT_ADDRESS } from "../../scripts/lab/fabric.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { promised } from "../fixtures/pace.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab } from "./lab.ts";
 import { heartbeatFlags, promisedSilence } from "./swarm.ts";
 
@@ -389,7 +390,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       console.log(`host cut off: down after ${Math.round(tookMs)} ms`);
     });
 
-    test("the leader's own host cut off: another leads, and finds it dead", async () => {
+    fullTest("the leader's own host cut off: another leads, and finds it dead", async () => {
       const leader = await leaderOf(1);
       const watcher = (leader % 3) + 1;
       await lab.host(leader).cutOff();

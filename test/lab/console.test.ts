@@ -6,6 +6,7 @@ import { join } from "node:path";
 import type { Browser, Page } from "playwright-core";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { browserObstacle, openPage, startBrowser } from "../agent/client/console/browser.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const obstacle = browserObstacle();
@@ -182,7 +183,7 @@ describeLab(
       expect(problems).toEqual([]);
     });
 
-    test("shows a host that has died", async () => {
+    fullTest("shows a host that has died", async () => {
       await page.keyboard.press("Escape");
       await page.keyboard.press("1");
       await lab.host(3).cutOff();

@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { namespacePath } from "../../scripts/lab/fabric.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const HOST_RESOLVER = "192.168.77.254";
@@ -176,17 +177,20 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     }
   });
 
-  test("a fixed address can be reused as soon as its container is removed, on any node", async () => {
-    await docker(1, "network create -d overlay --attachable --subnet 10.88.0.0/24 fixed");
-    const run = "run -d --name fixed --network fixed --ip 10.88.0.50 lab:latest";
-    for (const host of [2, 2, 1, 1]) {
-      await docker(host, run);
-      await docker(host, "rm -f fixed");
-    }
-    await docker(2, run);
-    const taken = await lab.host(1).tryRun(["docker", ...run.split(" ")]);
-    expect(taken.stderr).toContain("Address already in use: 10.88.0.50");
-  });
+  fullTest(
+    "a fixed address can be reused as soon as its container is removed, on any node",
+    async () => {
+      await docker(1, "network create -d overlay --attachable --subnet 10.88.0.0/24 fixed");
+      const run = "run -d --name fixed --network fixed --ip 10.88.0.50 lab:latest";
+      for (const host of [2, 2, 1, 1]) {
+        await docker(host, run);
+        await docker(host, "rm -f fixed");
+      }
+      await docker(2, run);
+      const taken = await lab.host(1).tryRun(["docker", ...run.split(" ")]);
+      expect(taken.stderr).toContain("Address already in use: 10.88.0.50");
+    },
+  );
 
   test("containers report the network's own ID, in lists and inspections, also from another node", async () => {
     const id = await docker(1, "network inspect --format {{.Id}} front");

@@ -3,18 +3,30 @@
  * test for each group of cases, in their order. `bun scripts/differential.ts` shows more of it.
  */
 import { beforeAll, describe, expect, test } from "bun:test";
-import { allCases, runSuite, showSummary, type SuiteResult } from "../differential/suite.ts";
+import {
+  allCases,
+  isInShortForm,
+  runSuite,
+  showSummary,
+  type SuiteResult,
+} from "../differential/suite.ts";
+import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { labObstacle } from "./lab.ts";
 
 /** The first group may have its last case at the very end: seven minutes, on a machine with nothing else to do. */
 const SUITE_MS_MAX = 45 * 60_000;
+/** The manual states the number of cases. A table that lost its cases would otherwise pass. */
+const CASE_COUNT_MIN = 1_325;
+const SHORT_COUNT_MIN = 100;
 const obstacle = labObstacle({ agents: true });
+const selected = allCases().filter((entry) => IS_FULL || isInShortForm(entry));
+const selectedNames = new Set(selected.map((entry) => entry.case.name));
 const groupOf = (name: string) => name.split(/[/:,]/)[0] ?? "";
 const groups = new Map<
   string,
   { left: number; failed: string[]; end: PromiseWithResolvers<void> }
 >();
-for (const { case: one } of allCases()) {
+for (const { case: one } of selected) {
   const group = groups.get(groupOf(one.name));
   if (group) group.left += 1;
   else groups.set(groupOf(one.name), { left: 1, failed: [], end: Promise.withResolvers() });
@@ -26,6 +38,7 @@ describe.skipIf(obstacle !== undefined)(
     let suite: Promise<SuiteResult>;
     beforeAll(() => {
       suite = runSuite({
+        ...(IS_FULL ? {} : { only: { test: (name) => selectedNames.has(name) } }),
         onLine: (line) => {
           if (line.startsWith("FAILED")) console.log(line);
         },
@@ -47,12 +60,16 @@ describe.skipIf(obstacle !== undefined)(
       test(name, wait, SUITE_MS_MAX);
     }
 
-    test("every accepted difference is met", async () => {
+    test(`all ${selected.length} selected cases of ${allCases().length} passed`, async () => {
       const result = await suite;
       for (const line of showSummary(result)) console.log(line);
-      expect(result.unused.map((entry) => entry.reason)).toEqual([]);
-      // A table that has lost its cases would pass, too.
-      expect(result.passed).toBeGreaterThan(300);
+      expect(allCases().length).toBeGreaterThanOrEqual(CASE_COUNT_MIN);
+      expect(selected.length).toBeGreaterThanOrEqual(IS_FULL ? CASE_COUNT_MIN : SHORT_COUNT_MIN);
+      expect(result.passed).toBe(selected.length);
+    });
+
+    fullTest("every accepted difference occurs", async () => {
+      expect((await suite).unused.map((entry) => entry.reason)).toEqual([]);
     });
   },
 );

@@ -6,6 +6,7 @@ import { beforeAll, expect, test } from "bun:test";
 import type { NetFinding, NetReport } from "../../net/rpc/methods.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
@@ -174,7 +175,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     },
   );
 
-  test("a node that is cut off is named, and the others say that it is silent", async () => {
+  fullTest("a node that is cut off is named, and the others say that it is silent", async () => {
     await lab.host(3).cutOff();
     try {
       const { wrong } = await waitFor("the node's session to end", async () => {

@@ -2,6 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
 import { promised } from "../fixtures/pace.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const PORT = 8_080;
@@ -208,7 +209,7 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
     expect(await runningOf("web")).toEqual(before);
   });
 
-  test("a hung engine hides no exit, and its unstarted tasks move", async () => {
+  fullTest("a hung engine hides no exit, and its unstarted tasks move", async () => {
     const dockerd = worker().pid("dockerd");
     if (dockerd === undefined) throw new Error("The worker's dockerd is not running");
     const traffic = startTraffic();
@@ -233,33 +234,36 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
     await docker("service rm fresh");
   });
 
-  test("without live-restore, tasks are replaced as their services allow, and pinned ones return", async () => {
-    // Turns live-restore off by a reload, which keeps the containers running.
-    await allowSwarm(lab);
-    await spreadWeb();
-    const pids = (await onWorker("web")).map(pidOf);
-    const traffic = startTraffic();
-    const stopped = worker().stopDockerd();
-    const isGone = async (pid: number) =>
-      (await worker().tryRun(["kill", "-0", String(pid)])).code !== 0;
-    await waitFor("the containers' exit", async () =>
-      (await Promise.all(pids.map(isGone))).every(Boolean),
-    );
-    await expectWithdrawn(traffic, performance.now());
-    await stopped;
-    await untilRunning("web", 4, 0);
-    await untilRunning("onfailure", 1, 0);
-    await untilRunning("everywhere", 1, 0);
-    for (const name of ["db", "stay", "once"]) await untilRunning(name, 0, 0);
-    expect(await tasksOf("stay")).toHaveLength(1);
-    expect(await shoal("why stay")).toContain("not replaced elsewhere");
-    expect(await shoal("why db")).toContain("has no working Docker Engine");
+  fullTest(
+    "without live-restore, tasks are replaced as their services allow, and pinned ones return",
+    async () => {
+      // Turns live-restore off by a reload, which keeps the containers running.
+      await allowSwarm(lab);
+      await spreadWeb();
+      const pids = (await onWorker("web")).map(pidOf);
+      const traffic = startTraffic();
+      const stopped = worker().stopDockerd();
+      const isGone = async (pid: number) =>
+        (await worker().tryRun(["kill", "-0", String(pid)])).code !== 0;
+      await waitFor("the containers' exit", async () =>
+        (await Promise.all(pids.map(isGone))).every(Boolean),
+      );
+      await expectWithdrawn(traffic, performance.now());
+      await stopped;
+      await untilRunning("web", 4, 0);
+      await untilRunning("onfailure", 1, 0);
+      await untilRunning("everywhere", 1, 0);
+      for (const name of ["db", "stay", "once"]) await untilRunning(name, 0, 0);
+      expect(await tasksOf("stay")).toHaveLength(1);
+      expect(await shoal("why stay")).toContain("not replaced elsewhere");
+      expect(await shoal("why db")).toContain("has no working Docker Engine");
 
-    await worker().startDockerd(NO_LIVE_RESTORE);
-    await untilRunning("everywhere", 2, 1);
-    await untilRunning("db", 1, 1);
-    await waitFor("the task of stay", async () => (await runningOf("stay")).length === 1);
-    expect(linesOf(await worker().engine("ps", "-q", "--filter", "name=db"))).toHaveLength(1);
-    expect(await tasksOf("once")).toHaveLength(1);
-  });
+      await worker().startDockerd(NO_LIVE_RESTORE);
+      await untilRunning("everywhere", 2, 1);
+      await untilRunning("db", 1, 1);
+      await waitFor("the task of stay", async () => (await runningOf("stay")).length === 1);
+      expect(linesOf(await worker().engine("ps", "-q", "--filter", "name=db"))).toHaveLength(1);
+      expect(await tasksOf("once")).toHaveLength(1);
+    },
+  );
 });

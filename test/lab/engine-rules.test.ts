@@ -136,4 +136,44 @@ function describeEngineRules(title: string, options: LabTestOptions): void {
 }
 
 describeEngineRules("rules of the engine", {});
-describeEngineRules("rules of the newest engine", await newestEngine());
+const newest = await newestEngine();
+describeEngineRules("rules of the newest engine", { ...newest, isFullOnly: true });
+
+describeLab("an engine that filters by nftables", { hosts: 1, agents: true, ...newest }, (made) => {
+  test("is refused with what to set, also in docker info, and taken once that is done", async () => {
+    const host = made().host(1);
+    const version = await host.engine("version", "--format", "{{.Server.Version}}");
+    const useNftables = async () => {
+      await host.stopDockerd();
+      if (Number.parseInt(version, 10) >= 29) {
+        await host.startDockerd({ "firewall-backend": "nftables" });
+      } else {
+        // It only says so, and makes no table.
+        await host.run(["nft", "add", "table", "ip", "docker-bridges"]);
+        await host.startDockerd({}, { DOCKER_FIREWALL_BACKEND: "nftables" });
+      }
+    };
+    const useIptables = async () => {
+      await host.stopDockerd();
+      await host.run(["nft", "delete", "table", "ip", "docker-bridges"]);
+      await host.startDockerd();
+    };
+    await useNftables();
+    const cure = '"firewall-backend": "iptables"';
+    const refused = await host.tryRun(["docker", "swarm", "init"]);
+    expect([refused.code, refused.stderr]).toEqual([1, expect.stringContaining(cure)]);
+    const info = await host.tryRun(["docker", "info"]);
+    expect(info.stdout + info.stderr).toContain(cure);
+    await useIptables();
+    await host.docker("swarm", "init");
+
+    // On a node that is in already the cluster tells it, for as long as it is so.
+    const message = () => host.docker("node", "inspect", "self", "--format", "{{.Status.Message}}");
+    expect(await message()).not.toContain(cure);
+    await useNftables();
+    await waitFor("the node to say so", async () => (await message()).includes(cure));
+    expect(host.agentLog()).toContain("filters by its nftables back-end");
+    await useIptables();
+    await waitFor("the node to be well", async () => !(await message()).includes(cure));
+  });
+});

@@ -5,6 +5,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { CLIENT_ADDRESS6, hostAddress6 } from "../../scripts/lab/fabric.ts";
 import type { Host } from "../../scripts/lab/host.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { newestEngine } from "./newest-engine.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
@@ -125,7 +126,7 @@ describeLab(
       }
     });
 
-    test("what people do with services works on it", async () => {
+    fullTest("what people do with services works on it", async () => {
       const third = lab.host(3);
       const create = (what: "secret" | "config", text: string) =>
         lab.host(1).run(["docker", what, "create", what, "-"], { stdin: text });
@@ -182,7 +183,7 @@ describeLab(
       await docker("stack rm shop");
     });
 
-    test("no request is lost while it and the agent beside it are restarted", async () => {
+    fullTest("no request is lost while it and the agent beside it are restarted", async () => {
       const third = lab.host(3);
       const traffic = load(third);
       await someMore(traffic);
@@ -212,42 +213,3 @@ describeLab(
     });
   },
 );
-
-describeLab("an engine that filters by nftables", { hosts: 1, agents: true, ...newest }, (made) => {
-  test("is refused with what to set, also in docker info, and taken once that is done", async () => {
-    const host = made().host(1);
-    const version = await host.engine("version", "--format", "{{.Server.Version}}");
-    const useNftables = async () => {
-      await host.stopDockerd();
-      if (Number.parseInt(version, 10) >= 29) {
-        await host.startDockerd({ "firewall-backend": "nftables" });
-      } else {
-        // It only says so, and makes no table.
-        await host.run(["nft", "add", "table", "ip", "docker-bridges"]);
-        await host.startDockerd({}, { DOCKER_FIREWALL_BACKEND: "nftables" });
-      }
-    };
-    const useIptables = async () => {
-      await host.stopDockerd();
-      await host.run(["nft", "delete", "table", "ip", "docker-bridges"]);
-      await host.startDockerd();
-    };
-    await useNftables();
-    const cure = '"firewall-backend": "iptables"';
-    const refused = await host.tryRun(["docker", "swarm", "init"]);
-    expect([refused.code, refused.stderr]).toEqual([1, expect.stringContaining(cure)]);
-    const info = await host.tryRun(["docker", "info"]);
-    expect(info.stdout + info.stderr).toContain(cure);
-    await useIptables();
-    await host.docker("swarm", "init");
-
-    // On a node that is in already the cluster tells it, for as long as it is so.
-    const message = () => host.docker("node", "inspect", "self", "--format", "{{.Status.Message}}");
-    expect(await message()).not.toContain(cure);
-    await useNftables();
-    await waitFor("the node to say so", async () => (await message()).includes(cure));
-    expect(host.agentLog()).toContain("filters by its nftables back-end");
-    await useIptables();
-    await waitFor("the node to be well", async () => !(await message()).includes(cure));
-  });
-});

@@ -4,6 +4,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { beforeAll, expect, test } from "bun:test";
 import { type ExternalCa, makeExternalCa } from "../../scripts/lab/external-ca.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const HOUR_MS = 3_600_000;
@@ -166,7 +167,7 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     }
   });
 
-  test("a cluster that was off past the end of all its certificates comes back", async () => {
+  fullTest("a cluster that was off past the end of all its certificates comes back", async () => {
     await docker(
       `swarm ca --rotate --quiet --ca-cert ${ca.rootPath} --ca-key ${ca.rootPath.replace("pem", "key")}`,
     );

@@ -5,6 +5,7 @@
  * and the cluster was writable within 3 s of a majority being there.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { type Cluster, formCluster, startAgents, waitManagers } from "./faults/cluster.ts";
 import {
   type FaultOptions,
@@ -29,7 +30,7 @@ import { describeLab } from "./lab.ts";
 
 const HOLD_MS = 3_000;
 const FREEZE_MS = 6_000;
-const KILLS = 5;
+const KILLS = IS_FULL ? 5 : 2;
 
 describeLab("under write load", { hosts: 3 }, (lab) => {
   let cluster: Cluster;
@@ -78,18 +79,21 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
     test(`when managers are killed, ${KILLS} times`, () =>
       survive(Array.from({ length: KILLS }, () => killOne)));
 
-    test("when two of three are killed at once", () => survive([killTwo]));
+    fullTest("when two of three are killed at once", () => survive([killTwo]));
 
     test("when the leader is cut off", () => survive([partitionBothWays]));
 
-    test("when the leader hears nobody, or nobody hears it", () =>
-      survive([partitionDeaf, partitionMute]));
+    fullTest("when the leader hears nobody, or nobody hears it", () =>
+      survive([partitionDeaf, partitionMute]),
+    );
 
-    test("when the leader's network comes and goes", () =>
-      survive([partitionFlapping], { holdMs: FREEZE_MS }));
+    fullTest("when the leader's network comes and goes", () =>
+      survive([partitionFlapping], { holdMs: FREEZE_MS }),
+    );
 
-    test("when the leader stands still and wakes up", () =>
-      survive([freeze], { holdMs: FREEZE_MS }));
+    fullTest("when the leader stands still and wakes up", () =>
+      survive([freeze], { holdMs: FREEZE_MS }),
+    );
 
     const slowObstacle = slowDiskObstacle();
     test.skipIf(slowObstacle !== undefined)(
@@ -98,7 +102,7 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
     );
 
     // Filled in one moment, the log may be caught in the middle of a write: nothing ends for that.
-    test("when the leader's disk is full, and has room again", () => survive([fillDisk]));
+    fullTest("when the leader's disk is full, and has room again", () => survive([fillDisk]));
 
     test("when a stopped manager's log rots", () =>
       survive([

@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
@@ -219,46 +220,49 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect(`${scaled.stdout}${scaled.stderr}`).toContain("can only be used with replicated");
   });
 
-  test("completed tasks survive a restart of the manager and the loss of their nodes; running ones move", async () => {
-    const place = ["--constraint", "node.hostname!=h1"];
-    await create(
-      "move",
-      "replicated-job",
-      "-d",
-      "--replicas",
-      "2",
-      ...place,
-      ...shell("exec sleep 600"),
-    );
-    await untilReplicas("move", "2/2 (0/2 completed)");
-    const before = [await idsOf("count"), await idsOf("each")];
-    await lab.host(2).killAgent("SIGKILL");
-    await lab.host(1).killAgent("SIGKILL");
-    await lab.host(1).startAgent();
-    await nodeIs("h2", "Down");
-    const nodeId = await docker("node", "inspect", "--format", "{{.ID}}", "h3");
-    await waitFor(
-      "both slots to run on h3",
-      async () =>
-        (await tasksOf("move")).filter(
-          (task) =>
-            task.NodeID === nodeId &&
-            task.DesiredState === "complete" &&
-            task.Status.State === "running",
-        ).length === 2,
-    );
-    await docker("node", "rm", "--force", "h2");
-    await docker("node", "update", "--availability", "drain", "h1");
-    await docker("node", "update", "--availability", "active", "h1");
-    await Bun.sleep(3_000);
-    expect(await replicas("count")).toBe("0/1 (3/3 completed)");
-    expect(await idsOf("count")).toEqual(before[0] ?? []);
-    // A global job's completions go with their node.
-    expect(await replicas("each")).toBe("0/0 (2/2 completed)");
-    const left = await idsOf("each");
-    expect(left.every((id) => before[1]?.includes(id))).toBe(true);
-    expect(left.length).toBe(2);
-  });
+  fullTest(
+    "completed tasks survive a restart of the manager and the loss of their nodes; running ones move",
+    async () => {
+      const place = ["--constraint", "node.hostname!=h1"];
+      await create(
+        "move",
+        "replicated-job",
+        "-d",
+        "--replicas",
+        "2",
+        ...place,
+        ...shell("exec sleep 600"),
+      );
+      await untilReplicas("move", "2/2 (0/2 completed)");
+      const before = [await idsOf("count"), await idsOf("each")];
+      await lab.host(2).killAgent("SIGKILL");
+      await lab.host(1).killAgent("SIGKILL");
+      await lab.host(1).startAgent();
+      await nodeIs("h2", "Down");
+      const nodeId = await docker("node", "inspect", "--format", "{{.ID}}", "h3");
+      await waitFor(
+        "both slots to run on h3",
+        async () =>
+          (await tasksOf("move")).filter(
+            (task) =>
+              task.NodeID === nodeId &&
+              task.DesiredState === "complete" &&
+              task.Status.State === "running",
+          ).length === 2,
+      );
+      await docker("node", "rm", "--force", "h2");
+      await docker("node", "update", "--availability", "drain", "h1");
+      await docker("node", "update", "--availability", "active", "h1");
+      await Bun.sleep(3_000);
+      expect(await replicas("count")).toBe("0/1 (3/3 completed)");
+      expect(await idsOf("count")).toEqual(before[0] ?? []);
+      // A global job's completions go with their node.
+      expect(await replicas("each")).toBe("0/0 (2/2 completed)");
+      const left = await idsOf("each");
+      expect(left.every((id) => before[1]?.includes(id))).toBe(true);
+      expect(left.length).toBe(2);
+    },
+  );
 
   test("a job with a schedule has run by itself, and runs at once when it is forced", async () => {
     // The minutes since it was made are over but for the rest of one.

@@ -6,6 +6,7 @@ import { afterAll, beforeAll, describe } from "bun:test";
 import { copyFileSync, existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { createLab, DEFAULT_BINARY, findTraces, type Lab } from "../../scripts/lab/lab.ts";
+import { fullOnlyObstacle } from "../fixtures/full.ts";
 
 export type { Lab } from "../../scripts/lab/lab.ts";
 export { waitFor } from "../../scripts/lab/command.ts";
@@ -22,6 +23,8 @@ export type LabTestOptions = {
   tools?: readonly string[];
   /** Why these tests cannot run here, whatever a lab needs. */
   obstacle?: string;
+  /** The lab and all its tests run only with --full. @default false */
+  isFullOnly?: boolean;
 };
 
 const TOOLS = ["ip", "nsenter", "unshare", "setsid", "dockerd", "containerd", "docker", "iptables"];
@@ -47,7 +50,10 @@ export function describeLab(
   options: LabTestOptions,
   body: (lab: () => Lab) => void,
 ): void {
-  const obstacle = options.obstacle ?? labObstacle(options);
+  const obstacle =
+    (options.isFullOnly === true ? fullOnlyObstacle : undefined) ??
+    options.obstacle ??
+    labObstacle(options);
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => body(() => noLab()));
     return;

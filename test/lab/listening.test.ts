@@ -1,5 +1,6 @@
 /** Servers that listen some time after their start, updated under load: nobody is refused. */
 import { beforeAll, expect, test } from "bun:test";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, type Lab } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
 import type { LoadResult } from "./traffic/load.ts";
@@ -56,7 +57,7 @@ describeLab("servers that listen late", { hosts: 3, agents: true }, (made) => {
     expect(versionsOf(result)).toEqual(new Set(["1", "2", "3"]));
   });
 
-  test("by the service's name, without a published port", async () => {
+  fullTest("by the service's name, without a published port", async () => {
     await create("--name api --replicas 2");
     await docker(
       "service create --name client --network shop --constraint node.hostname==h1",

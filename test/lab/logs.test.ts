@@ -5,6 +5,7 @@
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
@@ -226,7 +227,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     expect(lines(past).at(-1)).toBe("remove ev");
   });
 
-  test("a node that is away is named, and its lines come when it is back", async () => {
+  fullTest("a node that is away is named, and its lines come when it is back", async () => {
     await lab.host(3).cutOff();
     await waitFor("the node to be down", async () =>
       (await docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}")).includes("h3 Down"),

@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { promised } from "../fixtures/pace.ts";
+import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
 import type { HoldResult } from "./traffic/hold.ts";
@@ -258,7 +259,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
       Promise.all(names.flatMap((name) => askers.map((asker) => reachBy(name, asker))));
     let at = 1;
     const took: number[] = [];
-    for (const to of [2, 1, 3]) {
+    for (const to of IS_FULL ? [2, 1, 3] : [2]) {
       await reachAll();
       await docker("service scale -d moves=0");
       await waitFor("its end", async () => (await containersOf("moves", at)).length === 0);

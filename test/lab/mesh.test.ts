@@ -363,4 +363,4 @@ function describeMesh(title: string, options: LabTestOptions): void {
 }
 
 describeMesh("mesh", {});
-describeMesh("mesh on the newest engine", await newestEngine());
+describeMesh("mesh on the newest engine", { ...(await newestEngine()), isFullOnly: true });

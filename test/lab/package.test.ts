@@ -4,6 +4,7 @@ import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync 
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { run } from "../../scripts/lab/command.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, waitFor } from "./lab.ts";
 
 const ROOT = join(import.meta.dir, "../..");
@@ -23,12 +24,7 @@ describeLab("the package", { hosts: 1, tools: ["npm", "git"] }, (lab) => {
     tarball = join(workDir, made?.filename ?? "");
   });
 
-  test.each([
-    ["npm install", "a file"],
-    ["npm install", "git"],
-    ["bun add", "a file"],
-    ["bun add", "git"],
-  ])("by %s from %s: its agent serves a cluster", async (command, from) => {
+  const installAndServe = async (command: string, from: string) => {
     const folder = mkdtempSync(join(workDir, "empty-"));
     const source = from === "git" ? `git+file://${ROOT}` : tarball;
     const [program = "", verb = ""] = command.split(" ");
@@ -61,5 +57,16 @@ describeLab("the package", { hosts: 1, tools: ["npm", "git"] }, (lab) => {
     await waitFor("an answer", () => lab().client.curl(`http://${host.address}:8080/`));
     await host.docker("swarm", "leave", "--force");
     await host.killAgent("SIGTERM");
-  });
+  };
+
+  for (const [declare, command, from] of [
+    [test, "bun add", "a file"],
+    [fullTest, "bun add", "git"],
+    [fullTest, "npm install", "a file"],
+    [fullTest, "npm install", "git"],
+  ] as const) {
+    declare(`by ${command} from ${from}: its agent serves a cluster`, () =>
+      installAndServe(command, from),
+    );
+  }
 });

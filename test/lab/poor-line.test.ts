@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { LONG_HANG_MS } from "../../scripts/lab/command.ts";
+import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const QUIET_BYTES_PER_MINUTE = 1_000;
@@ -12,7 +13,8 @@ const MINUTE_MS = 60_000;
 /** Of each hundred packets, in both directions. */
 const LOST = 5;
 const DELAY_MS = 300;
-const LOOKS = process.env["SHOAL_POOR_LINE"] === "long" ? 7_200 : 60;
+const DEFAULT_LOOKS = IS_FULL ? 60 : 20;
+const LOOKS = process.env["SHOAL_POOR_LINE"] === "long" ? 7_200 : DEFAULT_LOOKS;
 const LOOK_MS = 500;
 
 let lab: Lab;

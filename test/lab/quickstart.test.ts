@@ -3,11 +3,13 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { LONG_HANG_MS, tryRun } from "../../scripts/lab/command.ts";
 import { findTraces, removeLab } from "../../scripts/lab/lab.ts";
+import { fullOnlyObstacle } from "../fixtures/full.ts";
 import { labObstacle } from "./lab.ts";
 import { newestEngine } from "./newest-engine.ts";
 
 const SCRIPT = join(import.meta.dir, "../../scripts/quickstart.sh");
 const newest = await newestEngine();
+const newestObstacle = fullOnlyObstacle ?? newest.obstacle;
 const obstacle = labObstacle({ agents: true });
 
 describe.skipIf(obstacle !== undefined)(
@@ -32,8 +34,8 @@ describe.skipIf(obstacle !== undefined)(
 
     test("forms a cluster, answers through every host, and leaves nothing", () => run({}));
 
-    test.skipIf(newest.obstacle !== undefined)(
-      `does so on the newest engine${newest.obstacle ? ` (skipped: ${newest.obstacle})` : ""}`,
+    test.skipIf(newestObstacle !== undefined)(
+      `does so on the newest engine${newestObstacle ? ` (skipped: ${newestObstacle})` : ""}`,
       () => run({ SHOAL_LAB_ENGINE: newest.engine }),
     );
   },

@@ -6,6 +6,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import type { CommandResult } from "../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const MB = 1024 * 1024;
@@ -111,7 +112,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(there.code).toBe(5);
   });
 
-  test("cp takes and brings files without keeping them in memory", async () => {
+  fullTest("cp takes and brings files without keeping them in memory", async () => {
     await remotely([...words("exec web.1 sh -c"), "head -c 300000000 /dev/urandom > /tmp/big"]);
     const before = [2, 3].map(residentBytes);
     const copied = await asked().tryRun([

@@ -1,8 +1,7 @@
 /**
- * What an operator does when things have gone wrong, on real engines: full disks, lost state files,
- * moved hosts, no quorum, --force-new-cluster, backup and restore. The tests build on each other, in
- * order, in one lab: h1 to h3 are managers, h4 is a worker. The managers' data directories are small
- * file systems of their own.
+ * Recovery from failures on real engines: full disks, lost state files, moved hosts, lost quorum, --force-new-cluster,
+ * backup and restore. Each scenario has its own lab, because it leaves the cluster damaged. h1 to h3 are managers and
+ * h4 is a worker. Each manager's data directory is a small tmpfs.
  */
 import { Database } from "bun:sqlite";
 import { beforeAll, expect, test } from "bun:test";
@@ -12,6 +11,7 @@ import { decodeBackup } from "../../agent/node/backup/backup.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { promised } from "../fixtures/pace.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 const MANAGERS = [1, 2, 3] as const;
@@ -19,9 +19,7 @@ const HOSTS = [1, 2, 3, 4] as const;
 const DATA_DIR = "/var/lib/shoal";
 const DISK_MIB = 224;
 let lab: Lab;
-/** h3 moves in one of the tests. */
-let h3Address = "192.168.77.3";
-const addressOf = (host: number) => (host === 3 ? h3Address : lab.host(host).address);
+const addressOf = (host: number) => lab.host(host).address;
 
 const lines = (text: string) => text.split("\n").filter((line) => line !== "");
 const sh = (host: number, script: string) => lab.host(host).run(["sh", "-c", script]);
@@ -44,7 +42,7 @@ const containersOn = async (host: number) =>
       .engine("ps", "-q", "--no-trunc", "--filter", "label=com.docker.swarm.service.name=web"),
   ).sort();
 const hasOneEach = async () => {
-  for (const host of HOSTS) if ((await containersOn(host)).length !== 1) return false;
+  for (const { index } of lab.hosts) if ((await containersOn(index)).length !== 1) return false;
   return true;
 };
 const nodeLs = async (host: number) =>
@@ -83,40 +81,30 @@ const empty = (host: number) => sh(host, `rm -f ${DATA_DIR}/filler`);
 const write = (host: number, name: string) =>
   lab.host(host).docker("network", "create", "-d", "overlay", name);
 
-describeLab("recovery", { hosts: 4 }, (made) => {
-  beforeAll(async () => {
-    lab = made();
-    for (const host of MANAGERS) {
-      await sh(host, `mount -t tmpfs -o size=${DISK_MIB}m,mode=700 recovery ${DATA_DIR}`);
-    }
-    await Promise.all(HOSTS.map((host) => lab.host(host).startAgent()));
-    await formSwarm(lab, "manager", "manager", "worker");
-    await lab.host(1).docker("network", "create", "-d", "overlay", "net1");
-    await lab
-      .host(1)
-      .run(["sh", "-c", "echo 'what nobody knows' | docker secret create the-secret -"]);
-    await lab
-      .host(1)
-      .docker(
-        "service",
-        "create",
-        "-d",
-        "--no-resolve-image",
-        "--name",
-        "web",
-        "--replicas",
-        "4",
-        "--network",
-        "net1",
-        "--secret",
-        "the-secret",
-        "-p",
-        "8080:80",
-        "lab:latest",
-      );
-    await waitFor("a task on each host", hasOneEach);
-    await answers(HOSTS);
+/** Forms a cluster of the lab's hosts, with one task of the service `web` on each. */
+async function formCluster(made: Lab): Promise<void> {
+  lab = made;
+  const hosts = lab.hosts.map(({ index }) => index);
+  const isManager = (host: number) => host <= MANAGERS.length;
+  for (const host of hosts.filter(isManager)) {
+    await sh(host, `mount -t tmpfs -o size=${DISK_MIB}m,mode=700 recovery ${DATA_DIR}`);
+  }
+  await Promise.all(lab.hosts.map((host) => host.startAgent()));
+  await formSwarm(lab, ...hosts.slice(1).map((host) => (isManager(host) ? "manager" : "worker")));
+  await waitFor("all nodes to be ready", async () => {
+    const ready = (await nodeLs(1)).filter((line) => line.includes(" Ready"));
+    return ready.length === hosts.length;
   });
+  await write(1, "net1");
+  await sh(1, "echo 'what nobody knows' | docker secret create the-secret -");
+  const options = `--replicas ${hosts.length} --network net1 --secret the-secret -p 8080:80`;
+  await sh(1, `docker service create -d --no-resolve-image --name web ${options} lab:latest`);
+  await waitFor("a task on each host", hasOneEach);
+  await answers(hosts);
+}
+
+describeLab("recovery of one manager", { hosts: 4 }, (made) => {
+  beforeAll(() => formCluster(made()));
 
   test("a leader without room hands over, and leads no more until there is room", async () => {
     const full = await leader(1);
@@ -182,52 +170,57 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     expect(log).toContain("it was empty or missing");
   });
 
-  test("a manager that was away for more changes than the log keeps catches up by a snapshot", async () => {
-    await lab.host(2).killAgent();
-    const { index } = (await backupOf(1)).header;
-    const startMs = performance.now();
-    // A snapshot after 300 entries, of which 500 are kept before it (by default 10,000).
-    await lab.host(1).docker("swarm", "update", "--snapshot-interval", "300");
-    const count = 1_700;
-    let next = 0;
-    const writer = async () => {
-      while (next < count) {
-        const body = JSON.stringify({ Name: `many-${next++}`, Data: "eA==" });
-        const answer = await fetch("http://lab/configs/create", {
-          unix: lab.host(1).agentSocket(),
-          method: "POST",
-          headers: { "content-type": "application/json" },
-          body,
-        });
-        if (answer.status !== 201) throw new Error(await answer.text());
-        await answer.arrayBuffer();
-      }
-    };
-    await Promise.all(Array.from({ length: 64 }, writer));
-    const tookMs = performance.now() - startMs;
-    await lab.host(2).startAgent();
-    const two = await waitFor("equal states", async () => {
-      const [one, two] = [await backupOf(1), await backupOf(2)];
-      const isEqual = Buffer.from(one.snapshot).equals(Buffer.from(two.snapshot));
-      return one.header.index === two.header.index && isEqual ? two : undefined;
-    });
-    expect(two.header.index).toBeGreaterThanOrEqual(index + count);
-    // The log that it was sent begins behind where its own ended.
-    await lab.host(2).killAgent();
-    await sh(2, `cp ${DATA_DIR}/raft/raft.db ${join(lab.dir, "raft-h2.db")}`);
-    const log = new Database(join(lab.dir, "raft-h2.db"), { readonly: true });
-    const row = log.query<{ first: number }, []>("SELECT min(log_index) AS first FROM entry").get();
-    log.close();
-    expect(row?.first).toBeGreaterThan(index + 1);
-    await lab.host(2).startAgent();
-    console.log(
-      `${count} writes in ${Math.round(tookMs)} ms; the log of h2 begins at ${row?.first}`,
-    );
-  });
+  fullTest(
+    "a manager that was away for more changes than the log keeps catches up by a snapshot",
+    async () => {
+      await lab.host(2).killAgent();
+      const { index } = (await backupOf(1)).header;
+      const startMs = performance.now();
+      // A snapshot after 300 entries, of which 500 are kept before it (by default 10,000).
+      await lab.host(1).docker("swarm", "update", "--snapshot-interval", "300");
+      const count = 1_700;
+      let next = 0;
+      const writer = async () => {
+        while (next < count) {
+          const body = JSON.stringify({ Name: `many-${next++}`, Data: "eA==" });
+          const answer = await fetch("http://lab/configs/create", {
+            unix: lab.host(1).agentSocket(),
+            method: "POST",
+            headers: { "content-type": "application/json" },
+            body,
+          });
+          if (answer.status !== 201) throw new Error(await answer.text());
+          await answer.arrayBuffer();
+        }
+      };
+      await Promise.all(Array.from({ length: 64 }, writer));
+      const tookMs = performance.now() - startMs;
+      await lab.host(2).startAgent();
+      const two = await waitFor("equal states", async () => {
+        const [one, two] = [await backupOf(1), await backupOf(2)];
+        const isEqual = Buffer.from(one.snapshot).equals(Buffer.from(two.snapshot));
+        return one.header.index === two.header.index && isEqual ? two : undefined;
+      });
+      expect(two.header.index).toBeGreaterThanOrEqual(index + count);
+      // The log that it was sent begins behind where its own ended.
+      await lab.host(2).killAgent();
+      await sh(2, `cp ${DATA_DIR}/raft/raft.db ${join(lab.dir, "raft-h2.db")}`);
+      const log = new Database(join(lab.dir, "raft-h2.db"), { readonly: true });
+      const row = log
+        .query<{ first: number }, []>("SELECT min(log_index) AS first FROM entry")
+        .get();
+      log.close();
+      expect(row?.first).toBeGreaterThan(index + 1);
+      await lab.host(2).startAgent();
+      console.log(
+        `${count} writes in ${Math.round(tookMs)} ms; the log of h2 begins at ${row?.first}`,
+      );
+    },
+  );
 
   test("a manager with a new address is found by who it is, also when the quorum needs it, and the others learn it", async () => {
     await Promise.all([2, 3].map((host) => lab.host(host).killAgent()));
-    h3Address = "192.168.77.13";
+    const h3Address = "192.168.77.13";
     await sh(
       3,
       `ip addr flush dev eth0 && ip addr add ${h3Address}/24 dev eth0 && ip route add default via 192.168.77.254`,
@@ -258,17 +251,18 @@ describeLab("recovery", { hosts: 4 }, (made) => {
       const known = await Promise.all([2, 4].map((host) => sh(host, `cat ${DATA_DIR}/node.json`)));
       return known.every((text) => text.includes(`${h3Address}:2377`));
     });
-    await answers(HOSTS);
+    await answers([1, 2, 4]);
+    await waitFor("the service to answer at the new address", () =>
+      lab.client.curl(`http://${h3Address}:8080/`),
+    );
   });
+});
+
+describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
+  beforeAll(() => formCluster(made()));
 
   let workerContainers: string[];
   test("without a quorum reads are stale and say so, writes name the managers missed", async () => {
-    // The worker may have been too long without a leader before: its task is elsewhere then.
-    await waitFor("the worker to be ready", async () => (await nodeLs(1)).includes("h4 Ready"));
-    if (!(await hasOneEach())) {
-      await lab.host(1).docker("service", "update", "--detach", "--force", "web");
-    }
-    await waitFor("a task on each host", hasOneEach);
     workerContainers = await containersOn(4);
     await Promise.all([2, 3].map((host) => lab.host(host).killAgent("SIGKILL")));
     const startMs = performance.now();
@@ -282,7 +276,7 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     const text = await refusal(1, "docker", "service", "scale", "-d", "web=5");
     expect(text).toContain("The swarm does not have a leader");
     expect(text).toContain(`at 192.168.77.2:2377`);
-    expect(text).toContain(`at ${h3Address}:2377`);
+    expect(text).toContain(`at ${addressOf(3)}:2377`);
     expect(text).toContain("2 of 3 are needed, 1 answer");
     expect(text).toContain("--force-new-cluster");
     const { node, raft } = await status(1);
@@ -320,14 +314,14 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     console.log(`force-new-cluster: writable after ${Math.round(tookMs)} ms`);
   });
 
-  test("a former manager comes back as a worker, or leaves and joins again", async () => {
+  fullTest("a former manager comes back as a worker, or leaves and joins again", async () => {
     await lab.host(2).startAgent();
     await waitFor("h2 as a worker", async () => (await nodeLs(1)).includes("h2 Ready"));
     await waitFor("h2 to know it", async () => {
       const result = await lab.host(2).tryRun(["docker", "node", "ls"]);
       return result.stderr.includes("Worker nodes can't be used");
     });
-    await lab.host(3).startAgent(["--advertise-addr", h3Address]);
+    await lab.host(3).startAgent();
     await lab.host(3).docker("swarm", "leave", "--force");
     const token = await lab.host(1).docker("swarm", "join-token", "-q", "manager");
     await lab
@@ -338,7 +332,7 @@ describeLab("recovery", { hosts: 4 }, (made) => {
         "--token",
         token,
         "--advertise-addr",
-        h3Address,
+        addressOf(3),
         `${addressOf(1)}:2377`,
       );
     await waitFor("h3 as a manager", async () => (await nodeLs(1)).includes("h3 Ready Reachable"));
@@ -348,7 +342,7 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     await answers(HOSTS);
   });
 
-  test("former managers that come back together cannot overwrite the new cluster", async () => {
+  fullTest("former managers that come back together cannot overwrite the new cluster", async () => {
     await lab.host(1).docker("node", "promote", "h2");
     await waitFor("three managers", async () => {
       const list = await nodeLs(1);
@@ -361,10 +355,7 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     await Promise.all([2, 3].map((host) => lab.host(host).killAgent("SIGKILL")));
     await lab.host(1).docker("swarm", "init", "--force-new-cluster");
     await write(1, "kept");
-    await Promise.all([
-      lab.host(2).startAgent(),
-      lab.host(3).startAgent(["--advertise-addr", h3Address]),
-    ]);
+    await Promise.all([lab.host(2).startAgent(), lab.host(3).startAgent()]);
     // They are a majority of what they remember, or find themselves workers first: both may be.
     const pid = lab.host(1).pid("agent");
     for (let i = 0; i < 10; i++) {
@@ -393,6 +384,10 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     }
     await answers(HOSTS);
   });
+});
+
+describeLab("recovery from a backup", { hosts: 4 }, (made) => {
+  beforeAll(() => formCluster(made()));
 
   test("a backup is one file for its owner, and tells what it holds", async () => {
     writeFileSync(join(lab.dir, "passphrase"), "correct horse battery\n");
@@ -477,6 +472,10 @@ describeLab("recovery", { hosts: 4 }, (made) => {
     await lab.host(2).docker("swarm", "join", "--token", token, `${addressOf(1)}:2377`);
     console.log(`restored: writable after ${Math.round(tookMs)} ms`);
   });
+});
+
+describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
+  beforeAll(() => formCluster(made()));
 
   test("the only manager with a full disk refuses writes, reads on, loses nothing, and recovers by itself", async () => {
     const acknowledged: string[] = [];

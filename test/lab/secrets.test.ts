@@ -13,6 +13,7 @@ import { openByKeys } from "../../agent/sealing/vault.ts";
 import { decodeSnapshot, encodeSnapshot } from "../../core/store/sqlite-snapshot.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 import { readIfThere } from "./read-if-there.ts";
 
@@ -167,52 +168,57 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     expect(search(Number(name?.slice(1)))).toEqual([]);
   });
 
-  test("shoal vault rotate seals everything by a new key, also while a manager is away", async () => {
-    const vault = async (host: number) =>
-      JSON.parse(
-        await lab
-          .host(host)
-          .run([
-            "curl",
-            "-sSf",
-            "--unix-socket",
-            "/run/shoal/docker.sock",
-            "http://x/shoal/v1/vault",
-          ]),
-      ) as VaultStatus;
-    const rotate = (host: number) => lab.host(host).run(["shoal", "vault", "rotate"]);
-    const before = await backupOf(1);
-    const oldKeys = before.dataKeys.map(({ id }) => id);
-    const usesOldKey = async (host: number) => {
-      const text = JSON.stringify(decodeSnapshot((await backupOf(host)).snapshot).rows);
-      return oldKeys.some((id) => text.includes(`${id}.`));
-    };
-    expect(await usesOldKey(1)).toBe(true);
-    expect(await rotate(1)).toMatch(/^Everything is sealed by data key [0-9a-f]{16}\.$/);
-    const { sealingKeyId } = await vault(2);
-    expect(await usesOldKey(2)).toBe(false);
-    const services = await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}");
-    await lab.host(3).killAgent("SIGKILL");
-    await waitFor(
-      "h3 to be down",
-      async () =>
-        (await docker(1, "node", "inspect", "--format", "{{.Status.State}}", "h3")) === "down",
-    );
-    await rotate(2);
-    expect((await vault(1)).sealingKeyId).not.toBe(sealingKeyId);
-    await lab.host(3).startAgent();
-    await waitFor("h3 to have the key", async () => {
-      await lab.host(3).run(["sh", "-c", "echo late | docker secret create late -"]);
-      return true;
-    });
-    await docker(1, "secret", "rm", "late");
-    // Nobody was replaced for it.
-    expect(await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}")).toBe(services);
-    await create(2, "rotated", "--secret", "pass");
-    const { host, id } = await containerOf("rotated");
-    expect(await host.engine("exec", id, "cat", "/run/secrets/pass")).toBe(SECRET);
-    for (const { name } of lab.hosts) expect(search(Number(name.slice(1)))).toEqual([]);
-  });
+  fullTest(
+    "shoal vault rotate seals everything by a new key, also while a manager is away",
+    async () => {
+      const vault = async (host: number) =>
+        JSON.parse(
+          await lab
+            .host(host)
+            .run([
+              "curl",
+              "-sSf",
+              "--unix-socket",
+              "/run/shoal/docker.sock",
+              "http://x/shoal/v1/vault",
+            ]),
+        ) as VaultStatus;
+      const rotate = (host: number) => lab.host(host).run(["shoal", "vault", "rotate"]);
+      const before = await backupOf(1);
+      const oldKeys = before.dataKeys.map(({ id }) => id);
+      const usesOldKey = async (host: number) => {
+        const text = JSON.stringify(decodeSnapshot((await backupOf(host)).snapshot).rows);
+        return oldKeys.some((id) => text.includes(`${id}.`));
+      };
+      expect(await usesOldKey(1)).toBe(true);
+      expect(await rotate(1)).toMatch(/^Everything is sealed by data key [0-9a-f]{16}\.$/);
+      const { sealingKeyId } = await vault(2);
+      expect(await usesOldKey(2)).toBe(false);
+      const services = await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}");
+      await lab.host(3).killAgent("SIGKILL");
+      await waitFor(
+        "h3 to be down",
+        async () =>
+          (await docker(1, "node", "inspect", "--format", "{{.Status.State}}", "h3")) === "down",
+      );
+      await rotate(2);
+      expect((await vault(1)).sealingKeyId).not.toBe(sealingKeyId);
+      await lab.host(3).startAgent();
+      await waitFor("h3 to have the key", async () => {
+        await lab.host(3).run(["sh", "-c", "echo late | docker secret create late -"]);
+        return true;
+      });
+      await docker(1, "secret", "rm", "late");
+      // Nobody was replaced for it.
+      expect(await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}")).toBe(
+        services,
+      );
+      await create(2, "rotated", "--secret", "pass");
+      const { host, id } = await containerOf("rotated");
+      expect(await host.engine("exec", id, "cat", "/run/secrets/pass")).toBe(SECRET);
+      for (const { name } of lab.hosts) expect(search(Number(name.slice(1)))).toEqual([]);
+    },
+  );
 
   test("a demoted manager keeps no key", async () => {
     const keys = join(rootOf(3), "var/lib/shoal/pki/data-keys.json");

@@ -3,6 +3,7 @@ import { beforeAll, describe, expect, test } from "bun:test";
 import { copyFileSync, existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join as joinPath } from "node:path";
 import { decodeBackup, readBackupHeader } from "../../agent/node/backup/backup.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { readIfThere } from "./read-if-there.ts";
 
@@ -53,7 +54,7 @@ describeLab("a cluster's certificates", { hosts: 4, agents: true }, (made) => {
       await waitFor("host 4 to be ready", async () => (await stateOf(4)) === "ready");
     });
 
-    test("waits for a node that is down, which is believed when it returns", async () => {
+    fullTest("waits for a node that is down, which is believed when it returns", async () => {
       await lab.host(3).cutOff();
       await waitFor("host 3 to be down", async () => (await stateOf(3)) === "down");
       await docker("swarm ca --rotate --detach --quiet");

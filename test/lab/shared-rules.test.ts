@@ -6,9 +6,10 @@ import { beforeAll, expect, test } from "bun:test";
 import { waitAtMost } from "../../scripts/lab/command.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { promised } from "../fixtures/pace.ts";
+import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, waitFor } from "./lab.ts";
 
-const ROUNDS = Number(process.env["SHOAL_RULE_ROUNDS"] ?? 3);
+const ROUNDS = Number(process.env["SHOAL_RULE_ROUNDS"] ?? (IS_FULL ? 3 : 2));
 if (!Number.isInteger(ROUNDS) || ROUNDS < 1) {
   throw new Error(`SHOAL_RULE_ROUNDS must be a positive integer, not ${ROUNDS}`);
 }

@@ -4,6 +4,7 @@
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { run } from "../../scripts/lab/command.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { heartbeatMs, promisedSilence } from "./swarm.ts";
 
@@ -58,6 +59,8 @@ function startAsking(): () => Promise<number> {
         ),
       );
       await Promise.all(asked);
+      // Without a pause, starting curl would keep a core busy.
+      await Bun.sleep(200);
     }
     longestMs = Math.max(longestMs, performance.now() - answeredAtMs);
   };
@@ -106,24 +109,30 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
       });
     }
 
-    test(`for ${LONG_SILENCE_S} s: somebody answers all the time, and all keep what they have`, async () => {
-      const before = await running();
-      const stopAsking = startAsking();
-      await Promise.all(WORKERS.map((i) => lab.host(i).cutOff()));
-      // With the default heartbeat they are found out after 4 s.
-      await Bun.sleep(LONG_SILENCE_S * 1_000 + 4 * (heartbeatMs() - 1_000));
-      await waitFor("web on the manager", async () => (await replicas()).includes("web=9/9"));
-      await Promise.all(WORKERS.map((i) => lab.host(i).reconnect()));
-      await waitFor("all nodes", areReady);
-      const count = before.flat().length;
-      await waitFor("no container too many", async () => (await running()).flat().length === count);
-      const longestMs = await stopAsking();
-      expect(await running()).toEqual(before);
-      expect(await areAllThere()).toBe(true);
-      console.log(`silent for ${LONG_SILENCE_S} s: at most ${longestMs} ms without an answer`);
-      // Usual are 4 s, until the silent ones are out of the manager's tables.
-      expect(longestMs).toBeLessThan(promisedSilence(LONG_SILENCE_S * 250));
-    });
+    fullTest(
+      `for ${LONG_SILENCE_S} s: somebody answers all the time, and all keep what they have`,
+      async () => {
+        const before = await running();
+        const stopAsking = startAsking();
+        await Promise.all(WORKERS.map((i) => lab.host(i).cutOff()));
+        // With the default heartbeat they are found out after 4 s.
+        await Bun.sleep(LONG_SILENCE_S * 1_000 + 4 * (heartbeatMs() - 1_000));
+        await waitFor("web on the manager", async () => (await replicas()).includes("web=9/9"));
+        await Promise.all(WORKERS.map((i) => lab.host(i).reconnect()));
+        await waitFor("all nodes", areReady);
+        const count = before.flat().length;
+        await waitFor(
+          "no container too many",
+          async () => (await running()).flat().length === count,
+        );
+        const longestMs = await stopAsking();
+        expect(await running()).toEqual(before);
+        expect(await areAllThere()).toBe(true);
+        console.log(`silent for ${LONG_SILENCE_S} s: at most ${longestMs} ms without an answer`);
+        // Usual are 4 s, until the silent ones are out of the manager's tables.
+        expect(longestMs).toBeLessThan(promisedSilence(LONG_SILENCE_S * 250));
+      },
+    );
   });
 
   test("an agent that is stopped for ten seconds, a worker's or the manager's, moves no task", async () => {

@@ -76,93 +76,97 @@ async function formSite(lab: Lab): Promise<Registry> {
   return registry;
 }
 
-describeLab("images of a site", { hosts: 3, agents: true, tools: ["docker-registry"] }, (made) => {
-  let lab: Lab;
-  let repository: string;
-  const docker = (...args: string[]) => lab.host(1).docker(...args);
-  const setLine = (rate: string) =>
-    inRouter(lab, [
-      ..."tc qdisc replace dev r0 root tbf burst 256k latency 50ms rate".split(" "),
-      rate,
-    ]);
-  const cutLine = async (until: number) => {
-    await waitFor(`${until} bytes`, async () => (await sentBytes(lab)) >= until, {
-      intervalMs: 50,
-    });
-    const breaks = () =>
-      lab.hosts.reduce((sum, host) => sum + host.agentLog().split("broke off").length, 0);
-    const before = breaks();
-    await setHostLink(lab.name, ROUTER_PORT, "down");
-    await waitFor("the hosts to notice", () => breaks() > before);
-    await setHostLink(lab.name, ROUTER_PORT, "up");
-  };
-
-  beforeAll(async () => {
-    lab = made();
-    repository = `${(await formSite(lab)).address}/big`;
-  });
-
-  test("an image crosses the line once, which is cut twice on the way", async () => {
-    const digest = await push(lab, `${repository}:1`, LAYERS);
-    await setLine(LINE);
-    const before = await sentBytes(lab);
-    const spread = ["--replicas", "3", "--replicas-max-per-node", "1", "--with-registry-auth"];
-    await docker("service", "create", "-d", "--name", "web", ...spread, `${repository}:1`);
-    await cutLine(before + IMAGE_BYTES * 0.3);
-    // Its part of the image is on its disk.
-    await lab.host(2).killAgent("SIGKILL");
-    await lab.host(2).startAgent();
-    await cutLine(before + IMAGE_BYTES * 0.6);
-    await waitFor("three tasks", async () =>
-      (await docker("service", "ls", "--format", "{{.Replicas}}")).startsWith("3/3"),
-    );
-    const sent = (await sentBytes(lab)) - before;
-    console.log(`an image of ${IMAGE_BYTES} bytes for three hosts: ${sent} bytes over the line`);
-    expect(sent).toBeGreaterThan(IMAGE_BYTES);
-    expect(sent).toBeLessThan(IMAGE_BYTES * 1.1);
-    await expectImage(lab, `${repository}:1`, digest);
-  });
-
-  test("an update fetches the image first: nothing stops while the line is down", async () => {
-    const imagesRun = async () => {
-      const format = [
-        "--filter",
-        "desired-state=running",
-        "--format",
-        "{{.Image}} {{.CurrentState}}",
-      ];
-      const tasks = (await docker("service", "ps", ...format, "web")).split("\n");
-      const count = (tag: number) =>
-        tasks.filter((task) => task.startsWith(`${repository}:${tag} Running`)).length;
-      return [count(1), count(2)];
+describeLab(
+  "images of a site",
+  { hosts: 3, agents: true, tools: ["docker-registry"], isFullOnly: true },
+  (made) => {
+    let lab: Lab;
+    let repository: string;
+    const docker = (...args: string[]) => lab.host(1).docker(...args);
+    const setLine = (rate: string) =>
+      inRouter(lab, [
+        ..."tc qdisc replace dev r0 root tbf burst 256k latency 50ms rate".split(" "),
+        rate,
+      ]);
+    const cutLine = async (until: number) => {
+      await waitFor(`${until} bytes`, async () => (await sentBytes(lab)) >= until, {
+        intervalMs: 50,
+      });
+      const breaks = () =>
+        lab.hosts.reduce((sum, host) => sum + host.agentLog().split("broke off").length, 0);
+      const before = breaks();
+      await setHostLink(lab.name, ROUTER_PORT, "down");
+      await waitFor("the hosts to notice", () => breaks() > before);
+      await setHostLink(lab.name, ROUTER_PORT, "up");
     };
-    const comingCount = () =>
-      lab.hosts.reduce((sum, host) => sum + host.agentLog().split("comes by way").length, 0);
-    await push(lab, `${repository}:2`, [LAYER_BYTES]);
-    await setLine(SLOW_LINE);
-    const before = comingCount();
-    const quick = ["--update-monitor", "1s", "--with-registry-auth"];
-    await docker("service", "update", "-d", ...quick, "--image", `${repository}:2`, "web");
-    await waitFor("a host to get it", () => comingCount() > before);
-    await setHostLink(lab.name, ROUTER_PORT, "down");
-    await waitFor("its task to wait", async () =>
-      (await docker("service", "ps", "--format", "{{.Image}} {{.CurrentState}}", "web")).includes(
-        `${repository}:2 Preparing`,
-      ),
-    );
-    await waitFor("it to say for what", async () =>
-      (await docker("service", "ps", "--format", "{{.Error}}", "web")).includes(
-        "its image is being fetched",
-      ),
-    );
-    // Longer than a task that is told to stop would take.
-    await Bun.sleep(15_000);
-    expect(await imagesRun()).toEqual([3, 0]);
-    await setLine(LINE);
-    await setHostLink(lab.name, ROUTER_PORT, "up");
-    await waitFor("the update", async () => Bun.deepEquals(await imagesRun(), [0, 3]));
-  });
-});
+
+    beforeAll(async () => {
+      lab = made();
+      repository = `${(await formSite(lab)).address}/big`;
+    });
+
+    test("an image crosses the line once, which is cut twice on the way", async () => {
+      const digest = await push(lab, `${repository}:1`, LAYERS);
+      await setLine(LINE);
+      const before = await sentBytes(lab);
+      const spread = ["--replicas", "3", "--replicas-max-per-node", "1", "--with-registry-auth"];
+      await docker("service", "create", "-d", "--name", "web", ...spread, `${repository}:1`);
+      await cutLine(before + IMAGE_BYTES * 0.3);
+      // Its part of the image is on its disk.
+      await lab.host(2).killAgent("SIGKILL");
+      await lab.host(2).startAgent();
+      await cutLine(before + IMAGE_BYTES * 0.6);
+      await waitFor("three tasks", async () =>
+        (await docker("service", "ls", "--format", "{{.Replicas}}")).startsWith("3/3"),
+      );
+      const sent = (await sentBytes(lab)) - before;
+      console.log(`an image of ${IMAGE_BYTES} bytes for three hosts: ${sent} bytes over the line`);
+      expect(sent).toBeGreaterThan(IMAGE_BYTES);
+      expect(sent).toBeLessThan(IMAGE_BYTES * 1.1);
+      await expectImage(lab, `${repository}:1`, digest);
+    });
+
+    test("an update fetches the image first: nothing stops while the line is down", async () => {
+      const imagesRun = async () => {
+        const format = [
+          "--filter",
+          "desired-state=running",
+          "--format",
+          "{{.Image}} {{.CurrentState}}",
+        ];
+        const tasks = (await docker("service", "ps", ...format, "web")).split("\n");
+        const count = (tag: number) =>
+          tasks.filter((task) => task.startsWith(`${repository}:${tag} Running`)).length;
+        return [count(1), count(2)];
+      };
+      const comingCount = () =>
+        lab.hosts.reduce((sum, host) => sum + host.agentLog().split("comes by way").length, 0);
+      await push(lab, `${repository}:2`, [LAYER_BYTES]);
+      await setLine(SLOW_LINE);
+      const before = comingCount();
+      const quick = ["--update-monitor", "1s", "--with-registry-auth"];
+      await docker("service", "update", "-d", ...quick, "--image", `${repository}:2`, "web");
+      await waitFor("a host to get it", () => comingCount() > before);
+      await setHostLink(lab.name, ROUTER_PORT, "down");
+      await waitFor("its task to wait", async () =>
+        (await docker("service", "ps", "--format", "{{.Image}} {{.CurrentState}}", "web")).includes(
+          `${repository}:2 Preparing`,
+        ),
+      );
+      await waitFor("it to say for what", async () =>
+        (await docker("service", "ps", "--format", "{{.Error}}", "web")).includes(
+          "its image is being fetched",
+        ),
+      );
+      // Longer than a task that is told to stop would take.
+      await Bun.sleep(15_000);
+      expect(await imagesRun()).toEqual([3, 0]);
+      await setLine(LINE);
+      await setHostLink(lab.name, ROUTER_PORT, "up");
+      await waitFor("the update", async () => Bun.deepEquals(await imagesRun(), [0, 3]));
+    });
+  },
+);
 
 const newest = await newestEngine();
 const MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json";

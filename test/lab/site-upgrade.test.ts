@@ -10,6 +10,7 @@ import { build } from "../../scripts/build.ts";
 import { LONG_HANG_MS } from "../../scripts/lab/command.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
 import { type Load, LOAD_COMMAND, startLoad } from "./traffic/start-load.ts";
@@ -107,7 +108,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await expectUntouched();
   });
 
-  test("managers get it one after the other, the leader last", async () => {
+  fullTest("managers get it one after the other, the leader last", async () => {
     await lab.host(1).docker("node", "promote", "h3");
     await waitManagers(lab.hosts);
     const rest = await upgrade(lab.host(2), "--to", files.next);
@@ -140,21 +141,24 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await expectUntouched();
   });
 
-  test("a host whose new program hangs is back with the old one within two minutes", async () => {
-    await lab.host(1).docker("node", "demote", "h3");
-    const old = await versionOf(lab.host(3));
-    const startedMs = performance.now();
-    const result = await upgrade(lab.host(1), "--to", files.hangs, "--only", "h3");
-    const tookMs = performance.now() - startedMs;
-    console.log(`${result.stdout}back after ${(tookMs / 1_000).toFixed(0)} s: ${result.stderr}`);
-    expect(result.code).toBe(1);
-    expect(result.stderr).toContain("Stopped at h3: it runs its old program again");
-    expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
-    expect(tookMs).toBeLessThan(BACK_MS);
-    await expectUntouched();
-  });
+  fullTest(
+    "a host whose new program hangs is back with the old one within two minutes",
+    async () => {
+      await lab.host(1).docker("node", "demote", "h3");
+      const old = await versionOf(lab.host(3));
+      const startedMs = performance.now();
+      const result = await upgrade(lab.host(1), "--to", files.hangs, "--only", "h3");
+      const tookMs = performance.now() - startedMs;
+      console.log(`${result.stdout}back after ${(tookMs / 1_000).toFixed(0)} s: ${result.stderr}`);
+      expect(result.code).toBe(1);
+      expect(result.stderr).toContain("Stopped at h3: it runs its old program again");
+      expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
+      expect(tookMs).toBeLessThan(BACK_MS);
+      await expectUntouched();
+    },
+  );
 
-  test("a power cut while the new program is tried brings the old one back", async () => {
+  fullTest("a power cut while the new program is tried brings the old one back", async () => {
     load.kill();
     const host = lab.host(3);
     const old = await versionOf(host);

@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { findFaketime } from "../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
+import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const SITE = [2, 3, 4] as const;
@@ -106,7 +107,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
 
   test("what dies is out of every host's table, and started again", async () => {
     // The site's hosts run a job again that they have run before.
-    await waitFor("the job's first run", async () => (await runs()).length > 0);
+    if (IS_FULL) await waitFor("the job's first run", async () => (await runs()).length > 0);
     const before = await running("web");
     await lab.host(1).cutOff();
     await waitFor("the hosts to be on their own", async () =>
@@ -149,7 +150,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     expect((await startedMs("shop", 3)) - (await startedMs("base", 2))).toBeGreaterThan(3_000);
   });
 
-  test("a job runs at its times, once in the site", async () => {
+  fullTest("a job runs at its times, once in the site", async () => {
     const before = await runs();
     await waitFor("two more runs", async () => (await runs()).length >= before.length + 2);
     const times = await runs();

@@ -5,6 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
@@ -225,36 +226,39 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await lab.host(1).run(["shoal", "slots", "ls", "db"])).not.toContain("db-3");
   });
 
-  test("a slot's room is nobody else's while it waits, and it does not move to where there is none", async () => {
-    const options =
-      "--detach --no-resolve-image --stop-grace-period 100ms --publish mode=host,published=9999,target=9999";
-    const create = (...args: string[]) =>
-      docker("service", "create", ...options.split(" "), ...args, "lab:latest", "sleep", "600");
-    const line = async (name: string) => {
-      const format = "{{.Node}}|{{.CurrentState}}|{{.Error}}";
-      const lines = await docker("service", "ps", "--no-trunc", "--format", format, name);
-      const [node = "", state = "", error = ""] = lines.split("\n")[0]?.split("|") ?? [];
-      return { node, isRunning: state.startsWith("Running"), error };
-    };
-    const runs = (name: string) =>
-      waitFor(`${name} to run`, async () => {
-        const { node, isRunning } = await line(name);
-        return isRunning && node;
-      });
-    await create("--name", "solo", "--label", "shoal.stateful=true");
-    const home = await runs("solo");
-    await create("--name", "rival");
-    expect(await refusalOf("move", "solo", "1", "--node", await runs("rival"))).toContain(
-      "port 9999/tcp of the host is rival.1.",
-    );
-    const update = (...args: string[]) => docker("service", "update", "--detach", ...args);
-    await update("--constraint-add", "node.labels.none==1", "solo");
-    await waitFor("solo to wait", async () => (await line("solo")).error.includes("lives on"));
-    await update("--constraint-add", `node.hostname==${home}`, "rival");
-    const why = () => lab.host(1).run(["shoal", "why", "rival"]);
-    const reason = "port 9999/tcp of the host is slot 1 of solo's";
-    await waitFor("rival to wait for the slot", async () => (await why()).includes(reason));
-    await update("--constraint-rm", "node.labels.none==1", "solo");
-    expect(await runs("solo")).toBe(home);
-  });
+  fullTest(
+    "a slot's room is nobody else's while it waits, and it does not move to where there is none",
+    async () => {
+      const options =
+        "--detach --no-resolve-image --stop-grace-period 100ms --publish mode=host,published=9999,target=9999";
+      const create = (...args: string[]) =>
+        docker("service", "create", ...options.split(" "), ...args, "lab:latest", "sleep", "600");
+      const line = async (name: string) => {
+        const format = "{{.Node}}|{{.CurrentState}}|{{.Error}}";
+        const lines = await docker("service", "ps", "--no-trunc", "--format", format, name);
+        const [node = "", state = "", error = ""] = lines.split("\n")[0]?.split("|") ?? [];
+        return { node, isRunning: state.startsWith("Running"), error };
+      };
+      const runs = (name: string) =>
+        waitFor(`${name} to run`, async () => {
+          const { node, isRunning } = await line(name);
+          return isRunning && node;
+        });
+      await create("--name", "solo", "--label", "shoal.stateful=true");
+      const home = await runs("solo");
+      await create("--name", "rival");
+      expect(await refusalOf("move", "solo", "1", "--node", await runs("rival"))).toContain(
+        "port 9999/tcp of the host is rival.1.",
+      );
+      const update = (...args: string[]) => docker("service", "update", "--detach", ...args);
+      await update("--constraint-add", "node.labels.none==1", "solo");
+      await waitFor("solo to wait", async () => (await line("solo")).error.includes("lives on"));
+      await update("--constraint-add", `node.hostname==${home}`, "rival");
+      const why = () => lab.host(1).run(["shoal", "why", "rival"]);
+      const reason = "port 9999/tcp of the host is slot 1 of solo's";
+      await waitFor("rival to wait for the slot", async () => (await why()).includes(reason));
+      await update("--constraint-rm", "node.labels.none==1", "solo");
+      expect(await runs("solo")).toBe(home);
+    },
+  );
 });

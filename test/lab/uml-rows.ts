@@ -4,8 +4,9 @@
  */
 import { describe, expect, test } from "bun:test";
 import { join } from "node:path";
-import { parseJunit } from "../../scripts/junit.ts";
+import { parseJunit } from "../../scripts/gate/junit.ts";
 import { runInUml, umlObstacle } from "../../scripts/uml.ts";
+import { fullOnlyObstacle } from "../fixtures/full.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 /** Five minutes do on a machine with nothing else to do; the gate ends a process after thirty. */
@@ -20,7 +21,7 @@ export async function describeUmlRows(options: {
   rowsMin: number;
 }): Promise<void> {
   const { title, file, rowsMin } = options;
-  const obstacle = umlObstacle();
+  const obstacle = fullOnlyObstacle ?? umlObstacle();
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => {
       test("the rows", () => undefined);

@@ -74,7 +74,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     ]);
   });
 
-  const whyNot = canEncrypt ? " (skipped: this kernel can)" : "";
+  const whyNot = canEncrypt ? " (skipped: this kernel has ESP)" : "";
   test.skipIf(canEncrypt)(
     `an encrypted network is refused with what the kernels lack and what to do${whyNot}`,
     async () => {

@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { isEtcdInstalled } from "../../scripts/bench/etcd.ts";
 import { LONG_HANG_MS, run } from "../../scripts/lab/command.ts";
+import { fullTest } from "../fixtures/full.ts";
 
 async function bench(name: string, ...flags: string[]) {
   // Its own, so that another run beside it is not taken for what this one left.
@@ -33,14 +34,17 @@ test("the raft bench measures writes, reads and a leader's death, and leaves no 
   expect(found("leader's memory after them")).toBeGreaterThan(10);
 });
 
-test("the scale bench has hosts joined, tasks run and a leader killed, and leaves no files", async () => {
-  const rows = await bench("scale", "--hosts", "8", "--tasks", "24");
-  const found = (name: string) => rows.find((row) => row.name === name)?.ours ?? Number.NaN;
-  expect(found("8 hosts join")).toBeGreaterThan(0);
-  expect(found("24 tasks run, every host balances over all")).toBeGreaterThan(0);
-  expect(found("leader killed, until the next write")).toBeGreaterThan(0);
-  expect(found("tasks that run after it")).toBe(24);
-});
+fullTest(
+  "the scale bench has hosts joined, tasks run and a leader killed, and leaves no files",
+  async () => {
+    const rows = await bench("scale", "--hosts", "8", "--tasks", "24");
+    const found = (name: string) => rows.find((row) => row.name === name)?.ours ?? Number.NaN;
+    expect(found("8 hosts join")).toBeGreaterThan(0);
+    expect(found("24 tasks run, every host balances over all")).toBeGreaterThan(0);
+    expect(found("leader killed, until the next write")).toBeGreaterThan(0);
+    expect(found("tasks that run after it")).toBe(24);
+  },
+);
 
 // etcd is Debian's etcd-server and etcd-client: apt-get install them to have the peer's side tested.
 test.skipIf(!isEtcdInstalled())(

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { parseJunit } from "../../scripts/junit.ts";
+import { parseJunit } from "../../scripts/gate/junit.ts";
 
 const REPORT = `<?xml version="1.0" encoding="UTF-8"?>
 <testsuites name="bun test" tests="4" assertions="2" failures="1" skipped="2" time="1">

@@ -56,7 +56,7 @@ export async function startEngine(): Promise<TestEngine> {
     const netnsPath = `/var/run/netns/${netns}`;
     const roots = ["--data-root", join(dir, "data"), "--exec-root", join(dir, "exec")];
     const listen = ["--pidfile", join(dir, "pid"), "-H", `unix://${socket}`];
-    // The gate's, with which containers end (scripts/enclosure.ts).
+    // The gate's, with which containers end (scripts/gate/enclosure.ts).
     const group = process.env["SHOAL_CHECK_GROUP"];
     const groups =
       group === undefined

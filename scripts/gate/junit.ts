@@ -22,7 +22,7 @@ export function parseJunit(xml: string): TestResult[] {
       .join(" > ");
     const skipped = /<skipped([^>]*)>/.exec(inside);
     const result: TestResult = {
-      file: attributes.get("file") ?? "",
+      file: (attributes.get("file") ?? "").replace(/^\.\//, ""),
       title,
       outcome: /<(?:failure|error)[\s>]/.test(inside) ? "failed" : skipped ? "skipped" : "passed",
       seconds: Number(attributes.get("time") ?? 0),

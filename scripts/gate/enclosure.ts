@@ -1,26 +1,26 @@
 /**
- * Keeps together what tests start, so that nothing of it outlives them, however they end: processes in a
- * control group, names of network namespaces in a mount namespace of their own, files below one directory.
- * The name says which process made it; a later one removes what is left of a maker that was killed.
+ * Contains everything that tests create, so that nothing outlives the gate: processes in a cgroup, network namespace
+ * names in a private mount namespace, and files under one directory. The enclosure is named after the gate's process,
+ * so the next run can remove the leftovers of a gate that was killed.
  */
 import { mkdirSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { clearControlGroup, isAlive, makeControlGroup, ownProcessId } from "./lab/processes.ts";
+import { clearControlGroup, isAlive, makeControlGroup, ownProcessId } from "../lab/processes.ts";
 
 export type Enclosure = {
   dir: string;
-  /** What its tests are told of it. */
+  /** Variables for the test processes. */
   env: Record<string, string>;
-  /** The command line that runs `command` inside, as the same process. */
-  enter(command: readonly string[]): string[];
-  /** Ends and removes everything. */
+  /** Wraps a command so that it runs inside, in a new cgroup whose name is returned as `group`. */
+  enter(command: readonly string[]): Promise<{ command: string[]; group: string }>;
+  /** Kills all processes and removes all files. */
   remove(): Promise<void>;
 };
 
 const PREFIX = "shoal-check-";
 
-// $1 the control group's cgroup.procs, then the command. `ip netns` keeps its names in /run/netns.
+// $1 is the cgroup's cgroup.procs, followed by the command. `ip netns` keeps its names in /run/netns.
 const ENTER = `
 echo $$ > "$1" || exit 120
 shift
@@ -28,7 +28,7 @@ mkdir -p /run/netns && mount -t tmpfs -o mode=755 shoal-check /run/netns || exit
 exec "$@"
 `;
 
-/** Without root there are a directory and no more: no test makes anything else then. */
+/** Without root the enclosure is only a directory; the tests that would need more skip themselves. */
 export async function makeEnclosure(): Promise<Enclosure> {
   await removeStaleEnclosures();
   const { pid, startTicks } = ownProcessId();
@@ -37,13 +37,18 @@ export async function makeEnclosure(): Promise<Enclosure> {
   const temporaryDir = join(dir, "tmp");
   mkdirSync(temporaryDir, { recursive: true });
   const isRoot = process.getuid?.() === 0;
-  // Containers' groups may be put beside it: one with processes in it has none below.
-  const group = isRoot ? await makeControlGroup(`${name}/tests`) : "";
-  const inside = ["unshare", "--mount", "sh", "-c", ENTER, name, join(group, "cgroup.procs")];
+  let groupCount = 0;
   return {
     dir,
     env: { TMPDIR: temporaryDir, ...(isRoot ? { SHOAL_CHECK_GROUP: name } : {}) },
-    enter: (command) => (isRoot ? [...inside, ...command] : [...command]),
+    enter: async (command) => {
+      groupCount += 1;
+      // Tests create container cgroups under the enclosure's cgroup, which therefore cannot hold processes itself.
+      const group = `${name}/tests${groupCount}`;
+      if (!isRoot) return { command: [...command], group };
+      const procs = join(await makeControlGroup(group), "cgroup.procs");
+      return { command: ["unshare", "--mount", "sh", "-c", ENTER, name, procs, ...command], group };
+    },
     remove: () => removeEnclosure(name),
   };
 }

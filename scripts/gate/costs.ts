@@ -1,0 +1,38 @@
+/** Reads and writes costs.json, the recorded duration and CPU time of each job. They affect only the scheduling. */
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+
+export type Cost = { seconds: number; cpuSeconds: number };
+/** By job name. */
+export type Costs = ReadonlyMap<string, Cost>;
+export type Form = "short" | "full";
+
+/** Each entry is `[seconds, cpuSeconds]`. */
+type CostsFile = Record<Form, Record<string, [number, number]>>;
+
+const PATH = join(import.meta.dir, "costs.json");
+
+// Only `recordCosts` writes the file.
+const readFile = () => JSON.parse(readFileSync(PATH, "utf8")) as CostsFile;
+
+/** A job without an entry for the long form is assumed to cost as much as its short form. */
+export function readCosts(form: Form): Costs {
+  const file = readFile();
+  const entries = Object.entries({ ...file.short, ...file[form] });
+  return new Map(entries.map(([name, [seconds, cpuSeconds]]) => [name, { seconds, cpuSeconds }]));
+}
+
+/** Replaces the entries of the measured jobs and keeps the others. */
+export function recordCosts(form: Form, measured: Costs): void {
+  const file = readFile();
+  for (const [name, { seconds, cpuSeconds }] of measured) {
+    file[form][name] = [Math.ceil(seconds), Math.ceil(cpuSeconds)];
+  }
+  const section = (name: Form) => {
+    const rows = Object.entries(file[name]).map(
+      ([job, cost]) => `    "${job}": [${cost.join(", ")}]`,
+    );
+    return `  "${name}": {\n${rows.toSorted().join(",\n")}\n  }`;
+  };
+  writeFileSync(PATH, `{\n${section("short")},\n${section("full")}\n}\n`);
+}

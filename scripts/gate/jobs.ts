@@ -1,0 +1,74 @@
+/** Groups test files into jobs, one process each, and divides the jobs among shards. */
+import type { Cost, Costs } from "./costs.ts";
+import type { Shard } from "./options.ts";
+
+export type Job = Cost & {
+  name: string;
+  files: string[];
+  /** No other job runs at the same time. */
+  isExclusive: boolean;
+};
+
+/** These count lost requests: a client that gets no CPU for as long as a task drains loses some. */
+const EXCLUSIVE_FILES = ["lossless", "chaos", "upgrade", "engines"].map(
+  (name) => `test/lab/${name}.test.ts`,
+);
+/** Starting a process for each of several hundred short files would take longer than the tests. */
+const BATCH_COUNT = 8;
+/** The estimate for a job that has not been recorded. */
+const UNKNOWN_COST: Cost = { seconds: 60, cpuSeconds: 50 };
+
+export const isLabFile = (file: string) => file.startsWith("test/lab/");
+
+/**
+ * Returns the files that are one of `paths` or lie under one, or all files when there are no paths.
+ * @throws {Error} when a path matches no file.
+ */
+export function selectFiles(files: readonly string[], paths: readonly string[]): string[] {
+  const isUnder = (file: string, path: string) => file === path || file.startsWith(`${path}/`);
+  for (const path of paths) {
+    if (!files.some((file) => isUnder(file, path)))
+      throw new Error(`No test file matches "${path}"`);
+  }
+  return files.filter((file) => paths.length === 0 || paths.some((path) => isUnder(file, path)));
+}
+
+/**
+ * Gives each lab file, and each other file that has a recorded cost, a job of its own, and batches the rest. Returns
+ * the exclusive jobs first and then the longest first, so that no long job runs alone at the end.
+ */
+export function planJobs(files: readonly string[], costs: Costs): Job[] {
+  const makeJob = (name: string, jobFiles: string[]): Job => ({
+    name,
+    files: jobFiles,
+    isExclusive: EXCLUSIVE_FILES.includes(name),
+    ...(costs.get(name) ?? UNKNOWN_COST),
+  });
+  const hasOwnJob = (file: string) => isLabFile(file) || costs.has(file);
+  const batched = files.filter((file) => !hasOwnJob(file));
+  const batchCount = Math.min(BATCH_COUNT, batched.length);
+  const batches = Array.from({ length: batchCount }, (_, batch) =>
+    makeJob(
+      `unit tests ${batch + 1} of ${batchCount}`,
+      batched.filter((_file, index) => index % batchCount === batch),
+    ),
+  );
+  return [...files.filter(hasOwnJob).map((file) => makeJob(file, [file])), ...batches].toSorted(
+    (a, b) => Number(b.isExclusive) - Number(a.isExclusive) || b.seconds - a.seconds,
+  );
+}
+
+/** Assigns each job to the shard with the least work so far. Independent of the machine, so all shards agree. */
+export function jobsOfShard(jobs: readonly Job[], shard: Shard): Job[] {
+  // An exclusive job occupies both cores of the smallest supported machine.
+  const workOf = (job: Job) => (job.isExclusive ? 2 * job.seconds : job.cpuSeconds);
+  const totals = Array.from({ length: shard.count }, () => 0);
+  const own = new Set<Job>();
+  for (const job of jobs.toSorted((a, b) => workOf(b) - workOf(a))) {
+    const least = Math.min(...totals);
+    const index = totals.indexOf(least);
+    totals[index] = least + workOf(job);
+    if (index + 1 === shard.index) own.add(job);
+  }
+  return jobs.filter((job) => own.has(job));
+}

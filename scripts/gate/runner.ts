@@ -1,0 +1,90 @@
+/** Runs the gate's child processes under time limits, and cleans up after them when the gate is interrupted. */
+import { closeSync, openSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { removeStaleLabs } from "../lab/lab.ts";
+import { type Enclosure, makeEnclosure } from "./enclosure.ts";
+
+export const ROOT = join(import.meta.dir, "../..");
+export const BIN = join(ROOT, "node_modules/.bin");
+/** Also runs the tools, so that the version of the machine's Node.js does not matter. */
+export const BUN = join(BIN, "bun");
+
+/** CI kills a run after 90 minutes without reporting which test hung. */
+const GATE_TIMEOUT_MS = 80 * 60_000;
+/** Longer than the timeout of a test (test/preload.ts), which gives the better message. */
+const PROCESS_TIMEOUT_MS = 30 * 60_000;
+/** After SIGTERM a test process prints its pending waits. */
+const KILL_GRACE_MS = 10_000;
+
+export type Exit = { code: number | "timeout"; output: string };
+
+export type Runner = {
+  enclosure: Enclosure;
+  /** Prints the output when the process has exited, so that concurrent outputs do not interleave. */
+  spawn(command: string[], env?: Record<string, string>): Promise<Exit>;
+  cleanUp(): Promise<void>;
+};
+
+export async function startRunner(): Promise<Runner> {
+  const deadlineMs = performance.now() + GATE_TIMEOUT_MS;
+  const enclosure = await makeEnclosure();
+  await removeStaleLabs();
+  const cleanUp = async () => {
+    await enclosure.remove();
+    // Labs run outside the enclosure, and are stale once their test processes are dead.
+    await removeStaleLabs();
+  };
+
+  let isInterrupted = false;
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    process.on(signal, () => {
+      if (isInterrupted) return;
+      isInterrupted = true;
+      console.log(`\n── ${signal}: cleaning up`);
+      void cleanUp().finally(() => process.exit(130));
+    });
+  }
+  /** Never returns after an interrupt, so that no job starts or reports during the cleanup. */
+  const stallIfInterrupted = () =>
+    isInterrupted ? new Promise<void>(() => {}) : Promise.resolve();
+
+  const spawn: Runner["spawn"] = async (command, env = {}) => {
+    await stallIfInterrupted();
+    const leftMs = deadlineMs - performance.now();
+    if (leftMs <= 0) {
+      throw new Error(`not run: the gate exceeded its ${GATE_TIMEOUT_MS / 60_000} minutes`);
+    }
+    const outputPath = join(enclosure.dir, `output-${Bun.randomUUIDv7()}`);
+    const timeoutMs = Math.min(leftMs, PROCESS_TIMEOUT_MS);
+    const code = await runToFile(command, env, outputPath, timeoutMs);
+    await stallIfInterrupted();
+    const output = readFileSync(outputPath, "utf8");
+    process.stdout.write(output);
+    return { code, output };
+  };
+  return { enclosure, spawn, cleanUp };
+}
+
+async function runToFile(
+  command: string[],
+  env: Record<string, string>,
+  outputPath: string,
+  timeoutMs: number,
+): Promise<Exit["code"]> {
+  const output = openSync(outputPath, "w");
+  const child = Bun.spawn(command, {
+    cwd: ROOT,
+    env: { ...process.env, ...env, BUN_OPTIONS: undefined },
+    stdio: ["ignore", output, output],
+  });
+  let hasTimedOut = false;
+  const timer = setTimeout(() => {
+    hasTimedOut = true;
+    child.kill("SIGTERM");
+    setTimeout(() => child.kill("SIGKILL"), KILL_GRACE_MS).unref();
+  }, timeoutMs);
+  const code = await child.exited;
+  clearTimeout(timer);
+  closeSync(output);
+  return hasTimedOut ? "timeout" : code;
+}
