@@ -10,7 +10,7 @@ import { spawnWorker } from "./spawn-workers.ts";
 import { VERSION } from "./host/version.ts";
 
 const version = `${VERSION.version} (${VERSION.commit})`;
-const program = new Command("shoal")
+export const program = new Command("shoal")
   .description("Docker hosts as one cluster: a manager or worker beside a stock Docker Engine")
   .version(version);
 
@@ -88,4 +88,5 @@ program
 
 addClientCommands(program, spawnWorker);
 
-await program.parseAsync();
+// The reference pages and the compatibility test import the command tree without running it.
+if (import.meta.main) await program.parseAsync();

@@ -1,4 +1,4 @@
-/** Pages of the manual are part of the binary, as text. */
+/** Manual pages are imported as text and embedded in the binary. */
 declare module "*.md" {
   const text: string;
   export default text;

@@ -1,6 +1,6 @@
 /**
- * The manual's examples, as they are printed, on a cluster of three hosts. Each block of shell commands is run, or
- * stands below with the reason why not: a new one is met by this test first.
+ * Runs the manual's examples on a three-host cluster. Every `sh` block is either run or listed in NOT_RUN, so a new
+ * example is tested by default.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
@@ -11,22 +11,19 @@ import { describeLab, formSwarm, type Lab } from "./lab.ts";
 const ROOT = join(import.meta.dir, "../..");
 const IMAGES = ["nginx", "alpine", "postgres:17"];
 
-/** Blocks by the text that they begin with. */
+/** Examples that cannot run here, by their first characters, with the reason or the test that covers them. */
 const NOT_RUN = new Map([
   ["./install.sh --check", "needs systemd: test/lab/install.test.ts"],
   ["./install.sh --binary ./shoal", "needs systemd: test/lab/install.test.ts"],
-  ["shoal upgrade --to", "needs another program: test/lab/site-upgrade.test.ts"],
+  ["shoal upgrade --to", "needs a second binary: test/lab/site-upgrade.test.ts"],
   ["install -d -m 700 /etc/shoal", "needs systemd: test/lab/formation.test.ts"],
-  [
-    "docker swarm init                        # on the first host",
-    "how this lab's cluster is made",
-  ],
-  ["docker swarm leave                       # --force", "the end of the cluster"],
+  ["docker swarm init                        # on the first host", "already run by this test's setup"],
+  ["docker swarm leave                       # add --force", "would destroy the cluster"],
   ["shoal api-certs", "needs systemd: test/lab/api-tls.test.ts"],
   ["docker swarm init --force-new-cluster", "test/lab/cluster.test.ts"],
   ["docker context create prod", "needs another machine: test/lab/remote-cli.test.ts"],
-  ["shoal ui", "serves until it is ended: test/lab/console.test.ts"],
-  ["shoal restore cluster.backup", "needs a host in no cluster: test/lab/recovery.test.ts"],
+  ["shoal ui", "runs until it is stopped: test/lab/console.test.ts"],
+  ["shoal restore cluster.backup", "needs a host outside any cluster: test/lab/recovery.test.ts"],
 ]);
 
 type Example = { page: string; text: string };
@@ -44,7 +41,7 @@ const reasonOf = ({ text }: Example) =>
   [...NOT_RUN.keys()].find((beginning) => text.startsWith(beginning));
 const titleOf = ({ page, text }: Example) => `${page}: ${text.split("\n")[0] ?? ""}`;
 
-test("each exception is in the manual", () => {
+test("every NOT_RUN entry matches an example", () => {
   expect([...NOT_RUN.keys()].filter((one) => !examples.some((e) => reasonOf(e) === one))).toEqual(
     [],
   );
@@ -61,26 +58,41 @@ describeLab("the manual", { hosts: 3, agents: true }, (made) => {
     }
     const prepare = `
       mkdir -p /run/manual
-      echo the words that open it > /run/passphrase
+      echo example passphrase > /run/passphrase
       cat > /run/manual/compose.yaml <<E
 services:
   web:
     image: nginx
     ports: ["8090:80"]
-E`;
+E
+      head -c 300 /dev/urandom > /run/manual/original
+      docker secret create migrated /run/manual/original
+      docker config create migrated /run/manual/original`;
     await lab.host(1).run(["sh", "-ec", prepare]);
   });
+
+  /** Removing the originals lets the next example import them again, as it would into a new cluster. */
+  async function checkExportAndRemoveOriginals(): Promise<void> {
+    const script = `
+      cd /run/manual
+      cmp original swarm-export/secrets/migrated
+      cmp original swarm-export/configs/migrated
+      docker secret rm migrated
+      docker config rm migrated`;
+    await lab.host(1).run(["sh", "-ec", script]);
+  }
 
   for (const example of examples.filter((one) => reasonOf(one) === undefined)) {
     test(titleOf(example), async () => {
       const script = example.text
         .replaceAll("edge7", "h3")
-        // What not every machine has, or allows.
+        // Not every test machine has these devices or allows privileged containers.
         .replace("--label shoal.privileged=true ", "")
         .replaceAll("/dev/fuse", "/dev/zero")
         .replaceAll("/dev/net/tun", "/dev/full")
         .replaceAll("/root/passphrase", "/run/passphrase");
       await lab.host(1).run(["sh", "-ec", `cd /run/manual\n${script}`]);
+      if (script.includes("export-secrets")) await checkExportAndRemoveOriginals();
     });
   }
 });

@@ -1,62 +1,81 @@
 /**
- * `shoal help TOPIC`: the manual's pages (agent/manual/) lie in the binary, so that a host without a network has them
- * in the version that it runs.
+ * `shoal help TOPIC`. The pages of agent/manual/ are embedded in the binary, so that every host has the manual for its
+ * own version, even offline.
  */
 import type { Command } from "commander";
 import { ClusterError } from "../../../core/errors.ts";
 import api from "../../manual/api.md" with { type: "text" };
+import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
+import cli from "../../manual/cli.md" with { type: "text" };
+import compose from "../../manual/compose.md" with { type: "text" };
+import configuration from "../../manual/configuration.md" with { type: "text" };
 import consolePage from "../../manual/console.md" with { type: "text" };
+import containerOptions from "../../manual/container-options.md" with { type: "text" };
 import features from "../../manual/features.md" with { type: "text" };
-import figures from "../../manual/figures.md" with { type: "text" };
+import files from "../../manual/files.md" with { type: "text" };
 import install from "../../manual/install.md" with { type: "text" };
 import jobs from "../../manual/jobs.md" with { type: "text" };
+import labels from "../../manual/labels.md" with { type: "text" };
+import metrics from "../../manual/metrics.md" with { type: "text" };
+import migration from "../../manual/migration.md" with { type: "text" };
 import network from "../../manual/network.md" with { type: "text" };
-import options from "../../manual/options.md" with { type: "text" };
+import ports from "../../manual/ports.md" with { type: "text" };
 import security from "../../manual/security.md" with { type: "text" };
 import services from "../../manual/services.md" with { type: "text" };
 import stacks from "../../manual/stacks.md" with { type: "text" };
 import stateful from "../../manual/stateful.md" with { type: "text" };
-import trouble from "../../manual/trouble.md" with { type: "text" };
+import troubleshooting from "../../manual/troubleshooting.md" with { type: "text" };
+import upgrade from "../../manual/upgrade.md" with { type: "text" };
 import { nearestName } from "../../specs/nearest-name.ts";
-import { type Topic, TOPICS } from "./topics.ts";
+import { type Topic, TOPIC_ALIASES, TOPICS } from "./topics.ts";
 
 export const PAGES: Record<Topic, string> = {
   install,
+  migration,
+  upgrade,
   services,
   stacks,
   stateful,
   jobs,
   network,
-  options,
+  "container-options": containerOptions,
   security,
-  trouble,
-  console: consolePage,
+  troubleshooting,
+  "console": consolePage,
   api,
   features,
-  figures,
+  benchmarks,
+  cli,
+  configuration,
+  labels,
+  metrics,
+  compose,
+  ports,
+  files,
 };
 
-/** @throws {ClusterError} not-found, with the nearest name there is. */
+/**
+ * Prints a manual page, a command's usage, or both if the name matches both.
+ * @throws {ClusterError} not-found, suggesting the closest name.
+ */
 export function printHelp(program: Command, words: readonly string[]): void {
-  const [topic] = words;
-  if (topic === undefined) {
+  const [name] = words;
+  if (name === undefined) {
     program.outputHelp();
     return;
   }
-  const known = TOPICS.find((name) => name === topic);
-  // Comments in the pages are for whoever writes them.
-  const page = known && PAGES[known].replaceAll(/^<!--.*-->\n/gm, "");
+  const topic = TOPIC_ALIASES.get(name) ?? TOPICS.find((it) => it === name);
+  // HTML comments mark the generated sections and are not meant for readers.
+  const page = topic && PAGES[topic].replaceAll(/^<!--.*-->\n/gm, "");
   let command: Command | undefined = program;
   for (const word of words) command = command?.commands.find((it) => it.name() === word);
   if (command) command.outputHelp();
-  // A word may be both: the command's own help is short, and the page says the rest.
   if (page !== undefined) process.stdout.write(`${command ? "\n" : ""}${page.trimEnd()}\n`);
   if (command || page !== undefined) return;
-  const names = [...TOPICS, ...program.commands.map((it) => it.name())];
-  const near = nearestName(topic, names);
-  const hint = near === undefined ? "" : ` Did you mean "${near}"?`;
+  const nearest = nearestName(name, [...TOPICS, ...program.commands.map((it) => it.name())]);
+  const hint = nearest === undefined ? "" : ` Did you mean "${nearest}"?`;
   throw new ClusterError(
     "not-found",
-    `There is no topic or command "${words.join(" ")}".${hint} shoal help lists them`,
+    `Unknown help topic or command "${words.join(" ")}".${hint} Run "shoal help" for a list`,
   );
 }

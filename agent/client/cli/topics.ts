@@ -1,17 +1,33 @@
-/** Names of the manual's pages (agent/manual/), apart from their texts, which only `shoal help TOPIC` loads. */
+/** The manual's help topics. The pages themselves are in help.ts, so that only `shoal help` loads them. */
 export const TOPICS = [
   "install",
+  "migration",
+  "upgrade",
   "services",
   "stacks",
   "stateful",
   "jobs",
   "network",
-  "options",
+  "container-options",
   "security",
-  "trouble",
+  "troubleshooting",
   "console",
   "api",
   "features",
-  "figures",
+  "benchmarks",
+  "cli",
+  "configuration",
+  "labels",
+  "metrics",
+  "compose",
+  "ports",
+  "files",
 ] as const;
 export type Topic = (typeof TOPICS)[number];
+
+/** Topic names from earlier releases, which must keep working. */
+export const TOPIC_ALIASES: ReadonlyMap<string, Topic> = new Map([
+  ["trouble", "troubleshooting"],
+  ["figures", "benchmarks"],
+  ["options", "container-options"],
+]);

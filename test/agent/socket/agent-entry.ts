@@ -6,7 +6,7 @@ import { outliveAgent } from "../../../agent/socket/held-socket.ts";
 
 const [, , first = "", engineSocket = ""] = process.argv;
 // What an agent starts to keep its socket is the program that it is itself.
-if (first === "keep-socket") await import("../../../agent/main.ts");
+if (first === "keep-socket") await (await import("../../../agent/main.ts")).program.parseAsync();
 else await serve(first);
 
 async function serve(socketPath: string): Promise<void> {

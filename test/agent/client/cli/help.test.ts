@@ -10,7 +10,7 @@ import { TOPICS } from "../../../../agent/client/cli/topics.ts";
 const ROOT = join(import.meta.dir, "../../../..");
 const MANUAL = join(ROOT, "agent/manual");
 
-/** What `shoal help …words` prints. */
+/** Returns the output of `shoal help` with these arguments. */
 function helpOf(...words: string[]): string {
   const program = new Command("shoal");
   addClientCommands(program, spawnWorker);
@@ -24,14 +24,14 @@ function helpOf(...words: string[]): string {
 }
 
 describe("the manual", () => {
-  test("has a topic for each page, and README.md leads to all of them", () => {
+  test("has a topic for each page, and README.md links to every page", () => {
     const files = readdirSync(MANUAL).filter((name) => name.endsWith(".md"));
     expect(files.toSorted()).toEqual(TOPICS.map((topic) => `${topic}.md`).toSorted());
     const readme = readFileSync(join(ROOT, "README.md"), "utf8");
     for (const topic of TOPICS) expect(readme).toContain(`(agent/manual/${topic}.md)`);
   });
 
-  test("names no file and no topic that is not there", () => {
+  test("refers only to files and topics that exist", () => {
     const pages = [join(ROOT, "README.md"), ...TOPICS.map((topic) => join(MANUAL, `${topic}.md`))];
     for (const page of pages) {
       const text = readFileSync(page, "utf8");
@@ -39,7 +39,7 @@ describe("the manual", () => {
         if (!link.includes(":"))
           expect([page, link, existsSync(join(dirname(page), link))]).toEqual([page, link, true]);
       }
-      for (const [, topic = ""] of text.matchAll(/shoal help ([a-z]+)/g)) {
+      for (const [, topic = ""] of text.matchAll(/shoal help ([a-z-]+)/g)) {
         expect([...TOPICS]).toContain(topic as (typeof TOPICS)[number]);
       }
     }
@@ -47,14 +47,25 @@ describe("the manual", () => {
 });
 
 describe("shoal help", () => {
-  test("prints a page as it stands in the binary", () => {
+  test("prints an embedded page", () => {
     expect(helpOf("jobs")).toBe(`${PAGES.jobs.trimEnd()}\n`);
   });
-  test("prints a command's options, also of one below another", () => {
+  test.each([
+    ["trouble", "troubleshooting"],
+    ["figures", "benchmarks"],
+    ["options", "container-options"],
+  ])("accepts %s as an alias of %s", (alias, topic) => {
+    expect(helpOf(alias)).toBe(helpOf(topic));
+  });
+  test("omits the markers of generated sections", () => {
+    expect(PAGES.labels).toContain("<!--");
+    expect(helpOf("labels")).not.toContain("<!--");
+  });
+  test("prints the usage of a subcommand", () => {
     expect(helpOf("stack", "deploy")).toContain("Usage: shoal stack deploy");
     expect(helpOf()).toContain("Manual: shoal help <topic>");
   });
-  test("says what was perhaps meant", () => {
-    expect(() => helpOf("jbos")).toThrow('no topic or command "jbos". Did you mean "jobs"?');
+  test("suggests the closest name for an unknown topic", () => {
+    expect(() => helpOf("jbos")).toThrow('topic or command "jbos". Did you mean "jobs"?');
   });
 });

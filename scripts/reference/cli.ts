@@ -1,0 +1,99 @@
+/** Generates the command reference and the agent's flag table from the binary's command tree. */
+import type { Argument, Command, Option } from "commander";
+import { program } from "../../agent/main.ts";
+import { capitalize, code, codeList, table } from "./markdown.ts";
+
+/** Most commands accept these flags, so the page describes them once. */
+const ENDPOINT_FLAGS: ReadonlySet<string | undefined> = new Set(["--host", "--context", "--socket"]);
+
+/** Returns a command and all commands below it, including hidden ones. */
+export function allCommands(command: Command): Command[] {
+  return [command, ...command.commands.flatMap(allCommands)];
+}
+
+/** Returns the full name of a command, such as `shoal stack deploy`. */
+export function commandPath(command: Command): string {
+  return command.parent ? `${commandPath(command.parent)} ${command.name()}` : command.name();
+}
+
+export function agentCommand(): Command {
+  const agent = program.commands.find((command) => command.name() === "agent");
+  if (!agent) throw new Error('The command tree has no "agent" command');
+  return agent;
+}
+
+export function commandReference(): string {
+  const commands = documentedCommands(program).toSorted((a, b) =>
+    commandPath(a).localeCompare(commandPath(b), "en"),
+  );
+  const endpointOptions = commands.find(hasEndpointFlags)?.options.filter(isEndpointFlag) ?? [];
+  return [
+    "## Endpoint options",
+    table(["Option", "Description"], endpointOptions.map(optionRow)),
+    ...commands.map(commandSection),
+  ].join("\n\n");
+}
+
+export function agentFlagTable(): string {
+  const rows = visibleOptions(agentCommand()).map((option) => [
+    code(option.flags),
+    option.envVar === undefined ? "" : code(option.envVar),
+    describe(option),
+  ]);
+  return table(["Flag", "Variable", "Description"], rows);
+}
+
+/** Returns the visible commands that can be run, leaving out groups such as `shoal stack`. */
+function documentedCommands(command: Command): Command[] {
+  if (command.commands.length === 0) return [command];
+  const visible = command.createHelp().visibleCommands(command);
+  // Commander also lists its implicit help command, which is not in `commands`.
+  return command.commands.filter((child) => visible.includes(child)).flatMap(documentedCommands);
+}
+
+function commandSection(command: Command): string {
+  const hasEndpoint = hasEndpointFlags(command);
+  const options = visibleOptions(command).filter((it) => !(hasEndpoint && isEndpointFlag(it)));
+  const rows = [
+    ...command.registeredArguments.filter((it) => it.description !== "").map(argumentRow),
+    ...options.map(optionRow),
+  ];
+  const description = `${capitalize(command.description()).replace(/\.$/, "")}.`;
+  const parts = [
+    `## ${commandPath(command)}`,
+    hasEndpoint ? `${description} Accepts the endpoint options.` : description,
+    `\`\`\`text\n${commandPath(command)} ${command.usage()}\n\`\`\``,
+  ];
+  if (command === agentCommand()) parts.push("For the options, see `shoal help configuration`.");
+  else if (rows.length > 0) parts.push(table(["Argument or option", "Description"], rows));
+  return parts.join("\n\n");
+}
+
+function visibleOptions(command: Command): Option[] {
+  return command.options.filter((option) => !option.hidden);
+}
+
+function hasEndpointFlags(command: Command): boolean {
+  return command.options.some((option) => option.long === "--context");
+}
+
+function isEndpointFlag(option: Option): boolean {
+  return ENDPOINT_FLAGS.has(option.long);
+}
+
+function argumentRow(argument: Argument): string[] {
+  const name = argument.required ? `<${argument.name()}>` : `[${argument.name()}]`;
+  return [code(name), describe(argument)];
+}
+
+function optionRow(option: Option): string[] {
+  return [code(option.flags), `${describe(option)}${option.mandatory ? ". Required" : ""}`];
+}
+
+function describe({ description, argChoices, defaultValue }: Option | Argument): string {
+  return [
+    capitalize(description).replace(/\.$/, ""),
+    ...(argChoices ? [`Values: ${codeList(argChoices)}`] : []),
+    ...(typeof defaultValue === "string" ? [`Default: ${code(defaultValue)}`] : []),
+  ].join(". ");
+}

@@ -1,0 +1,33 @@
+/** Generates the table of `docker run` options from the definitions that validate and apply them. */
+import {
+  CONTAINER_OPTIONS,
+  type ContainerOption,
+  inspectPath,
+  OPTION_LABEL_PREFIX,
+  REFUSED_OPTIONS,
+} from "../../agent/specs/options/container-options.ts";
+import { capitalize, code, codeList, table } from "./markdown.ts";
+
+export function containerOptionTable(): string {
+  const rows = Object.entries(CONTAINER_OPTIONS).map(([field, option]) => row(field, option));
+  const head = ["Label, with an example value", "API field", "Description", "Path in `docker inspect`"];
+  const rejected = codeList(Object.keys(REFUSED_OPTIONS));
+  return [
+    table(head, rows),
+    "The following `docker run` flags have no label, because `docker service create` already has an equivalent or " +
+      "because the flag does not apply to services. If you use one as a label, the error explains what to do " +
+      `instead: ${rejected}.`,
+  ].join("\n\n");
+}
+
+function row(field: string, option: ContainerOption): string[] {
+  const { label, example, doc, sinceEngine } = option;
+  const path = inspectPath(option);
+  const requirement = sinceEngine === undefined ? "" : `. Requires Docker Engine ${sinceEngine}`;
+  return [
+    code(`${OPTION_LABEL_PREFIX}${label}=${example}`),
+    code(field),
+    `${capitalize(doc)}${requirement}`,
+    path === undefined ? "" : code(path),
+  ];
+}

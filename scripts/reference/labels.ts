@@ -1,0 +1,158 @@
+/**
+ * The `shoal.*` labels, except for container options, which have their own table in agent/specs/options.
+ * test/scripts/reference.test.ts checks that this table matches the labels in the product source.
+ */
+import type { Topic } from "../../agent/client/cli/topics.ts";
+import { code, table } from "./markdown.ts";
+
+type UserLabel = { scope: "service" | "node"; values: string; description: string; topic: Topic };
+/** A label that shoal sets itself. */
+type InternalLabel = { scope: "internal"; setOn: string; description: string };
+export type Label = UserLabel | InternalLabel;
+
+export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
+  "shoal.balance.affinity": {
+    scope: "service",
+    values: "`client`",
+    description: "Sends each client IP address to the same task",
+    topic: "network",
+  },
+  "shoal.balance.prefer": {
+    scope: "service",
+    values: "`local`",
+    description: "Prefers tasks on the node where the connection enters the cluster",
+    topic: "network",
+  },
+  "shoal.depends-on": {
+    scope: "service",
+    values:
+      "Up to 50 comma-separated `service:condition` pairs. Conditions: `started` (default), `healthy`, `completed`",
+    description: "Delays the service's start until other services are ready",
+    topic: "stacks",
+  },
+  "shoal.drain": {
+    scope: "service",
+    values: "A duration from `0s` to `1h`",
+    description: "Sets the time between a task's removal from the load balancers and its stop signal",
+    topic: "services",
+  },
+  "shoal.listen": {
+    scope: "service",
+    values: "A duration up to `1h`, or `none`",
+    description: "Sets the timeout for a new task to start listening on its ports",
+    topic: "services",
+  },
+  "shoal.publish": {
+    scope: "service",
+    values: "`preserve` (default), `local`, `snat`",
+    description:
+      "Selects which nodes accept connections to published ports, and whether tasks see the client's address. Use `shoal.publish.8080` or `shoal.publish.53/udp` for a single port",
+    topic: "network",
+  },
+  "shoal.schedule": {
+    scope: "service",
+    values: "A cron expression",
+    description: "Runs a job on a schedule",
+    topic: "jobs",
+  },
+  "shoal.schedule.overlap": {
+    scope: "service",
+    values: "`skip` (default), `replace`",
+    description: "Selects what happens if a cron job is still running when its next run is due",
+    topic: "jobs",
+  },
+  "shoal.schedule.timezone": {
+    scope: "service",
+    values: "A time zone name. Default: `UTC`",
+    description: "Sets the time zone of the schedule",
+    topic: "jobs",
+  },
+  "shoal.stateful": {
+    scope: "service",
+    values: "`true`",
+    description: "Pins each replica to its node, and gives it a stable name and address",
+    topic: "stateful",
+  },
+  "shoal.stateful.order": {
+    scope: "service",
+    values: "`ordered` (default), `parallel`",
+    description: "Selects whether new replicas start one at a time or all at once",
+    topic: "stateful",
+  },
+  "shoal.stateful.replace-after": {
+    scope: "service",
+    values: "A duration, or `never` (default)",
+    description: "Moves a replica to another node after its node has been down for this long",
+    topic: "stateful",
+  },
+  "shoal.update.progress-deadline": {
+    scope: "service",
+    values: "A duration, or `none`",
+    description: "Sets the timeout after which a stalled update pauses or rolls back",
+    topic: "services",
+  },
+  "shoal.when-silent": {
+    scope: "service",
+    values: "`replace` (default), `stay`, or `stop:<duration>` from `10s` to `24h`",
+    description:
+      "Selects what happens to tasks on a disconnected node. Not allowed on jobs or stateful services",
+    topic: "troubleshooting",
+  },
+  "shoal.down-after": {
+    scope: "node",
+    values: "A duration up to `24h`. Default: four heartbeats",
+    description: "Sets how long the node can be unreachable before its tasks are rescheduled",
+    topic: "troubleshooting",
+  },
+  "shoal.restart-hold": {
+    scope: "node",
+    values: "A duration up to `24h`. Default: `30s`",
+    description: "Sets how long the node's agent can be stopped before its tasks are rescheduled",
+    topic: "troubleshooting",
+  },
+  "shoal.site": {
+    scope: "node",
+    values: "A site name",
+    description:
+      "Groups nodes that share a WAN link, for image caching and for relaying between sites behind NAT",
+    topic: "services",
+  },
+  "shoal.cluster.id": {
+    scope: "internal",
+    setOn: "Task containers",
+    description: "The cluster's ID. shoal never changes the containers of another cluster",
+  },
+  "shoal.dns.gateway": {
+    scope: "internal",
+    setOn: "Standalone containers",
+    description: "The gateway address that shoal configured as the container's DNS server",
+  },
+  "shoal.network.config-from": {
+    scope: "internal",
+    setOn: "The engine's networks",
+    description: "Marks a network with a node-local driver, and names its config-only network",
+  },
+  "shoal.network.id": {
+    scope: "internal",
+    setOn: "The engine's networks",
+    description: "The ID of the cluster network that the local network implements",
+  },
+  "shoal.stack.id": {
+    scope: "internal",
+    setOn: "Networks, secrets and configs",
+    description: "The ID of the stack that owns the object",
+  },
+  "shoal.task.id": { scope: "internal", setOn: "Task containers", description: "The task's ID" },
+};
+
+export function labelTable(scope: Label["scope"]): string {
+  const rows = Object.entries(LABELS)
+    .filter(([, label]) => label.scope === scope)
+    .map(([name, label]) =>
+      label.scope === "internal"
+        ? [code(name), label.setOn, label.description]
+        : [code(name), label.values, label.description, code(label.topic)],
+    );
+  const head = scope === "internal" ? ["Set on", "Value"] : ["Values", "Effect", "Help topic"];
+  return table(["Label", ...head], rows);
+}

@@ -1,0 +1,52 @@
+/** Generates the table of metrics by parsing the output of the agent's own Prometheus exporter. */
+import { type NodeMetrics, renderMetrics } from "../../agent/node/metrics.ts";
+import { code, codeList, table } from "./markdown.ts";
+
+export type Metric = { name: string; type: string; help: string; labels: string[] };
+
+/** The state of a leader for which every optional metric has a sample. */
+const LEADER: Required<NodeMetrics> = {
+  version: "1.0.0",
+  node: {
+    state: "active",
+    isManager: true,
+    managers: [],
+    certificate: { notAfterMs: 0, failureCount: 0 },
+    apiCertificate: { notAfterMs: 0, path: "cert.pem" },
+  },
+  isSessionOpen: true,
+  raft: {
+    term: 1,
+    isLeader: true,
+    commitIndex: 1,
+    appliedIndex: 1,
+    members: [{ nodeId: "n1", addr: "n1:2377", isLearner: false, matchIndex: 1, isReachable: true }],
+  },
+  nodes: { states: { ready: 1, unknown: 0, disconnected: 0, down: 0 }, inWave: 0 },
+  meshRepairs: { route: 1 },
+  connections: [{ serviceName: "web", family: "ipv4", face: "8080/tcp", connections: 1 }],
+  residentBytes: 0,
+  uptimeSeconds: 0,
+};
+
+export function exportedMetrics(): Metric[] {
+  const families = /^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)\n(.*)$/gm;
+  return [...renderMetrics(LEADER).matchAll(families)].map(
+    ([, name = "", help = "", type = "", sample = ""]) => ({
+      name,
+      type,
+      help,
+      labels: sample.match(/\w+(?==")/g) ?? [],
+    }),
+  );
+}
+
+export function metricTable(): string {
+  const rows = exportedMetrics().map(({ name, type, labels, help }) => [
+    code(name),
+    type,
+    codeList(labels),
+    help,
+  ]);
+  return table(["Metric", "Type", "Labels", "Description"], rows);
+}
