@@ -1,0 +1,104 @@
+/** The labels, container options and metrics of 0.2.0 still work. */
+import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import {
+  CLUSTER_ID_LABEL,
+  LOCAL_CONFIG_LABEL,
+  TASK_ID_LABEL,
+} from "../../../agent/host/engine-labels.ts";
+import { STACK_ID_LABEL } from "../../../core/objects/stack.ts";
+import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { exportedMetrics } from "../../../scripts/reference/metrics.ts";
+import { NET1_ID, NODE_ID } from "../api/fake-ports.ts";
+import { type ApiLab, asObject, createLab } from "../api/lab.ts";
+import { RECORDED } from "./recorded.ts";
+
+let lab: ApiLab;
+beforeEach(() => {
+  lab = createLab();
+});
+afterEach(() => lab.engine.stop());
+
+function parseLabel(text: string): Record<string, string> {
+  const equals = text.indexOf("=");
+  return { [text.slice(0, equals)]: text.slice(equals + 1) };
+}
+
+/** Creates a service with this label, plus the settings that some labels require. */
+function createWithLabel(label: string): Promise<string> {
+  const isJob = label.startsWith("shoal.schedule");
+  const hasNetwork = !label.startsWith("shoal.network=");
+  return lab.createService({
+    Labels: {
+      ...(isJob ? { "shoal.schedule": "@daily" } : {}),
+      ...(label.startsWith("shoal.stateful") ? { "shoal.stateful": "true" } : {}),
+      ...parseLabel(label),
+    },
+    Mode: isJob ? { ReplicatedJob: {} } : { Replicated: { Replicas: 1 } },
+    template: {
+      Resources: { Limits: { MemoryBytes: 64 * 2 ** 20 } },
+      Networks: hasNetwork ? [{ Target: NET1_ID }] : [],
+    },
+    EndpointSpec: label.startsWith("shoal.publish")
+      ? { Ports: [{ TargetPort: 80, PublishedPort: 8080 }] }
+      : {},
+  });
+}
+
+const storedSpec = (id: string) => (lab.ports.rows.service(id) ?? expect.unreachable()).spec;
+
+// The API rejects unknown shoal.* service labels, so an accepted label is a known label.
+describe("service labels", () => {
+  test.each(RECORDED.serviceLabels)("%s is accepted", async (label) => {
+    expect(storedSpec(await createWithLabel(label)).Labels).toMatchObject(parseLabel(label));
+  });
+
+  test.each(Object.entries(RECORDED.containerOptions))("%s is set by %s", async (field, label) => {
+    const { ContainerSpec } = storedSpec(await createWithLabel(label)).TaskTemplate;
+    expect(Object.keys(asObject(ContainerSpec.EngineOptions))).toEqual([field]);
+  });
+
+  test("control: an unknown label is rejected", async () => {
+    await expect(createWithLabel("shoal.removed=1")).rejects.toThrow("shoal.removed");
+  });
+});
+
+// Nodes accept any label. However, shoal's own node labels need feature level 2, which shows that they are known.
+describe("node labels", () => {
+  async function setLabel(label: string): Promise<boolean> {
+    const { version, spec } = lab.ports.rows.node(NODE_ID) ?? expect.unreachable();
+    const body = { ...spec, Labels: parseLabel(label) };
+    const response = await lab.call("POST", `/nodes/${NODE_ID}/update?version=${version}`, body);
+    return response.status === 200;
+  }
+
+  function setFeatureLevel(level: number): void {
+    lab.ports.put("cluster", { ...(lab.ports.rows.cluster() ?? expect.unreachable()), level });
+  }
+
+  test.each(RECORDED.nodeLabels)("%s is known and accepted", async (label) => {
+    setFeatureLevel(1);
+    expect(await setLabel(label)).toBe(false);
+    setFeatureLevel(2);
+    expect(await setLabel(label)).toBe(true);
+  });
+
+  test("control: an unknown label does not need a feature level", async () => {
+    setFeatureLevel(1);
+    expect(await setLabel("shoal.removed=1")).toBe(true);
+  });
+});
+
+test("the labels that shoal sets keep their names", () => {
+  const labels = [
+    CLUSTER_ID_LABEL,
+    LOCAL_CONFIG_LABEL,
+    NETWORK_ID_LABEL,
+    STACK_ID_LABEL,
+    TASK_ID_LABEL,
+  ];
+  expect<string[]>(labels).toEqual(RECORDED.internalLabels);
+});
+
+test.each(Object.entries(RECORDED.metrics))("metric %s keeps its type and labels", (name, old) => {
+  expect(exportedMetrics().find((metric) => metric.name === name)).toMatchObject(old);
+});
