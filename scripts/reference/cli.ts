@@ -4,7 +4,11 @@ import { program } from "../../agent/main.ts";
 import { capitalize, code, codeList, table } from "./markdown.ts";
 
 /** Most commands accept these flags, so the page describes them once. */
-const ENDPOINT_FLAGS: ReadonlySet<string | undefined> = new Set(["--host", "--context", "--socket"]);
+const ENDPOINT_FLAGS: ReadonlySet<string | undefined> = new Set([
+  "--host",
+  "--context",
+  "--socket",
+]);
 
 /** Returns a command and all commands below it, including hidden ones. */
 export function allCommands(command: Command): Command[] {

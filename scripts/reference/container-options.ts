@@ -10,7 +10,12 @@ import { capitalize, code, codeList, table } from "./markdown.ts";
 
 export function containerOptionTable(): string {
   const rows = Object.entries(CONTAINER_OPTIONS).map(([field, option]) => row(field, option));
-  const head = ["Label, with an example value", "API field", "Description", "Path in `docker inspect`"];
+  const head = [
+    "Label, with an example value",
+    "API field",
+    "Description",
+    "Path in `docker inspect`",
+  ];
   const rejected = codeList(Object.keys(REFUSED_OPTIONS));
   return [
     table(head, rows),

@@ -33,7 +33,8 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
   "shoal.drain": {
     scope: "service",
     values: "A duration from `0s` to `1h`",
-    description: "Sets the time between a task's removal from the load balancers and its stop signal",
+    description:
+      "Sets the time between a task's removal from the load balancers and its stop signal",
     topic: "services",
   },
   "shoal.listen": {

@@ -20,7 +20,9 @@ const LEADER: Required<NodeMetrics> = {
     isLeader: true,
     commitIndex: 1,
     appliedIndex: 1,
-    members: [{ nodeId: "n1", addr: "n1:2377", isLearner: false, matchIndex: 1, isReachable: true }],
+    members: [
+      { nodeId: "n1", addr: "n1:2377", isLearner: false, matchIndex: 1, isReachable: true },
+    ],
   },
   nodes: { states: { ready: 1, unknown: 0, disconnected: 0, down: 0 }, inWave: 0 },
   meshRepairs: { route: 1 },

@@ -21,7 +21,8 @@ export const VARIABLES: Readonly<Record<string, Variable>> = {
   },
   DOCKER_CONFIG: {
     scope: "client",
-    description: "The directory with Docker contexts and registry credentials. Default: `~/.docker`",
+    description:
+      "The directory with Docker contexts and registry credentials. Default: `~/.docker`",
   },
   DOCKER_CERT_PATH: {
     scope: "client",

@@ -17,7 +17,10 @@ const NOT_RUN = new Map([
   ["./install.sh --binary ./shoal", "needs systemd: test/lab/install.test.ts"],
   ["shoal upgrade --to", "needs a second binary: test/lab/site-upgrade.test.ts"],
   ["install -d -m 700 /etc/shoal", "needs systemd: test/lab/formation.test.ts"],
-  ["docker swarm init                        # on the first host", "already run by this test's setup"],
+  [
+    "docker swarm init                        # on the first host",
+    "already run by this test's setup",
+  ],
   ["docker swarm leave                       # add --force", "would destroy the cluster"],
   ["shoal api-certs", "needs systemd: test/lab/api-tls.test.ts"],
   ["docker swarm init --force-new-cluster", "test/lab/cluster.test.ts"],

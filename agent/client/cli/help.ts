@@ -41,7 +41,7 @@ export const PAGES: Record<Topic, string> = {
   "container-options": containerOptions,
   security,
   troubleshooting,
-  "console": consolePage,
+  console: consolePage,
   api,
   features,
   benchmarks,

@@ -88,7 +88,10 @@ async function callStacks(call: Call): Promise<void> {
   });
   await call("PUT /shoal/v1/stacks/{name}", { params, body: request("app:1") });
   const plan = await call("POST /shoal/v1/stacks/{name}/plan", { params, body: request("app:2") });
-  await call("PUT /shoal/v1/stacks/{name}", { params, body: request("app:2", field(plan, "Token")) });
+  await call("PUT /shoal/v1/stacks/{name}", {
+    params,
+    body: request("app:2", field(plan, "Token")),
+  });
   await call("POST /shoal/v1/stacks/{name}/rollback", { params, body: { RegistryAuth: {} } });
   await call("GET /shoal/v1/stacks");
   await call("GET /shoal/v1/stacks/{name}/revisions/{number}", { params: ["shop", "3"] });

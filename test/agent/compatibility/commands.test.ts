@@ -86,7 +86,9 @@ describe("commands and flags", () => {
 
 describe("environment variables", () => {
   const flags = RECORDED.commands["agent"]?.flags ?? [];
-  const variables = flags.flatMap((flag) => (flag.variable ? [[flag.variable, flag] as const] : []));
+  const variables = flags.flatMap((flag) =>
+    flag.variable ? [[flag.variable, flag] as const] : [],
+  );
 
   test.each(variables)("%s sets its agent flag", (variable, flag) => {
     const [value = ""] = flag.values ?? [];

@@ -32,7 +32,10 @@ const operationSchema = z.strictObject({
 
 const recordedSchema = z.strictObject({
   commit: z.literal("d8459dd"),
-  commands: z.record(z.string(), z.strictObject({ arguments: z.int(), flags: z.array(flagSchema) })),
+  commands: z.record(
+    z.string(),
+    z.strictObject({ arguments: z.int(), flags: z.array(flagSchema) }),
+  ),
   helpTopics: names,
   routes: names,
   operations: z.record(z.string(), operationSchema),
