@@ -73,101 +73,16 @@ export type ClockPorts = {
 
 export function createNodeClock(ports: ClockPorts): NodeClock {
   const { log } = ports;
-  const path = join(pkiPaths(ports.dataDir).dir, "last-time");
-  let error: ClockError | undefined;
-  let floorMs = 0;
-  /** Somebody else has confirmed the time since the start. */
-  let isHeard = false;
-  /** Questions in a row that have proven no other time. */
-  let unprovenCount = 0;
-  let proofAtMs = 0;
+  const time = createTimeEstimate(ports);
+  const { nowMs, isAlone, change, believe, keep } = time;
+  const proveOnce = createProver(time, log);
   let agreePauseMs = AGREE_PAUSE_MS_MIN;
   let agreeAtMs = 0;
-  let keepAtMs = 0;
-  let proving: Promise<boolean> | undefined;
-
-  const nowMs = () => Date.now() - (error?.aheadMs ?? 0);
-  const isAlone = () => ports.otherManagers()?.length === 0;
-
-  const change = (aheadMs: number, isGuess = false) => {
-    const isRight = Math.abs(aheadMs) < CLOCK_TOLERANCE_MS && !isGuess;
-    const next = isRight ? undefined : { aheadMs, ...(isGuess ? { isGuess } : {}) };
-    const differsMs = Math.abs((next?.aheadMs ?? 0) - (error?.aheadMs ?? 0));
-    if (differsMs < CLOCK_TOLERANCE_MS / 2 && next?.isGuess === error?.isGuess) return;
-    error = next;
-    if (error) log.warn(describeClock(error));
-    else log.info("This host's clock is right");
-    ports.onChanged();
-  };
-  const believe = (timeMs: UnixMs) => {
-    isHeard = true;
-    change(Date.now() - timeMs);
-    keep();
-  };
-
-  // ---- what is written down -----------------------------------------------------------------------
-
-  const keep = (isLast = false) => {
-    if (!ports.tls() || !(isHeard || isAlone()) || error?.isGuess) return;
-    if (!isLast && performance.now() < keepAtMs) return;
-    keepAtMs = performance.now() + KEEP_EVERY_MS;
-    floorMs = nowMs();
-    try {
-      writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);
-    } catch (cause) {
-      // A full disk, mostly. The older time is as true.
-      log.warn({ err: String(cause) }, "The time was not written down");
-    }
-  };
-
-  const begin = (tls: TlsIdentity): TlsIdentity => {
-    const kept = Date.parse(readText(path)?.trim() ?? "");
-    floorMs = Number.isFinite(kept) ? kept : readCertificate(tls.certificatePem).notBeforeMs;
-    isHeard = false;
-    keepAtMs = 0;
-    const behindMs = floorMs - Date.now();
-    error = behindMs > CLOCK_TOLERANCE_MS ? { aheadMs: -behindMs, isGuess: true } : undefined;
-    if (error) log.warn(describeClock(error));
-    return withClock(tls, error);
-  };
-
-  // ---- what the CA proves -------------------------------------------------------------------------
-
-  /** Whether the time is another one now. */
-  const prove = async ({ addr, tls }: Pick<ConnectOptions, "addr" | "tls">): Promise<boolean> => {
-    if (!tls || performance.now() < proofAtMs) return false;
-    try {
-      const { fromMs, untilMs } = await askTime({ addr, tls, timeoutMs: PROOF_TIMEOUT_MS });
-      const isEarly = nowMs() < fromMs - CLOCK_TOLERANCE_MS;
-      if (isEarly || nowMs() > untilMs + CLOCK_TOLERANCE_MS) {
-        unprovenCount = 0;
-        // May be earlier than what was written down by a wrong clock.
-        floorMs = fromMs;
-        keepAtMs = 0;
-        believe(untilMs);
-        return true;
-      }
-    } catch (failure) {
-      if (!(failure instanceof ClusterError)) throw failure;
-      log.debug({ addr, err: failure.message }, "The time was not proven");
-    }
-    const pauseMs = backOffMs(unprovenCount++, PROOF_PAUSE_MS_MIN, PROOF_PAUSE_MS_MAX);
-    proofAtMs = performance.now() + pauseMs;
-    return false;
-  };
-  const proveOnce = (options: ConnectOptions) => {
-    proving ??= prove(options).finally(() => {
-      proving = undefined;
-    });
-    return proving;
-  };
-
-  // ---- what managers say --------------------------------------------------------------------------
 
   const dial = async (options: ConnectOptions): Promise<RpcConnection> => {
     const connect = () => {
       const { tls } = options;
-      return connectRpc({ ...options, ...(tls ? { tls: withClock(tls, error) } : {}) });
+      return connectRpc({ ...options, ...(tls ? { tls: withClock(tls, time.error()) } : {}) });
     };
     try {
       return await connect();
@@ -182,7 +97,7 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
     if (peerAheadMs === undefined || ports.otherManagers()) return connection;
     if (connection.peer.role !== "manager") return connection;
     const toldMs = nowMs() + peerAheadMs;
-    if (toldMs >= floorMs - CLOCK_TOLERANCE_MS) believe(toldMs);
+    if (toldMs >= time.floorMs() - CLOCK_TOLERANCE_MS) believe(toldMs);
     else proveOnce(options).catch(crash);
     return connection;
   };
@@ -210,10 +125,8 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
         : Math.min(AGREE_PAUSE_MS_MAX, agreePauseMs * 2);
     agreeAtMs = performance.now() + agreePauseMs;
     const timeMs = nowMs() + agreedAheadMs(ownAheadMs, told);
-    if (told.length > 0 && timeMs >= floorMs - CLOCK_TOLERANCE_MS) believe(timeMs);
+    if (told.length > 0 && timeMs >= time.floorMs() - CLOCK_TOLERANCE_MS) believe(timeMs);
   };
-
-  // ---- what happens to the host's clock -----------------------------------------------------------
 
   let offsetMs = Date.now() - performance.now();
   const look = async () => {
@@ -227,15 +140,15 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
   const wasSet = async (jumpMs: number, others: ManagerAddress[] | undefined) => {
     log.info({ byMs: Math.round(jumpMs) }, "This host's clock was set");
     if (!ports.tls()) return;
-    if (isAlone()) floorMs = Math.min(floorMs, Date.now());
+    if (isAlone()) time.lowerFloor(Date.now());
     // Nobody knows better yet, or there is nobody else.
-    if (!isHeard || isAlone()) {
-      if (Date.now() >= floorMs) change(0);
-      else change(Date.now() - floorMs, true);
+    if (!time.isHeard() || isAlone()) {
+      if (Date.now() >= time.floorMs()) change(0);
+      else change(Date.now() - time.floorMs(), true);
       return;
     }
-    change((error?.aheadMs ?? 0) + jumpMs);
-    if (others) await agree(others, error?.aheadMs ?? 0);
+    change((time.error()?.aheadMs ?? 0) + jumpMs);
+    if (others) await agree(others, time.error()?.aheadMs ?? 0);
     else ports.onSet();
   };
   let looking = Promise.resolve();
@@ -250,15 +163,125 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
   }, ports.lookMs ?? LOOK_MS);
 
   return {
-    error: () => error,
+    error: time.error,
     nowMs: () => Math.round(nowMs()),
-    confirmedMs: () => Math.round(isHeard ? nowMs() : floorMs),
-    begin,
+    confirmedMs: () => Math.round(time.isHeard() ? nowMs() : time.floorMs()),
+    begin: time.begin,
     connect,
     stop: () => {
       clearInterval(timer);
       keep(true);
     },
+  };
+}
+
+/** Holds the correction of the host's clock and the last confirmed time, which is stored in `pki/last-time`. */
+function createTimeEstimate(ports: ClockPorts) {
+  const { log } = ports;
+  const path = join(pkiPaths(ports.dataDir).dir, "last-time");
+  let error: ClockError | undefined;
+  /** The real time is known to be no earlier than this. */
+  let floorMs = 0;
+  /** Another node has confirmed the time since `begin`. */
+  let isHeard = false;
+  let keepAtMs = 0;
+
+  const nowMs = () => Date.now() - (error?.aheadMs ?? 0);
+  const isAlone = () => ports.otherManagers()?.length === 0;
+
+  const change = (aheadMs: number, isGuess = false) => {
+    const isRight = Math.abs(aheadMs) < CLOCK_TOLERANCE_MS && !isGuess;
+    const next = isRight ? undefined : { aheadMs, ...(isGuess ? { isGuess } : {}) };
+    const differsMs = Math.abs((next?.aheadMs ?? 0) - (error?.aheadMs ?? 0));
+    if (differsMs < CLOCK_TOLERANCE_MS / 2 && next?.isGuess === error?.isGuess) return;
+    error = next;
+    if (error) log.warn(describeClock(error));
+    else log.info("This host's clock is right");
+    ports.onChanged();
+  };
+  const believe = (timeMs: UnixMs) => {
+    isHeard = true;
+    change(Date.now() - timeMs);
+    keep();
+  };
+
+  const keep = (isLast = false) => {
+    if (!ports.tls() || !(isHeard || isAlone()) || error?.isGuess) return;
+    if (!isLast && performance.now() < keepAtMs) return;
+    keepAtMs = performance.now() + KEEP_EVERY_MS;
+    floorMs = nowMs();
+    try {
+      writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);
+    } catch (cause) {
+      // A full disk, mostly. The older time is as true.
+      log.warn({ err: String(cause) }, "The time was not written down");
+    }
+  };
+
+  const begin = (tls: TlsIdentity): TlsIdentity => {
+    const kept = Date.parse(readText(path)?.trim() ?? "");
+    floorMs = Number.isFinite(kept) ? kept : readCertificate(tls.certificatePem).notBeforeMs;
+    isHeard = false;
+    keepAtMs = 0;
+    const behindMs = floorMs - Date.now();
+    error = behindMs > CLOCK_TOLERANCE_MS ? { aheadMs: -behindMs, isGuess: true } : undefined;
+    if (error) log.warn(describeClock(error));
+    return withClock(tls, error);
+  };
+
+  return {
+    error: () => error,
+    floorMs: () => floorMs,
+    isHeard: () => isHeard,
+    nowMs,
+    isAlone,
+    change,
+    believe,
+    keep,
+    begin,
+    lowerFloor: (timeMs: UnixMs) => {
+      floorMs = Math.min(floorMs, timeMs);
+    },
+    acceptProof: (fromMs: UnixMs, untilMs: UnixMs) => {
+      // This may lower the floor, because a wrong clock may have written the stored time.
+      floorMs = fromMs;
+      keepAtMs = 0;
+      believe(untilMs);
+    },
+  };
+}
+
+/** Returns a function that asks the cluster's CA to prove the time, with back-off and one request at a time. */
+function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) {
+  /** Consecutive requests that did not correct the time. */
+  let unprovenCount = 0;
+  let proofAtMs = 0;
+  let proving: Promise<boolean> | undefined;
+
+  /** Whether the time is another one now. */
+  const prove = async ({ addr, tls }: Pick<ConnectOptions, "addr" | "tls">): Promise<boolean> => {
+    if (!tls || performance.now() < proofAtMs) return false;
+    try {
+      const { fromMs, untilMs } = await askTime({ addr, tls, timeoutMs: PROOF_TIMEOUT_MS });
+      const isEarly = time.nowMs() < fromMs - CLOCK_TOLERANCE_MS;
+      if (isEarly || time.nowMs() > untilMs + CLOCK_TOLERANCE_MS) {
+        unprovenCount = 0;
+        time.acceptProof(fromMs, untilMs);
+        return true;
+      }
+    } catch (failure) {
+      if (!(failure instanceof ClusterError)) throw failure;
+      log.debug({ addr, err: failure.message }, "The time was not proven");
+    }
+    const pauseMs = backOffMs(unprovenCount++, PROOF_PAUSE_MS_MIN, PROOF_PAUSE_MS_MAX);
+    proofAtMs = performance.now() + pauseMs;
+    return false;
+  };
+  return (options: ConnectOptions) => {
+    proving ??= prove(options).finally(() => {
+      proving = undefined;
+    });
+    return proving;
   };
 }
 

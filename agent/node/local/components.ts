@@ -10,14 +10,13 @@ import { join } from "node:path";
 import { MessageChannel } from "node:worker_threads";
 import { assert } from "../../../core/assert.ts";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
-import type { NodeId, UnixMs } from "../../../core/ids.ts";
+import type { NodeId } from "../../../core/ids.ts";
 import {
   describeOutage,
   type EngineOutage,
   outageRemedy,
 } from "../../../core/objects/engine-outage.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
-import { crash } from "../../../core/threads/crash.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
 import type { MeshAnswer, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
@@ -25,14 +24,11 @@ import type { UseHere } from "../../../net/rpc/methods.ts";
 import type { Move } from "../../../net/endpoints/moves.ts";
 import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
-import { pkiPaths } from "../../../net/pki/store.ts";
 import { type ContainerDns, startContainerDns } from "./container-dns.ts";
 import { meshDir, takeDnsThread } from "./dns-thread.ts";
-import { createLastHeard } from "../offline/last-contact.ts";
-import { createElsewhere } from "../offline/remote-tasks.ts";
-import { createNeighbours, type NeighbourPorts } from "../offline/peer-health.ts";
 import { meshShare, reconcilerShare } from "../session/assignment-filter.ts";
 import { createPassageThread } from "./nat-tunnel-thread.ts";
+import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
 import { createSite } from "./site.ts";
 import { readEngineDns } from "../../host/engine-dns.ts";
 import { createEngine } from "../../engine/client.ts";
@@ -46,8 +42,6 @@ import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
 
 /** How many words to the leader may wait for the mesh; the leader does not wait for long either. */
 const ACKS_MAX = 1_000;
-/** How long managers that are in reach again may take to tell what they have made of this node's statuses. */
-const MANAGERS_TELL_MS = 2_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const USE_TIMEOUT_MS = 5_000;
 const KEPT_TIMEOUT_MS = 10_000;
@@ -85,20 +79,12 @@ export type LocalParts = {
 type MeshQuestion = "status" | "connections";
 export type MeshAnswerTo<T extends MeshQuestion> = Extract<MeshAnswer, { type: T }>;
 
-/** @throws {ClusterError} unavailable when the host or its engine lacks what a node needs. */
-export async function startLocalParts(options: {
+type LocalOptions = OfflineOptions & {
   spawn: SpawnWorker;
-  dataDir: string;
   engineSocket: string;
   /** The agent's own; absent: no container is made. */
   apiSocket?: string;
   meshBackend: "auto" | BackendName;
-  log: Logger;
-  /** Absent: nobody is told what serves while no manager is in reach. */
-  neighbours?: Pick<NeighbourPorts, "identity" | "random"> & {
-    /** As NodeClock has it. */
-    confirmedMs(): UnixMs;
-  };
   /** A container of whoever, or a leg of one, is gone from the engine. */
   onContainerGone(): void;
   onStatuses(told: Extract<ReconcilerOutput, { type: "statuses" }>): void;
@@ -108,7 +94,10 @@ export async function startLocalParts(options: {
   onEncryption(encryption: NodeEncryption): void;
   /** A thread ended unasked: the process must end. */
   fatal(message: string, details: Record<string, unknown>): never;
-}): Promise<LocalParts> {
+};
+
+/** @throws {ClusterError} unavailable when the host or its engine lacks what a node needs. */
+export async function startLocalParts(options: LocalOptions): Promise<LocalParts> {
   const { log } = options;
   const dns = takeDnsThread(options.dataDir, options.spawn);
   const reconciler = workerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(
@@ -128,32 +117,7 @@ export async function startLocalParts(options: {
     });
   }
   const acks = createAcks();
-  const lastHeard = createLastHeard({
-    path: join(pkiPaths(options.dataDir).dir, "alone-since"),
-    confirmedMs: () => options.neighbours?.confirmedMs() ?? 0,
-    log,
-  });
-  const identity = () => {
-    const own = options.neighbours?.identity();
-    return own && { ...own, tls: lastHeard.judging(own.tls) };
-  };
-  const elsewhere = createElsewhere({
-    table: () => loadTable(meshDir(options.dataDir)),
-    tell: (tasks) => reconciler.notify({ type: "elsewhere", tasks }),
-  });
-  const neighbours =
-    options.neighbours &&
-    createNeighbours({
-      random: options.neighbours.random,
-      identity,
-      peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
-      told: (word) => {
-        mesh.notify({ type: "serving", ...word });
-        elsewhere.take(word).catch(crash);
-      },
-      found: (move) => mesh.notify({ type: "moved", ...move }),
-      log,
-    });
+  const offline = createOfflineMode(options, { reconciler, mesh });
   const site =
     options.neighbours &&
     createSite({
@@ -165,7 +129,7 @@ export async function startLocalParts(options: {
     });
   const passage = createPassageThread({
     spawn: options.spawn,
-    tls: () => identity()?.tls,
+    tls: () => offline.identity()?.tls,
     log,
     fatal: options.fatal,
   });
@@ -177,16 +141,10 @@ export async function startLocalParts(options: {
     assert(answer.type === "containers-set", "containers is answered by containers-set");
     return answer.problems;
   };
-  let areManagersThere = false;
-  let managersBackTimer: Timer | undefined;
   reconciler.onOutput((output) => {
     if (output.type === "statuses") options.onStatuses(output);
-    else if (output.type === "serving") {
-      if (areManagersThere) return;
-      lastHeard.keep();
-      mesh.notify(output);
-      neighbours?.tell(output.taskIds, output.awaitingIds);
-    } else if (output.type === "awaited") elsewhere.ask(output.serviceNames).catch(crash);
+    else if (output.type === "serving") offline.serving(output);
+    else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "container-gone") {
       options.onContainerGone();
@@ -254,62 +212,19 @@ export async function startLocalParts(options: {
       const mark = isAckWanted ? { mark: acks.expect(applied) } : {};
       mesh.notify({ ...change, put: meshShare(put), ...mark });
     },
-    describe: async () => {
-      const answer = await reconciler.request(
-        { type: "describe" },
-        { timeoutMs: DESCRIBE_TIMEOUT_MS },
-      );
-      assert(answer.type === "description", "describe is answered by description");
-      return answer.description;
-    },
-    keepsNetworkOf: async (attachmentId) => {
-      const answer = await reconciler.request(
-        { type: "is-kept", attachmentId },
-        { timeoutMs: KEPT_TIMEOUT_MS },
-      );
-      assert(answer.type === "kept", "is-kept is answered by kept");
-      return answer.isKept;
-    },
+    ...workerQueries({ reconciler, mesh }),
     refreshContainerDns: async (isAttached) => containerDns?.refresh(isAttached),
-    use: async (past) => {
-      const wish = past === undefined ? {} : { past };
-      const answer = await reconciler.request(
-        { type: "use", ...wish },
-        { timeoutMs: USE_TIMEOUT_MS },
-      );
-      assert(answer.type === "use", "use is answered by use");
-      return answer.use;
-    },
     reportAll: () => {
       reconciler.notify({ type: "report-all" });
-      lastHeard.managersHeard();
+      offline.managersBack();
       passage.tryAgain();
-      if (areManagersThere) return;
-      areManagersThere = true;
-      neighbours?.end();
-      managersBackTimer = setTimeout(
-        () => mesh.notify({ type: "managers-back" }),
-        MANAGERS_TELL_MS,
-      );
     },
-    managersLost: () => {
-      areManagersThere = false;
-      lastHeard.managersLost();
-      clearTimeout(managersBackTimer);
-      reconciler.notify({ type: "managers-lost" });
-    },
+    managersLost: offline.managersLost,
     followClock: (error) => reconciler.notify({ type: "clock", error }),
     moved: (move) => mesh.notify({ type: "moved", ...move }),
-    askMesh: async (type, timeoutMs) => {
-      const answer = await mesh.request({ type }, { timeoutMs });
-      assert(answer.type === type, `${type} is answered by ${type}`);
-      // The answer of that type, as was just looked at.
-      return answer as MeshAnswerTo<typeof type>;
-    },
     stop: async (wipe) => {
-      neighbours?.end();
+      offline.stop();
       await site?.end();
-      clearTimeout(managersBackTimer);
       if (!wipe) {
         // A process that ends answers names to the last.
         await stopBoth();
@@ -328,6 +243,45 @@ export async function startLocalParts(options: {
       for (const run of wipes) await run().catch((error: unknown) => failures.push(error));
       await stopAll();
       if (failures.length > 0) throw failures[0];
+    },
+  };
+}
+
+function workerQueries({
+  reconciler,
+  mesh,
+}: LocalWorkers): Pick<LocalParts, "describe" | "keepsNetworkOf" | "use" | "askMesh"> {
+  return {
+    describe: async () => {
+      const answer = await reconciler.request(
+        { type: "describe" },
+        { timeoutMs: DESCRIBE_TIMEOUT_MS },
+      );
+      assert(answer.type === "description", "describe is answered by description");
+      return answer.description;
+    },
+    keepsNetworkOf: async (attachmentId) => {
+      const answer = await reconciler.request(
+        { type: "is-kept", attachmentId },
+        { timeoutMs: KEPT_TIMEOUT_MS },
+      );
+      assert(answer.type === "kept", "is-kept is answered by kept");
+      return answer.isKept;
+    },
+    use: async (past) => {
+      const wish = past === undefined ? {} : { past };
+      const answer = await reconciler.request(
+        { type: "use", ...wish },
+        { timeoutMs: USE_TIMEOUT_MS },
+      );
+      assert(answer.type === "use", "use is answered by use");
+      return answer.use;
+    },
+    askMesh: async (type, timeoutMs) => {
+      const answer = await mesh.request({ type }, { timeoutMs });
+      assert(answer.type === type, `${type} is answered by ${type}`);
+      // The answer of that type, as was just looked at.
+      return answer as MeshAnswerTo<typeof type>;
     },
   };
 }

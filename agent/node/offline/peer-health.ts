@@ -85,23 +85,11 @@ function startRound(ports: NeighbourPorts): Round {
   let whereabouts: Whereabouts | undefined;
   /** Dials those at once that wait for their next turn, by node. */
   const waiting = new Map<string, () => void>();
-  const timers = new Set<Timer>();
+  const { later, clearAll } = createTimers();
+  const inbound = trackInbound(ports, later, () => isOver);
   const open = new Set<RpcConnection>();
   const isNewest = createNewest();
-  /** How many connections each has to this node. */
-  const heard = new Map<string, number>();
 
-  const later = (ms: number, act: () => void) => {
-    const run = () => {
-      if (timers.delete(timer)) act();
-    };
-    const timer = setTimeout(run, ms);
-    timers.add(timer);
-    return () => {
-      clearTimeout(timer);
-      run();
-    };
-  };
   const say = (connection: RpcConnection) => {
     connection.note("serving", serving);
   };
@@ -131,7 +119,7 @@ function startRound(ports: NeighbourPorts): Round {
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       log.debug({ node: nodeId, err: error.message }, "Neighbour not reached");
-      if (failures > 0 && !isRefusal(error) && !heard.has(nodeId)) {
+      if (failures > 0 && !isRefusal(error) && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
       }
     }
@@ -141,25 +129,6 @@ function startRound(ports: NeighbourPorts): Round {
       void dial(peer, next).catch(crash);
     };
     if (!isOver) waiting.set(nodeId, later(scatterMs(fullMs, ports.random.next()), again));
-  };
-
-  const hear = (connection: RpcConnection) => {
-    const { nodeId } = connection.peer;
-    if (nodeId === undefined) return;
-    heard.set(nodeId, (heard.get(nodeId) ?? 0) + 1);
-    connection.onClose((_, error) => {
-      const left = (heard.get(nodeId) ?? 1) - 1;
-      heard.set(nodeId, left);
-      if (isOver) return;
-      if (!hasReason(error, "keepalive-timeout")) {
-        // Whether it is there still is found out by calling it.
-        if (left === 0) heard.delete(nodeId);
-        return;
-      }
-      later(ports.silentAfterMs ?? SILENT_AFTER_MS, () => {
-        if (heard.get(nodeId) === 0) ports.told({ nodeId, taskIds: "silent" });
-      });
-    });
   };
 
   const begin = async () => {
@@ -209,7 +178,7 @@ function startRound(ports: NeighbourPorts): Round {
             throw new ClusterError("unauthenticated", "This node has a newer certificate");
           }
         },
-        onConnection: hear,
+        onConnection: inbound.add,
       });
       if (isOver) await started.close();
       else server = started;
@@ -231,11 +200,61 @@ function startRound(ports: NeighbourPorts): Round {
     end: () => {
       isOver = true;
       whereabouts?.end();
-      for (const timer of timers) clearTimeout(timer);
+      clearAll();
       for (const connection of open) connection.close();
       void server?.close().catch(crash);
     },
   };
+}
+
+/** A set of timeouts. `later` returns a function that fires its timeout early. */
+function createTimers() {
+  const timers = new Set<Timer>();
+  const later = (ms: number, act: () => void) => {
+    const run = () => {
+      if (timers.delete(timer)) act();
+    };
+    const timer = setTimeout(run, ms);
+    timers.add(timer);
+    return () => {
+      clearTimeout(timer);
+      run();
+    };
+  };
+  const clearAll = () => {
+    for (const timer of timers) clearTimeout(timer);
+  };
+  return { later, clearAll };
+}
+
+/** Tracks the connections from peers, and reports a peer whose connection timed out and who did not reconnect. */
+function trackInbound(
+  ports: NeighbourPorts,
+  later: (ms: number, act: () => void) => void,
+  isOver: () => boolean,
+) {
+  /** How many connections each has to this node. */
+  const heard = new Map<string, number>();
+  const add = (connection: RpcConnection) => {
+    const { nodeId } = connection.peer;
+    if (nodeId === undefined) return;
+    heard.set(nodeId, (heard.get(nodeId) ?? 0) + 1);
+    connection.onClose((_, error) => {
+      const left = (heard.get(nodeId) ?? 1) - 1;
+      heard.set(nodeId, left);
+      if (isOver()) return;
+      if (!hasReason(error, "keepalive-timeout")) {
+        // Whether it is there still is found out by calling it.
+        if (left === 0) heard.delete(nodeId);
+        return;
+      }
+      later(ports.silentAfterMs ?? SILENT_AFTER_MS, () => {
+        if (heard.get(nodeId) === 0) ports.told({ nodeId, taskIds: "silent" });
+      });
+    });
+  };
+
+  return { add, has: (nodeId: string) => heard.has(nodeId) };
 }
 
 /** The host answers, and nothing listens there: its managers are in reach, or its shoal is older. */

@@ -1,0 +1,100 @@
+/** Connects the code in `../offline/` to the reconciler and the mesh, and enables it while no manager is reachable. */
+import { join } from "node:path";
+import type { UnixMs } from "../../../core/ids.ts";
+import { crash } from "../../../core/threads/crash.ts";
+import { loadTable } from "../../../net/endpoints/table.ts";
+import type { MeshAnswer, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
+import { pkiPaths } from "../../../net/pki/store.ts";
+import type { Logger } from "../../host/logger.ts";
+import type { WorkerClient } from "../../host/worker-client.ts";
+import type {
+  ReconcilerAnswer,
+  ReconcilerInput,
+  ReconcilerOutput,
+} from "../../reconciler/protocol.ts";
+import { createLastHeard } from "../offline/last-contact.ts";
+import { createNeighbours, type NeighbourPorts } from "../offline/peer-health.ts";
+import { createElsewhere } from "../offline/remote-tasks.ts";
+import { meshDir } from "./dns-thread.ts";
+
+/** After a reconnect, the time that the managers get to process this node's statuses and send new assignments. */
+const MANAGERS_TELL_MS = 2_000;
+
+export type LocalWorkers = {
+  reconciler: WorkerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>;
+  mesh: WorkerClient<MeshInput, MeshAnswer, MeshOutput>;
+};
+
+export type OfflineOptions = {
+  dataDir: string;
+  log: Logger;
+  /** Absent: nobody is told what serves while no manager is in reach. */
+  neighbours?: Pick<NeighbourPorts, "identity" | "random"> & {
+    /** As NodeClock has it. */
+    confirmedMs(): UnixMs;
+  };
+};
+
+export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }: LocalWorkers) {
+  const { log } = options;
+  const lastHeard = createLastHeard({
+    path: join(pkiPaths(options.dataDir).dir, "alone-since"),
+    confirmedMs: () => options.neighbours?.confirmedMs() ?? 0,
+    log,
+  });
+  const identity = () => {
+    const own = options.neighbours?.identity();
+    return own && { ...own, tls: lastHeard.judging(own.tls) };
+  };
+  const elsewhere = createElsewhere({
+    table: () => loadTable(meshDir(options.dataDir)),
+    tell: (tasks) => reconciler.notify({ type: "elsewhere", tasks }),
+  });
+  const neighbours =
+    options.neighbours &&
+    createNeighbours({
+      random: options.neighbours.random,
+      identity,
+      peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
+      told: (word) => {
+        mesh.notify({ type: "serving", ...word });
+        elsewhere.take(word).catch(crash);
+      },
+      found: (move) => mesh.notify({ type: "moved", ...move }),
+      log,
+    });
+  let areManagersThere = false;
+  let managersBackTimer: Timer | undefined;
+  return {
+    identity,
+    serving: (output: Extract<ReconcilerOutput, { type: "serving" }>) => {
+      if (areManagersThere) return;
+      lastHeard.keep();
+      mesh.notify(output);
+      neighbours?.tell(output.taskIds, output.awaitingIds);
+    },
+    awaited: (serviceNames: Parameters<typeof elsewhere.ask>[0]) => {
+      elsewhere.ask(serviceNames).catch(crash);
+    },
+    managersBack: () => {
+      lastHeard.managersHeard();
+      if (areManagersThere) return;
+      areManagersThere = true;
+      neighbours?.end();
+      managersBackTimer = setTimeout(
+        () => mesh.notify({ type: "managers-back" }),
+        MANAGERS_TELL_MS,
+      );
+    },
+    managersLost: () => {
+      areManagersThere = false;
+      lastHeard.managersLost();
+      clearTimeout(managersBackTimer);
+      reconciler.notify({ type: "managers-lost" });
+    },
+    stop: () => {
+      neighbours?.end();
+      clearTimeout(managersBackTimer);
+    },
+  };
+}
