@@ -54,9 +54,9 @@ describe("the reference", () => {
 
   test("lists exactly the environment variables that the product uses", () => {
     const flags = agentCommand().options.flatMap(({ envVar }) => envVar ?? []);
-    const used = findAll(SOURCE, /\bSHOAL_[A-Z_]+\b|(?<=\benv\[")[A-Z_]+(?="\])/g).filter(
-      (name) => !["HOME", "PATH", "PWD"].includes(name),
-    );
+    // A variable is a string literal, a property of the environment, or a constant that the build defines.
+    const pattern = /(?<="|declare const )SHOAL_[A-Z_]+\b|(?<=\benv(?:\["|\.))[A-Z_]{2,}\b/g;
+    const used = findAll(SOURCE, pattern).filter((name) => !["HOME", "PATH", "PWD"].includes(name));
     const listed = [...flags, ...Object.keys(VARIABLES)].toSorted();
     expect(listed, "Update scripts/reference/variables.ts").toEqual(used);
   });
