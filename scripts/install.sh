@@ -1,24 +1,27 @@
 #!/bin/sh
-# Installs shoal on a host: one binary and a systemd unit beside the Docker Engine that is there.
+# Installs the shoal binary and its systemd unit on a host that runs Docker Engine.
 #
-#   install.sh [--binary FILE | --url URL] [--sha256 HEX]   check the host, then install and start
-#   install.sh --check                                      only check, change nothing
-#   install.sh --uninstall [--force] [--purge]              stop, and remove all that was installed
+# Usage:
+#   install.sh [--binary FILE | --url URL] [--sha256 HEX]   Check the host, install shoal and start the agent
+#   install.sh --check                                      Check the host without installing anything
+#   install.sh --uninstall [--force] [--purge]              Stop the agent and remove shoal
 #
-#   --binary FILE   default: shoal beside this script, or the checkout's dist/shoal
-#   --url URL       fetch the binary by curl; give --sha256 too, unless you trust the way it comes
-#   --default-socket  the host's docker.sock is the cluster's, for who uses docker without DOCKER_HOST; later
-#                   installations keep that, --no-default-socket and --uninstall give it back to the engine
-#   --no-start      install only
-#   --root DIR      install below DIR (an image being built): no check of this host, nothing started now
-#   --force         --uninstall of a node that is still in a cluster: its containers and its part of the
-#                   cluster's state are removed
-#   --purge         --uninstall: your settings and keys in /etc/shoal, too
+# Options:
+#   --binary FILE        Install this binary (default: shoal next to this script, or dist/shoal in a checkout)
+#   --url URL            Download the binary with curl
+#   --sha256 HEX         Verify the binary's SHA-256 checksum; recommended with --url
+#   --default-socket     Serve the cluster API on /var/run/docker.sock, so that docker works without DOCKER_HOST.
+#                        Later installations keep this setting
+#   --no-default-socket  Return /var/run/docker.sock to the engine
+#   --no-start           Install without starting the agent
+#   --root DIR           Install into DIR, for building an image; skips the host check and starts nothing
+#   --force              With --uninstall: proceed even if the node is in a cluster, deleting its containers and state
+#   --purge              With --uninstall: also delete your settings and keys in /etc/shoal
 #
-# POSIX sh, so that it runs on any distribution. Installing again upgrades: the file is replaced, the
-# agent restarted; containers and packets go on meanwhile.
+# To upgrade, run the installer again. It replaces the binary and restarts the agent; containers keep running and
+# traffic keeps flowing. The script needs only a POSIX shell.
 set -eu
-# They would make something else of the binary.
+# These variables would change how the Bun runtime in the binary behaves.
 unset BUN_BE_BUN BUN_OPTIONS
 
 root=
@@ -52,27 +55,27 @@ while [ $# -gt 0 ]; do
   shift
 done
 
-# What is installed, and where the agent keeps its own.
+# Installed files and the agent's directories.
 program=/usr/local/bin/shoal
 unit=/etc/systemd/system/shoal.service
 enabled=/etc/systemd/system/multi-user.target.wants/shoal.service
 socket_unit=/etc/systemd/system/shoal-socket.service
 socket_enabled=/etc/systemd/system/multi-user.target.wants/shoal-socket.service
-# The engine's own, while its usual one is the cluster's.
+# The engine's socket while docker.sock serves the cluster API.
 engine_socket=/run/docker-engine.sock
 state=/var/lib/shoal
 sockets=/run/shoal
-# Written by the user only: agent.env, certificates, secrets; changes of the unit.
+# Only the user writes to these directories: agent.env, certificates, secrets and unit overrides.
 settings=/etc/shoal
 changes=$unit.d
-# At each of its restarts systemd-networkd removes routing rules that are not its own, unless it is told not to.
+# By default, systemd-networkd deletes other programs' routing rules whenever it restarts.
 networkd=/usr/lib/systemd/systemd-networkd
 networkd_settings=/etc/systemd/networkd.conf.d/shoal.conf
 
 has() { PATH="$PATH:/usr/sbin:/sbin" command -v "$1" >/dev/null 2>&1; }
 runs_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ] && has systemctl; }
 
-# ---- what the host must have ----------------------------------------------------------------------
+# ---- host requirements ----------------------------------------------------------------------------
 problems=0
 good() { printf '  ok       %s\n' "$1"; }
 bad() { printf '  MISSING  %s: %s\n' "$1" "$2"; problems=$((problems + 1)); }
@@ -82,11 +85,11 @@ check_tool() { # command, package
   if has "$1"; then good "$1"; else bad "$1" "install package $2"; fi
 }
 
-# Runs a probe in a network namespace that ends with it, so that nothing of it stays.
-probe() { # name, cure, command…
-  name=$1 cure=$2; shift 2
+# Runs a command in a temporary network namespace, so that it leaves nothing behind on the host.
+probe() { # name, hint, command…
+  name=$1 hint=$2; shift 2
   if output=$(PATH="$PATH:/usr/sbin:/sbin" unshare --net -- "$@" 2>&1); then good "$name"
-  else bad "$name" "$cure ($(printf '%s' "$output" | head -n 1))"; fi
+  else bad "$name" "$hint ($(printf '%s' "$output" | head -n 1))"; fi
 }
 
 check_engine() {
@@ -98,7 +101,7 @@ check_engine() {
   fi
   version=$(docker -H unix://$socket version -f '{{.Server.Version}}' 2>/dev/null || true)
   if [ -z "$version" ]; then
-    bad "Docker Engine" "it does not answer on $socket; start it: systemctl enable --now docker"
+    bad "Docker Engine" "no response on $socket; start it: systemctl enable --now docker"
     return
   fi
   major=${version%%.*}
@@ -108,22 +111,23 @@ check_engine() {
   else bad "Docker Engine 20.10 or later" "found $version; upgrade it"; fi
   case $(docker -H unix://$socket info -f '{{.Swarm.LocalNodeState}} {{.LiveRestoreEnabled}}' 2>/dev/null) in
     inactive\ true) ;;
-    inactive\ *) note "the engine's live-restore is off: a restart of the engine stops the containers" ;;
-    *) bad "an engine outside of swarm mode" "run: docker -H unix://$socket swarm leave" ;;
+    inactive\ *) note "live-restore is disabled: restarting Docker will stop all containers" ;;
+    *) bad "Docker Engine with swarm mode off" "leaving a swarm deletes its secrets, configs and services, so export \
+them first (shoal help migration), then run docker -H unix://$socket swarm leave" ;;
   esac
   case $(docker -H unix://$socket info -f '{{json .}}' 2>/dev/null) in
     *'"FirewallBackend":{"Driver":"nftables'*)
-      bad "an engine that filters by iptables" "its nftables back-end drops what other nodes send to containers: \
-set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart it" ;;
+      bad "Docker's iptables firewall backend" "the nftables backend drops traffic from other nodes; \
+set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart Docker" ;;
   esac
   if has firewall-cmd && firewall-cmd --state >/dev/null 2>&1; then
-    # Engines from 27 on let other zones through to their bridges by a policy of their own.
+    # Engine 27 and later add a firewalld policy that allows traffic from other zones to their bridges.
     if [ "$major" -lt 27 ]; then check_firewalld_devices; fi
     check_firewalld_ports
   fi
 }
 
-# The other hosts come by the device of the default route, or are in a zone by their addresses, which is not looked at.
+# Checks the zone of the default route's interface. Zones that match other hosts by source address are not checked.
 check_firewalld_ports() {
   device=$(ip -4 route show default 2>/dev/null | sed -n 's/.* dev \([^ ]*\).*/\1/p' | head -n 1)
   zone=$(firewall-cmd "--get-zone-of-interface=$device" 2>/dev/null) || zone=$(firewall-cmd --get-default-zone)
@@ -133,22 +137,22 @@ check_firewalld_ports() {
     firewall-cmd "--zone=$zone" "--query-port=$port" >/dev/null 2>&1 || closed="$closed --add-port=$port"
   done
   [ -n "$closed" ] || return 0
-  note "firewalld keeps other hosts from ports of the cluster: firewall-cmd --permanent --zone=$zone$closed \
+  note "firewalld blocks the cluster's ports; to open them, run: firewall-cmd --permanent --zone=$zone$closed \
 && firewall-cmd --reload"
 }
 
-# What comes from other nodes comes by devices of ours, which are in its default zone unless it is told otherwise.
+# Traffic from other nodes arrives on shoal's interfaces, which firewalld puts in its default zone.
 check_firewalld_devices() {
   for device in shmesh shmeshe; do
     case $(firewall-cmd --get-zone-of-interface=$device 2>/dev/null) in
       trusted | docker) continue ;;
     esac
-    bad "firewalld: $device in a zone that lets containers be reached" "run: \
+    bad "firewalld zone that allows traffic from $device to containers" "run: \
 firewall-cmd --permanent --zone=trusted --add-interface=$device && firewall-cmd --reload"
   done
 }
 
-# The binary is made for glibc; a 64-bit kernel may have a system of 32 bits on it.
+# The binary needs 64-bit glibc. A 64-bit kernel is not enough, because it can run a 32-bit distribution.
 check_loader() {
   case $(uname -m) in
     x86_64) loader=/lib64/ld-linux-x86-64.so.2 ;;
@@ -158,17 +162,17 @@ check_loader() {
   if [ -e $loader ]; then return 0; fi
   for musl in /lib/ld-musl-*; do
     [ -e "$musl" ] || continue
-    bad "a distribution with glibc" "this is one with musl, such as Alpine, where the binary does not run"
+    bad "a distribution with glibc" "this is a musl distribution, such as Alpine, which shoal does not support"
     return 0
   done
   bad "64-bit programs" "this is a 32-bit system on a 64-bit kernel: install its 64-bit edition"
 }
 
-# The mesh balances by it where it can, and by iptables where it cannot.
+# nftables is optional: without it, the load balancer falls back to iptables.
 check_nftables() {
-  instead="the mesh uses iptables, which takes longer with many services"
+  instead="shoal will use iptables, which is slower to update with many services"
   what="nftables with nat, numgen, maps and conntrack zones"
-  if ! has nft; then note "no nft: $instead; install package nftables"
+  if ! has nft; then note "nft not found: $instead; install package nftables"
   elif PATH="$PATH:/usr/sbin:/sbin" unshare --net -- sh -c 'nft -f - <<E
 table inet p {
   map z { typeof ether saddr : ct zone; }
@@ -185,7 +189,7 @@ table inet p {
   }
 }
 E' >/dev/null 2>&1; then good "kernel: $what"
-  else note "a kernel without $what: $instead"; fi
+  else note "the kernel lacks $what: $instead"; fi
 }
 
 check_host() {
@@ -205,8 +209,8 @@ check_host() {
   check_tool modprobe kmod
   if ! has unshare; then bad unshare "install package util-linux"; return; fi
   [ "$(id -u)" = 0 ] || return 0
-  modules="kernel without it; Debian: linux-image-$(dpkg --print-architecture 2>/dev/null || echo amd64)"
-  modules="$modules, Ubuntu: linux-modules-extra-$(uname -r)"
+  modules="install package linux-image-$(dpkg --print-architecture 2>/dev/null || echo amd64) (Debian)"
+  modules="$modules or linux-modules-extra-$(uname -r) (Ubuntu)"
   probe "kernel: vxlan" "$modules" ip link add p0 type vxlan id 1 dstport 4789 nolearning
   probe "kernel: bridge" "$modules" ip link add p0 type bridge
   probe "kernel: veth" "$modules" ip link add p0 type veth peer name p1
@@ -217,11 +221,12 @@ check_host() {
       -j DNAT --to-destination 192.0.2.1'
   bridges=/proc/sys/net/bridge/bridge-nf-call
   if [ ! -e $bridges-iptables ] && has modprobe && modprobe -q br_netfilter 2>/dev/null; then
-    # Loaded, it filters all bridges of the host, also of virtual machines; those of shoal ask for it themselves.
+    # Loading the module turns on filtering for every bridge, including those of virtual machines. Turn it off
+    # again: shoal enables it only on its own bridges.
     for family in iptables ip6tables arptables; do echo 0 >$bridges-$family; done 2>/dev/null || true
   fi
   if [ -e $bridges-iptables ]; then good "kernel: br_netfilter"
-  else note "no br_netfilter: tasks see their own node's address in place of a client's; $modules"; fi
+  else note "br_netfilter not found: tasks will see their node's address instead of the client's; $modules"; fi
 }
 
 # ---- the binary -----------------------------------------------------------------------------------
@@ -230,12 +235,12 @@ find_binary() {
   if [ -n "$url" ]; then
     has curl || fail "curl not found: install package curl"
     binary=$work/shoal
-    curl -fL --retry 3 -o "$binary" "$url" || fail "cannot fetch $url"
+    curl -fL --retry 3 -o "$binary" "$url" || fail "failed to download $url"
   elif [ -z "$binary" ]; then
     for candidate in "$here/shoal" "$here/../dist/shoal"; do
       if [ -f "$candidate" ]; then binary=$candidate; break; fi
     done
-    [ -n "$binary" ] || fail "no binary: give --binary FILE or --url URL, or build one: bun scripts/build.ts"
+    [ -n "$binary" ] || fail "no binary found: pass --binary FILE or --url URL, or run bun scripts/build.ts"
   fi
   [ -f "$binary" ] || fail "$binary not found"
   if [ -n "$sha256" ]; then
@@ -247,15 +252,15 @@ find_binary() {
 write_unit() { # file
   cat > "$1" <<'UNIT'
 [Unit]
-Description=Shoal: this host as a node of a cluster, beside Docker Engine
+Description=Shoal cluster agent
 After=network-online.target docker.service
 Wants=network-online.target docker.service
-# The agent is restarted for ever: what runs on this host does not depend on it being up.
+# Never stop restarting the agent. Containers keep running while it is down.
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-# Options as variables (shoal agent --help), such as SHOAL_MESH_BACKEND=iptables.
+# Optional settings, such as SHOAL_MESH_BACKEND=iptables. See "shoal help configuration".
 EnvironmentFile=-/etc/shoal/agent.env
 ExecStart=/usr/local/bin/shoal agent
 Restart=always
@@ -266,12 +271,12 @@ TimeoutStopSec=30
 Nice=-10
 OOMScoreAdjust=-500
 LimitNOFILE=1048576
-# Its memory holds the cluster's keys.
+# A core dump would contain the cluster's keys.
 LimitCORE=0
 TasksMax=infinity
-# Only the agent itself is stopped, never what it has started.
+# Stop only the agent. Its helper processes keep the mounted API sockets open.
 KillMode=process
-# The binary carries its runtime, which these would reconfigure.
+# These variables would reconfigure the Bun runtime in the binary.
 UnsetEnvironment=BUN_BE_BUN BUN_OPTIONS BUN_INSPECT BUN_INSPECT_PRELOAD BUN_INSTALL
 UnsetEnvironment=NODE_OPTIONS NODE_EXTRA_CA_CERTS NODE_TLS_REJECT_UNAUTHORIZED
 StateDirectory=shoal
@@ -285,12 +290,12 @@ WantedBy=multi-user.target
 UNIT
 }
 
-# ---- the host's own docker.sock -------------------------------------------------------------------
+# ---- the default Docker socket --------------------------------------------------------------------
 write_socket_unit() { # file
   cat > "$1" <<'UNIT'
 [Unit]
-Description=Shoal: the host's docker.sock is the cluster's
-# Containers that the engine starts with the host find it already.
+Description=Shoal cluster API on the default Docker socket
+# Start before Docker, so that containers started at boot mount the cluster's socket.
 After=docker.socket
 Before=docker.service
 
@@ -299,7 +304,7 @@ Type=oneshot
 RemainAfterExit=yes
 ExecStart=/usr/local/bin/shoal host-socket
 ExecStop=/usr/local/bin/shoal host-socket --release
-# Also without a program that runs: what keeps the socket sees that, and gives it back.
+# This works even if the binary is broken: the socket's helper process sees the removal and restores docker.sock.
 ExecStopPost=/bin/rm -f /run/shoal/host.sock
 KillMode=process
 TimeoutStartSec=30
@@ -325,14 +330,15 @@ settle_default_socket() {
   elif runs_systemd; then
     systemctl daemon-reload
     if [ $start = 0 ]; then
-      echo "Start it: systemctl enable --now shoal-socket"
+      echo "To serve the cluster API on docker.sock, run: systemctl enable --now shoal-socket"
       return 0
     fi
     systemctl enable --quiet shoal-socket
-    systemctl restart shoal-socket || fail "docker.sock stays the engine's; see: journalctl -u shoal-socket -n 50"
+    systemctl restart shoal-socket ||
+      fail "failed to serve the cluster API on docker.sock; see: journalctl -u shoal-socket -n 50"
   elif [ $start = 1 ]; then
-    "$program" host-socket || fail "docker.sock stays the engine's"
-    echo "No systemd here: have \"shoal host-socket\" run at each start of this host, before dockerd."
+    "$program" host-socket || fail "failed to serve the cluster API on docker.sock; it still serves the engine"
+    echo "systemd not found: configure your init system to run \"shoal host-socket\" at boot, before dockerd."
   fi
 }
 
@@ -352,7 +358,7 @@ install_all() {
   find_binary
   if [ -z "$root" ]; then
     check_host
-    [ $problems = 0 ] || fail "$problems of the host's features are missing; nothing was changed"
+    [ $problems = 0 ] || fail "missing requirements: $problems (listed above); nothing was installed"
   fi
   install_files
   if [ -n "$root" ]; then
@@ -363,16 +369,15 @@ install_all() {
   start_agent
   settle_default_socket
   if [ $default_socket != cluster ]; then
-    echo "Tell the docker CLI to talk to it:"
+    echo "To point the docker CLI at shoal, run:"
     echo "  export DOCKER_HOST=unix:///run/shoal/docker.sock"
   fi
-  echo 'Begin a cluster with "docker swarm init", or join one with "docker swarm join".'
+  echo 'Create a cluster with "docker swarm init", or join one with "docker swarm join".'
 }
 
 install_files() {
   mkdir -p "$root${program%/*}" "$root${unit%/*}"
-  # Copied beside its place and renamed: a running binary cannot be written to, and a cut-off copy
-  # must not stand in its place.
+  # Copy and then rename: a running binary cannot be overwritten, and a partial copy must never replace it.
   new=$root$program.new
   cp "$binary" "$new"
   chmod 755 "$new"
@@ -396,10 +401,10 @@ install_files() {
   echo "  $root$program"
   echo "  $root$unit"
   echo "  $root$state"
-  if [ -e "$root$settings/agent.env" ]; then echo "  $root$settings/agent.env was there, and is used"; fi
+  if [ -e "$root$settings/agent.env" ]; then echo "  $root$settings/agent.env (existing settings, kept)"; fi
 }
 
-# What "systemctl enable" does, which cannot be asked for an image.
+# Does the work of "systemctl enable", which is not available while building an image.
 enable_below_root() {
   mkdir -p "$root${enabled%/*}"
   ln -sf "$unit" "$root$enabled"
@@ -407,16 +412,16 @@ enable_below_root() {
 
 start_agent() {
   if ! runs_systemd; then
-    echo "No systemd here: run \"shoal agent\" by the init system of this host (as root, restarted for ever)."
+    echo "systemd not found: configure your init system to run \"shoal agent\" as root and always restart it."
     return 0
   fi
   systemctl daemon-reload
   if [ $start = 0 ]; then
-    echo "Start it: systemctl enable --now shoal"
+    echo "To start the agent, run: systemctl enable --now shoal"
     return 0
   fi
   systemctl enable --quiet shoal
-  systemctl restart shoal || fail "shoal did not start; see: journalctl -u shoal -n 50"
+  systemctl restart shoal || fail "failed to start the agent; see: journalctl -u shoal -n 50"
 }
 
 # ---- uninstall ------------------------------------------------------------------------------------
@@ -428,7 +433,7 @@ uninstall_all() {
     release_default_socket
     clean_host
   fi
-  # Programs that came by "shoal upgrade" have twelve digits behind their name.
+  # "shoal upgrade" stores binaries with a suffix of twelve hex digits.
   four='[0-9a-f][0-9a-f][0-9a-f][0-9a-f]'
   # shellcheck disable=SC2086 # $four is a glob.
   rm -f "$root$program".$four$four$four "$root$program".$four$four$four.part
@@ -441,12 +446,12 @@ uninstall_all() {
     if runs_systemd; then systemctl daemon-reload; fi
   fi
   remove_settings
-  echo "shoal is removed${root:+ from $root}."
+  echo "Uninstalled shoal${root:+ from $root}."
 }
 
 agent_answers() { docker -H "unix://$sockets/docker.sock" version >/dev/null 2>&1; }
 
-# node.json is there for as long as the node is in a cluster, whether or not an agent runs.
+# node.json exists as long as the node is in a cluster, even while the agent is stopped.
 refuse_in_cluster() {
   [ -e "$root$state/node.json" ] || return 0
   begin=
@@ -454,16 +459,17 @@ refuse_in_cluster() {
     begin='
   systemctl start shoal        # the agent is stopped'
   fi
-  fail "this host is in a cluster ($root$state/node.json); nothing was changed. Leave first, which also removes
-the containers and networks that the cluster has here:$begin
+  fail "this host is in a cluster ($root$state/node.json); nothing was changed.
+Leave the cluster first, which also removes its containers and networks from this host:$begin
   docker -H unix://$sockets/docker.sock swarm leave
-A manager is demoted before (docker node demote). The last one leaves by \"swarm leave --force\", which ends the
-cluster: \"shoal backup\" keeps it in a file. Or give --force to this script: it removes all of that unasked."
+If this host is a manager, demote it first with \"docker node demote\". The last manager must use
+\"swarm leave --force\", which destroys the cluster, so run \"shoal backup\" first.
+To uninstall anyway and delete this node's containers and state, run this script with --force."
 }
 
 stop_agent() {
   if ! runs_systemd; then
-    if agent_answers; then fail "an agent runs here: stop it first (by what has started it); nothing was changed"; fi
+    if agent_answers; then fail "the agent is still running: stop it first; nothing was changed"; fi
     return 0
   fi
   if [ -e $state/node.json ] && agent_answers; then
@@ -474,8 +480,8 @@ stop_agent() {
   systemctl reset-failed shoal 2>/dev/null || true
 }
 
-# Containers, networks and packet rules, which are there only if the node did not leave. The binary knows what it
-# makes; that of an earlier version lacks the verb, then the one beside this script may have it.
+# Removes the containers, networks and firewall rules of a node that did not leave its cluster. Older binaries lack
+# the "wipe" command, so this also tries the binary next to this script.
 clean_host() {
   here=$(cd "$(dirname "$0")" && pwd)
   for candidate in "$program" "$binary" "$here/shoal" "$here/../dist/shoal"; do
@@ -487,7 +493,7 @@ clean_host() {
     case $said in *"unknown command"*) continue ;; esac
     if [ -n "$said" ]; then printf '%s\n' "$said" >&2; fi
     if [ $wiped = 0 ] || [ $force = 1 ]; then return 0; fi
-    fail "the host could not be cleaned; shoal is stopped, and nothing else was changed"
+    fail "failed to clean up the host; the agent is stopped, but shoal is still installed"
   done
   show_leftovers
 }
@@ -495,23 +501,23 @@ clean_host() {
 show_leftovers() {
   left=$(docker -H unix:///run/docker.sock ps -aq --filter label=shoal.task.id 2>/dev/null || true)
   if [ -n "$left" ]; then
-    echo "Containers of the cluster are still here; remove them with:"
+    echo "Task containers remain on this host. To remove them, run:"
     # shellcheck disable=SC2086 # Word splitting joins the IDs into one line.
     echo "  docker -H unix:///run/docker.sock rm -f" $left
   fi
   if ip link show shmesh >/dev/null 2>&1; then
-    echo "The node did not leave its cluster, so its packet rules are still in the kernel. They end with the next"
-    echo "start of this host, or now: give this script the binary of today, --uninstall --binary FILE"
+    echo "The node did not leave its cluster, so its firewall rules remain in the kernel. To remove them, reboot,"
+    echo "or run this script again with a current shoal binary: --uninstall --binary FILE"
   fi
 }
 
-# A later install would use them again; keys may be the only ones of their kind.
+# Settings are kept by default, because they may include the only copy of a key.
 remove_settings() {
   for kept in "$root$settings" "$root$changes"; do
     [ -d "$kept" ] || continue
     if [ $purge = 1 ]; then rm -rf "$kept"; continue; fi
     rmdir "$kept" 2>/dev/null && continue
-    echo "Your settings stay, and a later install uses them; --uninstall --purge removes them, too:"
+    echo "These settings were kept, and a later installation will use them. To delete them, add --purge:"
     find "$kept" -type f | sort | sed 's/^/  /'
   done
 }
@@ -519,7 +525,7 @@ remove_settings() {
 case $action in
   check)
     check_host
-    if [ $problems -gt 0 ]; then echo "$problems missing"; exit 1; fi
+    if [ $problems -gt 0 ]; then echo "Missing requirements: $problems"; exit 1; fi
     echo "This host can run shoal."
     ;;
   install) install_all ;;

@@ -60,7 +60,7 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
 
   test("installs a binary that runs", async () => {
     const result = await install("--binary", DEFAULT_BINARY);
-    expect(result).toMatchObject({ code: 0, stdout: expect.stringContaining("No systemd here") });
+    expect(result).toMatchObject({ code: 0, stdout: expect.stringContaining("systemd not found") });
     expect(await lab.host(1).run(["/usr/local/bin/shoal", "--version"])).toMatch(/^\d+\.\d+\.\d+/);
   });
 

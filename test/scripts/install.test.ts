@@ -188,7 +188,7 @@ describe("install.sh", () => {
     expect(result.stdout).toContain("Checking this host:");
     expect(result.code).toBe(result.stdout.includes("MISSING") ? 1 : 0);
     for (const line of result.stdout.split("\n").filter((each) => each.includes("MISSING"))) {
-      expect(line).toMatch(/install package|start it|upgrade it|run |kernel without it|this is/);
+      expect(line).toMatch(/install package|start it|upgrade it|run |this is/);
     }
   });
 
@@ -257,7 +257,7 @@ describe("install.sh", () => {
       writeFileSync(join(bin, "nft"), "#!/bin/sh\nexit 1\n", { mode: 0o755 });
       const env = { PATH: `${bin}:${process.env["PATH"] ?? ""}` };
       const { stdout } = await tryRun(["sh", SCRIPT, "--check"], { env });
-      expect(stdout).toMatch(/^ *note +a kernel without nftables .*: the mesh uses iptables/m);
+      expect(stdout).toMatch(/^ *note +the kernel lacks nftables .*: shoal will use iptables/m);
       expect(stdout).not.toMatch(/MISSING.*nft/);
     },
   );
