@@ -1,25 +1,24 @@
-/** Serves the app behind the front, but for the answers that go on for long (stream-server.ts). */
+/** The API server behind the proxy. Streaming responses use stream-server.ts instead. */
 import { chmodSync, rmSync } from "node:fs";
 import http from "node:http";
 import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
 import type { App } from "./first-app.ts";
 
-/** The largest backup that can be restored: a whole cluster's state, compressed; some kilobytes a service. */
+/** Size limit of a backup that is restored. A backup is the compressed cluster state: a few kilobytes per service. */
 const BACKUP_BYTES_MAX = 1024 * 1024 * 1024;
 
 /**
- * Serves the app on the inner socket, behind the front. Only root can connect there.
- * `stop(true)` ends it.
+ * Serves the app on a private Unix socket that only root can connect to. Call `stop(true)` on the result to close it.
  */
 export function serveApp(app: App, innerSocketPath: string): Bun.Server<undefined> {
   rmSync(innerSocketPath, { force: true });
-  // Of all servers of this process, Bun's own too. As the front's, which sees each head first.
+  // Match the proxy's header size limit. This setting applies to every server in the process, including Bun.serve.
   Object.assign(http, { maxHeaderSize: HEAD_BYTES_MAX });
   const server = Bun.serve({
     unix: innerSocketPath,
     maxRequestBodySize: BACKUP_BYTES_MAX,
-    // A join or a leave can take longer than the 10 s after which Bun drops a quiet connection. To lift it for one
-    // request (`server.timeout`) has no effect on those without a body; the types know it for TCP only.
+    // Joining or leaving a cluster can exceed Bun's 10 s idle timeout. A per-request `server.timeout` has no effect on
+    // requests without a body. The cast is needed because Bun's types allow this option only for TCP.
     ...({ idleTimeout: 0 } as object),
     fetch: (request) => app.fetch(request),
   });

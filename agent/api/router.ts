@@ -1,6 +1,6 @@
 /**
- * What all answers of the API have in common, whichever routes an app has: headers, limits, who may answer, and errors
- * as `{"message"}` (problem.ts).
+ * Builds a Hono app from route declarations, with the behaviour that all routes share: Docker's response headers,
+ * version checks, body size limits, the caller's identity, and errors rendered as `{"message"}`.
  */
 import { Hono, type MiddlewareHandler } from "hono";
 import { bodyLimit } from "hono/body-limit";
@@ -22,9 +22,9 @@ import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
 import { createRouteMatcher } from "./request/declaration.ts";
 import type { ServedRoute } from "./routes/route.ts";
 
-/** A spec that the managers can store has 4 MiB at most. */
+/** Default request body limit. It leaves headroom above the 4 MiB that a stored spec may have. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;
-/** Paths below these are answered by managers only. */
+/** Only managers serve the paths below these roots and prefixes. */
 const MANAGER_ROOTS = new Set(["nodes", "services", "tasks", "secrets", "configs"]);
 const MANAGER_PREFIXES = ["/shoal/v1/stacks", "/shoal/v1/services"];
 
@@ -46,17 +46,17 @@ export function createRouter(
   });
 
   app.use(async (c, next) => {
-    // A line, as Go's encoder writes it.
+    // End JSON responses with a newline, as Go's encoder does.
     const line = (value: unknown, status?: ContentfulStatusCode) =>
       c.body(`${JSON.stringify(value)}\n`, status, { "Content-Type": "application/json" });
-    // Its own type tells clients made by Hono of bodies' types; there are none.
+    // The cast drops the response types that only Hono's RPC client uses.
     c.json = line as unknown as typeof c.json;
     const { version, path } = splitVersion(c.req.url);
     let known: EngineVersion | undefined;
     try {
       known = await engine.version();
     } catch (error) {
-      // The cluster's part works without the engine; what needs it says so itself.
+      // Cluster routes work without the engine. Routes that need it report the failure themselves.
       if (!(error instanceof ClusterError)) throw error;
     }
     if (known) {
@@ -65,7 +65,7 @@ export function createRouter(
       c.header("Docker-Experimental", String(known.Experimental ?? false));
     }
     c.header("Ostype", "linux");
-    // The engine answers these, and may support older versions than the cluster's routes do.
+    // The engine handles these requests, and may support older API versions than the cluster routes do.
     const isEngines = isContainerRead(c.req.method, c.req.url) || path === "/volumes/create";
     if (version !== undefined && known && !path.startsWith("/shoal/") && !isEngines) {
       checkVersion(version, known.ApiVersion);
@@ -80,7 +80,7 @@ export function createRouter(
 
   app.use(limitBodies(routes));
 
-  // A node that cannot see the cluster says so first, whatever else is wrong with the call.
+  // Report "not a manager" before any other error in the request. `read` throws that error on such nodes.
   app.use(async (c, next) => {
     const local = ports.localNode();
     const { path } = splitVersion(c.req.url);
@@ -100,11 +100,11 @@ export function createRouter(
     });
   }
 
-  // Stock answers this everywhere, also where nothing is.
+  // Docker accepts OPTIONS on every path, even unknown ones.
   app.options("*", (c) => c.body(null, 200));
   app.notFound((c) => c.json({ message: PEER_ERROR_TEXTS.unknownRoute }, 404));
   app.onError((error, c) => {
-    // A broken invariant ends the process, wherever it is found: it must not end as an answer.
+    // A broken invariant must crash the process instead of becoming an error response.
     if (error instanceof AssertionError) crash(error);
     if (!(error instanceof ClusterError)) ports.reportBug(`${c.req.method} ${c.req.path}`, error);
     const { status, message } = renderProblem(error);
@@ -121,7 +121,8 @@ function limitBodies(routes: readonly ServedRoute[]): MiddlewareHandler {
   return (c, next) => {
     const maxSize = findOverride(c.req.method, c.req.path)?.bodyBytesMax ?? BODY_BYTES_MAX;
     if (maxSize === Number.POSITIVE_INFINITY) return next();
-    const onError = () => c.json({ message: `the body is larger than ${maxSize} bytes` }, 413);
+    const onError = () =>
+      c.json({ message: `request body is larger than the limit of ${maxSize} bytes` }, 413);
     return bodyLimit({ maxSize, onError })(c, next);
   };
 }

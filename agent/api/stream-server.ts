@@ -1,14 +1,14 @@
 /**
- * Serves the answers that go on for long (logs, events) on a socket of their own. Bun's own server
- * holds back an answer's head until the first bytes of its body, which here may be minutes later;
- * node:http sends it at once. Back-pressure: the body is read only as the client takes it.
+ * Serves streaming responses (logs, events) on a separate socket. Bun.serve delays the response headers until the first
+ * body bytes, which may take minutes; node:http sends them at once. The body is read only as fast as the client
+ * consumes it.
  */
 import { chmodSync, rmSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
 import type { App } from "./first-app.ts";
 
-/** Same routes as the inner server (inner-server.ts). `stop` ends every answer. */
+/** Serves the same routes as inner-server.ts. `stop` aborts all open responses. */
 export async function serveStreams(
   app: App,
   socketPath: string,
@@ -17,10 +17,10 @@ export async function serveStreams(
   const server = createServer({ maxHeaderSize: HEAD_BYTES_MAX }, (request, response) => {
     answer(app, request, response).catch(() => response.destroy());
   });
-  // Neither a quiet client nor a quiet answer is cut.
+  // Never time out a quiet client or a quiet stream.
   server.timeout = 0;
   server.requestTimeout = 0;
-  // Nor a client that may ask again, as with dockerd: what it sends in that moment would be lost.
+  // Like dockerd, keep idle connections open: a request sent just as the server closes one would be lost.
   server.keepAliveTimeout = 0;
   await new Promise<void>((resolve, reject) => {
     server.once("error", reject);
@@ -49,7 +49,7 @@ async function answer(app: App, request: IncomingMessage, response: ServerRespon
   const gone = () => {
     isGone = true;
     wake?.();
-    // Ends a read that waits for bytes, and what makes them.
+    // Cancelling ends a pending read and stops the producer.
     reader?.cancel().catch(() => undefined);
   };
   const mayGoOn = () => !isGone;
@@ -58,7 +58,7 @@ async function answer(app: App, request: IncomingMessage, response: ServerRespon
   response.on("drain", () => wake?.());
   const made = await app.fetch(new Request(`http://shoal${request.url ?? "/"}`, { headers }));
   reader = made.body?.getReader();
-  // It may have left while the answer was being made.
+  // The client may have disconnected while the handler ran.
   if (isGone || response.destroyed) {
     gone();
     return;

@@ -1,13 +1,12 @@
 /**
- * The docker-compatible API for clients on other machines: the front (proxy/listener.ts) behind mutual TLS.
+ * Serves the Docker API to remote clients over mutual TLS.
  *
- * Who may use the API is root on this host, so there is no way to serve it without client certificates:
- * those of the CA whose certificate the operator names. A node's certificate is refused even when that CA
- * is the cluster's own: else every worker could command the cluster.
+ * API access can amount to root on this host, so client certificates from the configured CA are mandatory. Node
+ * certificates are rejected even if that CA is the cluster's own; otherwise every worker could control the cluster.
  *
- * Each minute the files are read again, and every client that may not use the API any more (another CA, a
- * certificate that has ended) is cut off. Files that cannot be used are told once, and those before them
- * stay.
+ * The certificate files are reloaded every minute, and clients whose certificates are no longer valid (expired, or from
+ * a replaced CA) are disconnected. If the files are unusable, the error is logged once and the previous ones stay in
+ * use.
  */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -25,26 +24,26 @@ import { type FrontUpstreams, serveClient } from "./proxy/connection.ts";
 import { certificateEndWarning } from "./authz/certificate-expiry.ts";
 import { requiredRole } from "./routes/required-role.ts";
 
-/** How many connections may be in their handshake; then the oldest ends, so that nobody can fill the room. */
+/** Maximum concurrent handshakes. At the limit the oldest is dropped, so stalled handshakes cannot lock clients out. */
 const HANDSHAKES_MAX = 256;
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 const RELOAD_PERIOD_MS = 60_000;
-/** How many addresses are remembered whose refusal was logged lately. */
+/** Maximum number of client addresses whose rejection is logged per reload period. */
 const TOLD_MAX = 1_000;
 const END_TOLD_PERIOD_MS = 86_400_000;
-/** How long a client may be silent before TCP asks for it: one that vanished is found within a few minutes. */
+/** Idle time before TCP keepalive probes start. A vanished client is detected within a few minutes. */
 const KEEP_ALIVE_MS = 30_000;
 
-/** Paths of PEM files, as of dockerd's options of these names. */
+/** Paths of PEM files, as in dockerd's options of the same names. */
 export type ApiTlsFiles = { tlscacert: string; tlscert: string; tlskey: string };
 
-/** Where the API listens by TLS. `port` 0: any free one. */
+/** The address and certificates of the TLS listener. Port 0 selects a free port. */
 export type ApiListen = { host: string; port: number; files: ApiTlsFiles };
 export type TlsFrontOptions = ApiListen & {
   upstreams: FrontUpstreams;
-  /** For users who may not do everything (authz/enforce.ts). */
+  /** Dependencies for enforcing roles on container requests (authz/enforce.ts). */
   limits?: LimitPorts;
-  /** Refused clients and files that cannot be used, for the log. */
+  /** Receives log messages about rejected clients and unusable certificate files. */
   onProblem?: (message: string) => void;
   reloadPeriodMs?: number;
 };
@@ -55,8 +54,7 @@ export type TlsFront = {
 };
 
 /**
- * Where and by which certificates the options want the API served; undefined when not at all. The address
- * in `apiListen` may be left out.
+ * Parses the TLS listener's options. Returns undefined if none is set. The host in `apiListen` is optional.
  * @throws {ClusterError} invalid-argument
  */
 export function apiListenOf(
@@ -67,14 +65,14 @@ export function apiListenOf(
     if (tlscacert === undefined && tlscert === undefined && tlskey === undefined) return undefined;
     throw new ClusterError(
       "invalid-argument",
-      "--tlscacert, --tlscert and --tlskey are for --api-listen, which is missing",
+      "--tlscacert, --tlscert and --tlskey require --api-listen",
     );
   }
   const { host, port } = parseAddress(apiListen);
   if (tlscacert === undefined || tlscert === undefined || tlskey === undefined) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot serve the API at "${apiListen}": who may use it is root on this host, so clients need certificates: give --tlscacert, --tlscert and --tlskey ("shoal api-certs" makes them)`,
+      `Cannot serve the API at "${apiListen}" without client certificates, because API access amounts to root on this host: set --tlscacert, --tlscert and --tlskey ("shoal api-certs" creates the files)`,
     );
   }
   return { host, port, files: { tlscacert, tlscert, tlskey } };
@@ -86,15 +84,16 @@ function parseAddress(text: string): { host: string; port: number } {
   if (!match || port < 1 || port > 65_535) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot serve the API at "${text}": give tcp://<address>:<port>, such as tcp://0.0.0.0:2376`,
+      `Invalid API address "${text}": use tcp://<address>:<port>, such as tcp://0.0.0.0:2376`,
     );
   }
   return { host: match[1] ?? (match[2] || "0.0.0.0"), port };
 }
 
 /**
- * @throws {ClusterError} invalid-argument when a file cannot be used, unavailable when the address cannot
- * be listened on.
+ * Starts the TLS listener.
+ * @throws {ClusterError} invalid-argument if a certificate file is unusable; unavailable if the address cannot be
+ * bound.
  */
 export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront> {
   const { host, files, upstreams } = options;
@@ -112,7 +111,7 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
     endToldAtMs = performance.now();
     options.onProblem?.(text);
   };
-  /** Whose refusal was told since the last reload: a stranger is not to fill the log. */
+  /** Addresses whose rejection was logged since the last reload, so that one client cannot flood the log. */
   const refused = new Set<string>();
   const refuse = (socket: TLSSocket, why: string) => {
     const address = socket.remoteAddress ?? "";
@@ -138,7 +137,7 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
       socket,
       setTimeout(() => socket.destroy(), HANDSHAKE_TIMEOUT_MS),
     );
-    // Until the front takes over; an unheard error would end the process.
+    // An unhandled socket error before the proxy takes over would crash the process.
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       sockets.delete(socket);
@@ -180,7 +179,7 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
     );
     server.listen(options.port, host, resolve);
   });
-  server.on("error", (error) => tell(`The API's listener failed: ${error.message}`));
+  server.on("error", (error) => tell(`The API's TLS listener failed: ${error.message}`));
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : options.port;
 
@@ -193,8 +192,10 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
       context = next;
       told = "";
     } catch (error) {
-      // Also what the TLS library says of a certificate that it cannot use.
-      tell(`The API's certificates stay as they are: ${reasonOf(error)}`);
+      // This also catches the TLS library's errors about an unusable certificate.
+      tell(
+        `Failed to reload the API certificates; the previous ones stay in use: ${reasonOf(error)}`,
+      );
     }
     tellEnd();
     for (const socket of sockets) {
@@ -217,8 +218,8 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
 }
 
 /**
- * Serves until it is closed: what hinders it is told, and tried again each minute. A lost or broken file is
- * no reason to leave the cluster's containers alone.
+ * Starts the TLS listener, logging failures and retrying every minute. A missing or broken certificate file must not
+ * stop the agent from managing containers.
  */
 export function keepTlsFront(
   options: TlsFrontOptions,
@@ -232,7 +233,10 @@ export function keepTlsFront(
   const start = async () => {
     try {
       front = await startTlsFront({ ...options, onProblem });
-      log.info({ component: "api", host: options.host, port: front.port }, "Serving by TLS");
+      log.info(
+        { component: "api", host: options.host, port: front.port },
+        "Serving the API over TLS",
+      );
     } catch (error) {
       const message = reasonOf(error);
       if (message !== told) log.error({ component: "api" }, message);
@@ -256,7 +260,7 @@ export function keepTlsFront(
   };
 }
 
-/** What the files say, in the forms that are needed; `key` tells whether they have changed. */
+/** Reads and validates the certificate files. Compare `key` to detect changes. */
 function readContext(files: ApiTlsFiles) {
   const read = (option: keyof ApiTlsFiles) => {
     try {
@@ -270,7 +274,7 @@ function readContext(files: ApiTlsFiles) {
     try {
       return decodeCertificates(text).map((der) => new X509Certificate(der));
     } catch (cause) {
-      throw unusable(option, files[option], "it is no certificate in PEM", cause);
+      throw unusable(option, files[option], "the file is not a PEM certificate", cause);
     }
   };
   const authorities = parse("tlscacert", ca);
@@ -279,15 +283,14 @@ function readContext(files: ApiTlsFiles) {
   try {
     key = createPrivateKey(keyPem);
   } catch (cause) {
+    throw unusable("tlskey", files.tlskey, "the file is not an unencrypted PEM private key", cause);
+  }
+  if (own?.checkPrivateKey(key) !== true) {
     throw unusable(
       "tlskey",
       files.tlskey,
-      "it is no private key in PEM without a passphrase",
-      cause,
+      `the key does not match the certificate ${files.tlscert}`,
     );
-  }
-  if (own?.checkPrivateKey(key) !== true) {
-    throw unusable("tlskey", files.tlskey, `it is not the key of ${files.tlscert}`);
   }
   return {
     key: [ca, cert, keyPem].join("\n"),
@@ -299,13 +302,16 @@ function readContext(files: ApiTlsFiles) {
       ca: authorities.map((authority) => authority.toString()),
       minVersion: "TLSv1.2" as const,
       requestCert: true,
-      // Judged by `refusalOf`, too: the library also trusts what the system trusts.
+      // `refusalOf` verifies clients instead, because the TLS library would also trust the system's CAs.
       rejectUnauthorized: false,
     },
   };
 }
 
-/** Of several CAs the last one to end counts: the others are being replaced. */
+/**
+ * Returns the earlier expiry of the server certificate and the CA. With several CAs the latest counts, because the
+ * others are being replaced.
+ */
 function firstEnd(
   files: ApiTlsFiles,
   own: X509Certificate,
@@ -323,18 +329,18 @@ function unusable(option: string, path: string, why: string, cause?: unknown): C
   });
 }
 
-/** Why this client may not use the API; undefined when it may. */
+/** Returns why the client is rejected, or undefined if it may use the API. */
 function refusalOf(socket: TLSSocket, authorities: X509Certificate[]): string | undefined {
   const chain = shownChain(socket);
   const [certificate] = chain;
-  if (!certificate) return "it showed no certificate";
+  if (!certificate) return "it presented no certificate";
   if (!socket.authorized)
     return `its certificate is not valid (${String(socket.authorizationError)})`;
   if (!isChainOf(chain, authorities, Date.now())) {
-    return "its certificate is not signed by the CA of --tlscacert";
+    return "its certificate is not signed by the CA in --tlscacert";
   }
   if (!callerOfCertificate(certificate)) {
-    return "its certificate is a node's, not a user's (or for an access that this version lacks)";
+    return "its certificate belongs to a node rather than a user, or has a role that this version does not support";
   }
   return undefined;
 }

@@ -43,8 +43,8 @@ export function isOfStacks(stack: string | undefined, stacks: Caller["stacks"]):
 
 /** Returns the message for a request that needs a higher role. `action`: `creating service web` */
 export function refusalFor({ name, access }: Caller, action: string, needed: Access): string {
-  const role = needed === "all" ? "full access" : `the ${needed} role`;
-  return `Permission denied: ${action} requires ${role} (--access ${needed}). User "${name}" has the ${access} role; see "shoal help security"`;
+  const role = roleName(needed);
+  return `Permission denied: ${action} requires the ${role} role (--role ${role}). User "${name}" has the ${roleName(access)} role; see "shoal help security"`;
 }
 
 /** Returns the message for a request that leaves the caller's stacks. */

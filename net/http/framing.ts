@@ -1,18 +1,17 @@
 /**
- * Where HTTP/1.1 messages begin and end in a byte stream, and nothing more: the front passes the
- * bytes on as they came and only needs to know which request a byte belongs to. Pure; the callers
- * hold the sockets.
+ * Finds the boundaries of HTTP/1.1 messages in a byte stream. The API proxy forwards bytes unchanged, and only needs to
+ * know which message each byte belongs to. A "head" is the request or status line together with the headers. Pure.
  *
- * Invariants: a scanner never changes or copies a body; what it cannot understand is reported, never
- * guessed at, because the front and the server behind it must agree on where a request ends.
+ * Scanners never change or copy a body. Ambiguous input is reported as malformed, because the proxy and the upstream
+ * server must agree on where a request ends.
  *
  * Source: RFC 9112 §2–§7.
  */
 import { unreachable } from "../../core/assert.ts";
 
 /**
- * Bytes of a head (request or status line and header fields) that are read at most: as Go's servers, the engine's
- * among them. `docker service ps $(docker service ls -q)` asks for all services in one line.
+ * Maximum size of a request or status line plus headers, the same as in Go's HTTP server and so the engine. It must be
+ * large: `docker service ps $(docker service ls -q)` puts every service ID in one request line.
  */
 export const HEAD_BYTES_MAX = 1024 * 1024 + 4_096;
 
@@ -28,7 +27,7 @@ export type RequestHead = {
   /** Path and query, as sent. */
   target: string;
   body: BodyKind;
-  /** `Connection: Upgrade` was asked for: the stream may become raw. */
+  /** The client sent `Connection: Upgrade`, so the connection may become a raw stream. */
   wantsUpgrade: boolean;
 };
 
@@ -36,27 +35,27 @@ export type ResponseHead = { status: number; body: BodyKind };
 
 type Fields = {
   contentLength?: number;
-  /** There is a Transfer-Encoding. */
+  /** True if any Transfer-Encoding header is present. */
   hasCoding: boolean;
   isChunked: boolean;
   connection: string;
   upgrade: boolean;
 };
 
-/** Gathers bytes until a head's empty line. One reader for one stream; it starts over by itself. */
+/** Buffers bytes up to the empty line that ends the headers, then resets itself for the next message. */
 export type HeadReader = {
   /**
-   * Takes from `bytes` at `offset`. `head` is the whole head (with the empty line) when it is
-   * complete; `end` is the offset after the last byte taken.
+   * Consumes `bytes` from `offset`. Returns `head`, including the empty line, once it is complete. `end` is the offset
+   * after the last byte consumed.
    */
   push(bytes: Uint8Array, offset: number): { head?: Uint8Array; end: number };
-  /** Bytes held of an unfinished head. */
+  /** Returns the number of buffered bytes of an incomplete head. */
   heldBytes(): number;
 };
 
-/** A reader for one connection, whose heads come one after the other. */
+/** Creates a reader for the successive message heads of one connection. */
 export function createHeadReader(): HeadReader {
-  /** Longer than what is held: it is doubled, so that a head that comes byte by byte is not copied each time. */
+  /** Grows by doubling, so that headers that arrive byte by byte are not copied for each byte. */
   let buffer = new Uint8Array(0);
   let heldBytes = 0;
   const hold = (bytes: Uint8Array) => {
@@ -73,12 +72,12 @@ export function createHeadReader(): HeadReader {
     push(bytes, offset) {
       const before = heldBytes;
       if (before === 0) {
-        // Most heads come in one piece.
+        // Fast path: the headers usually arrive in one chunk.
         const at = indexOfEmptyLine(bytes, offset);
         if (at !== -1) return { head: bytes.slice(offset, at + 4), end: at + 4 };
       }
       hold(bytes.subarray(offset));
-      // The empty line can straddle the seam: search from three bytes before it.
+      // The terminating CRLF CRLF can span two chunks, so start three bytes before the new data.
       const at = indexOfEmptyLine(buffer.subarray(0, heldBytes), Math.max(0, before - 3));
       if (at === -1) return { end: bytes.length };
       const head = buffer.slice(0, at + 4);
@@ -89,12 +88,12 @@ export function createHeadReader(): HeadReader {
   };
 }
 
-/** Follows one body; `isDone` once its last byte was seen. */
+/** Tracks one message body. `isDone` becomes true at its last byte. */
 export type BodyScanner = {
   scan(bytes: Uint8Array, offset: number): { end: number; isDone: boolean; isMalformed?: boolean };
 };
 
-/** A scanner for a body whose head said how it ends. */
+/** Creates a scanner for a body with the given framing. */
 export function createBodyScanner(kind: BodyKind): BodyScanner {
   switch (kind.type) {
     case "none":
@@ -125,8 +124,8 @@ const LF = 0x0a;
 const CR = 0x0d;
 
 function chunkedScanner(): BodyScanner {
-  // size: in a size line; data: in a chunk's bytes and the line end after them; trailer: after the
-  // last chunk, until an empty line.
+  // `size`: inside a chunk size line. `data`: inside chunk data or the CRLF after it. `trailer`: after the last chunk,
+  // up to an empty line.
   let part: "size" | "data" | "trailer" = "size";
   let line = "";
   let leftBytes = 0;
@@ -172,13 +171,13 @@ function chunkedScanner(): BodyScanner {
   };
 }
 
-/** The head as a request, or undefined when it is not one that both sides must read alike. */
+/** Parses a request head. Returns undefined if it is malformed or servers could interpret it in different ways. */
 export function parseRequestHead(head: Uint8Array): RequestHead | undefined {
   const lines = headLines(head);
   const match = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(lines?.[0] ?? "");
   const fields = lines && readFields(lines);
   if (!match?.[1] || !match[2] || !fields) return undefined;
-  // HTTP/1.0 has no such coding: some servers ignore the field then, others do not. Source: RFC 9112 §6.1.
+  // HTTP/1.0 has no Transfer-Encoding, and servers disagree on whether to ignore it. Source: RFC 9112 §6.1.
   if (match[3] === "0" && fields.hasCoding) return undefined;
   if (lines.some((line) => CONTROL.test(line))) return undefined;
   let body: BodyKind = { type: "none" };
@@ -192,7 +191,7 @@ export function parseRequestHead(head: Uint8Array): RequestHead | undefined {
   };
 }
 
-/** The head as an answer to a request of this method, or undefined when it is none. */
+/** Parses the head of a response to a request with this method. Returns undefined if it is not valid HTTP/1. */
 export function parseResponseHead(head: Uint8Array, method: string): ResponseHead | undefined {
   const lines = headLines(head);
   const status = Number(/^HTTP\/1\.[01] (\d{3})(?: .*)?$/.exec(lines?.[0] ?? "")?.[1]);
@@ -206,14 +205,14 @@ export function parseResponseHead(head: Uint8Array, method: string): ResponseHea
   return { status, body: { type: "length", bytes: fields.contentLength } };
 }
 
-/** Characters that no field may have but tabs. Source: RFC 9110 §5.5. */
-// oxlint-disable-next-line no-control-regex -- these are what it is about
+/** Control characters that are forbidden in header fields. Tabs are allowed. Source: RFC 9110 §5.5. */
+// oxlint-disable-next-line no-control-regex -- the pattern exists to match control characters
 const CONTROL = /[\0-\x08\x0b-\x1f\x7f]/;
 
 function headLines(head: Uint8Array): string[] | undefined {
   const text = Buffer.from(head.buffer, head.byteOffset, head.length).toString("latin1");
   const lines = text.slice(0, -4).split("\r\n");
-  // A bare line feed ends a line for some servers and not for others; a folded line likewise.
+  // Reject bare CR or LF: only some servers treat them as line ends.
   if (lines.some((line) => /[\r\n]/.test(line))) return undefined;
   return lines;
 }

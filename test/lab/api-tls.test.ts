@@ -72,20 +72,20 @@ describeLab("the API over TLS", { hosts: 2 }, (made) => {
     expect(await deploy("bob", "shop", file)).toMatchObject({ code: 0 });
     expect((await deploy("bob", "bank", file)).stderr).toContain("must name one of your stacks");
     const bound = file.replace("}}", ', volumes: ["/:/host"]}}');
-    expect((await deploy("bob", "shop", bound)).stderr).toContain("--access all");
+    expect((await deploy("bob", "shop", bound)).stderr).toContain("--role admin");
     await waitFor("the task", async () => (await docker("service ls")).includes("1/1"));
     expect(await as("bob", ...words("exec shop_db.1 echo inside"))).toBe("inside");
-    expect(await as("bob", ...words("exec --privileged shop_db.1 true"))).toContain("--access all");
+    expect(await as("bob", ...words("exec --privileged shop_db.1 true"))).toContain("--role admin");
     expect(await as("bob", ...words("exec web.1 true"))).toContain("No such container: web.1");
-    expect(await as("bob", ...words("run --rm lab:latest true"))).toContain("--access all");
+    expect(await as("bob", ...words("run --rm lab:latest true"))).toContain("--role admin");
     expect(await as("carol", ...words("service scale -d shop_db=2"))).toContain("scaled to 2");
     expect(await as("carol", ...words("service update -d --image lab:2 shop_db"))).toContain(
-      "--access steer",
+      "--role deployer",
     );
-    expect(await as("carol", ...words("exec shop_db.1 true"))).toContain("--access steer");
+    expect(await as("carol", ...words("exec shop_db.1 true"))).toContain("--role deployer");
     const said = await lab.host(1).run(["shoal", "events", "--since", "1h"]);
     expect(said).toMatch(/shop_db +created \(by bob\)/);
-    expect(said).toMatch(/shop_db\.1 +program run in its container \(by bob\)/);
+    expect(said).toMatch(/shop_db\.1 +exec session started \(by bob\)/);
     expect(said).toMatch(/shop_db +Replicated\.Replicas 1 → 2 \(by carol\)/);
   });
 

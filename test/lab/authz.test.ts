@@ -101,7 +101,7 @@ describeLab("roles and stack scope", { hosts: 1 }, (made) => {
     for (const name of ["shop_web", "shop_eu_db", "shop_eu_db.1", "plain"]) {
       const output = await as("shopper", `docker exec ${name} true`);
       expect(output).toContain(`No such container: ${name}`);
-      expect(output).not.toContain("--access");
+      expect(output).not.toContain("--role");
     }
     expect(await as("shopper", "docker inspect nothing")).toMatch(/no such object/i);
     const create = "docker service create -d --no-resolve-image -l com.docker.stack.namespace=shop";

@@ -255,7 +255,7 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
       await untilRunning("everywhere", 1, 0);
       for (const name of ["db", "stay", "once"]) await untilRunning(name, 0, 0);
       expect(await tasksOf("stay")).toHaveLength(1);
-      expect(await shoal("why stay")).toContain("not replaced elsewhere");
+      expect(await shoal("why stay")).toContain("not rescheduled");
       expect(await shoal("why db")).toContain("has no working Docker Engine");
 
       await worker().startDockerd(NO_LIVE_RESTORE);

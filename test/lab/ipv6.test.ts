@@ -189,7 +189,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     expect(clientOf(await waitFor("tool", () => fetchFrom(3, "late", own)))).toMatch(/^fd/);
     const wish = "run --rm --network shop --ip6 fd99::5 lab:latest true".split(" ");
     const refused = await lab.host(2).tryRun(["docker", ...wish]);
-    expect(refused.stderr).toContain("leave --ip6 out");
+    expect(refused.stderr).toContain("remove --ip6");
     await docker(2, "rm -f tool");
     await docker(3, "rm -f late");
   });

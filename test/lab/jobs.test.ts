@@ -75,7 +75,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
           shell("date"),
         ),
       );
-    expect([code, stderr]).toEqual([0, expect.stringMatching(/tick runs first at 20\d\d-.*:00Z/)]);
+    expect([code, stderr]).toEqual([0, expect.stringMatching(/tick first runs at 20\d\d-.*:00Z/)]);
   });
 
   test("a replicated job completes each slot, one at a time, and the CLI waits for it", async () => {
@@ -273,6 +273,6 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     await docker("service", "update", "--detach", "--force", "tick");
     expect(await iteration("tick")).toBeGreaterThan(runs);
     await untilReplicas("tick", "0/1 (1/1 completed)");
-    expect(await lab.host(1).run(["shoal", "why", "tick"])).toContain("It runs next at 20");
+    expect(await lab.host(1).run(["shoal", "why", "tick"])).toContain("The next run is at 20");
   });
 });

@@ -146,11 +146,11 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
 
   test("what there is not is refused with what there is", async () => {
     const refusal = async (name: string) => (await remotely(["exec", name, "true"])).stderr;
-    expect(await refusal("web")).toContain("it is a service, with the tasks web.1, web.2");
+    expect(await refusal("web")).toContain("this is a service with the tasks web.1, web.2");
     expect(await refusal("web.3")).toContain("service web has no task 3");
     expect(await refusal("nothing")).toContain("No such container: nothing");
     const [task = ""] = (await asked().docker("service", "ps", "-q", "web")).split("\n");
-    expect(await refusal(task)).toContain("it is the id of a task: write web.");
+    expect(await refusal(task)).toContain("this is a task ID; use web.");
     // The containers of a service are the cluster's: what would change one goes to the engine here, which has none.
     expect((await remotely(words("rm -f web.1"))).stderr).toContain("No such container");
   });

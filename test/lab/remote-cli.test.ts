@@ -91,7 +91,7 @@ describeLab("shoal commands on another machine", { hosts: 1 }, (made) => {
       .host(1)
       .tryRun(["env", ...viewer, "shoal", "stack", "rm", "shop"]);
     expect(code).toBe(1);
-    expect(stderr).toContain("--access");
+    expect(stderr).toContain("--role");
     // The engine's socket still means this host's shoal.
     expect(await lab.host(1).run(["shoal", "stack", "ls"], { engine: true })).toContain("shop");
   });

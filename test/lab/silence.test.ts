@@ -91,7 +91,9 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
         if (seconds > 8) {
           expect(await nodeStates()).toEqual([...WORKERS.map(() => "Disconnected"), "Ready"]);
           const info = await lab.host(1).tryRun(["docker", "info"]);
-          expect(`${info.stdout}${info.stderr}`).toContain("3 of 4 nodes fell silent at the same");
+          expect(`${info.stdout}${info.stderr}`).toContain(
+            "3 of 4 nodes became unreachable at the same",
+          );
           const metrics = await run([
             "curl",
             "-sS",

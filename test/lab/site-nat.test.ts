@@ -179,7 +179,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
   test("one of its hosts is not made a manager that nobody reaches", async () => {
     const answer = await lab.host(1).tryRun(["docker", "node", "promote", "h2"]);
     expect(answer.code).not.toBe(0);
-    expect(answer.stderr).toContain("cannot promote node h2: it is behind address translation");
+    expect(answer.stderr).toContain("cannot promote node h2: it is behind NAT");
     expect(await docker("node inspect h2 --format {{.Spec.Role}}")).toBe("worker");
   });
 

@@ -174,7 +174,9 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect((await shoal("show", "shop")).stdout).toMatch(/4 +\d+ s ago +2 +current, as revision 1/);
     expect((await shoal("show", "shop", "--files")).stdout).toBe(COMPOSE);
     const none = await shoal("rollback", "shop", "--revision", "77");
-    expect(none.stderr).toContain('stack shop has no revision "77": kept are 1, 2, 3, 4');
+    expect(none.stderr).toContain(
+      'stack shop has no revision "77": the available revisions are 1, 2, 3, 4',
+    );
   });
 
   test("an update that fails is rolled back by its rules, and the deployment says why", async () => {
@@ -273,7 +275,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
       "shop",
     );
     const ids = await docker("service", "ls", "-q");
-    expect((await shoal("show", "shop")).stderr).toContain("takes it over as it is");
+    expect((await shoal("show", "shop")).stderr).toContain("to adopt them");
     const { code, stdout } = await shoal("deploy", "shop", "-c", plain, "--resolve-image", "never");
     expect([code, stdout]).toEqual([0, expect.stringContaining("= 1 as it is")]);
     expect(await docker("service", "ls", "-q")).toBe(ids);

@@ -217,7 +217,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
   });
 
   test("a slot that is scaled away is forgotten when its user says so", async () => {
-    expect(await refusalOf("forget", "db", "3")).toContain("it is wanted");
+    expect(await refusalOf("forget", "db", "3")).toContain("it is still in use");
     await docker("service", "scale", "--detach", "db=2");
     await waitFor("slot 3 to be gone", async () => {
       await lab.host(1).run(["shoal", "slots", "forget", "db", "3"]);

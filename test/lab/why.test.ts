@@ -43,7 +43,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     const fix = /Nearest is h1: (docker node update --label-add zone=a h1)\./.exec(said)?.[1];
     expect(await why(1, "zoned")).toContain(fix ?? "?");
     await lab.host(1).run((fix ?? "").split(" "));
-    await untilSaid("zoned", "1 of 1 tasks of zoned run");
+    await untilSaid("zoned", "1 of 1 tasks of zoned running");
     expect(await untilSaid("huge", "memory:")).toMatch(/free of \d+ MiB +reserve \d+ MiB or less/);
   });
 
@@ -65,12 +65,12 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
   test("failures: the last errors, of the service and of one task", async () => {
     const said = await untilSaid("broken", /broken\.1\.\w+ +h1 +failed .*non-zero exit \(3\)/);
     const task = /FAILED[^\n]*\n(broken\.1\.\w+)/.exec(said)?.[1] ?? "";
-    expect(await untilSaid(task, "Its place has")).toContain(`${task} has failed on h1`);
+    expect(await untilSaid(task, "It was replaced by")).toContain(`${task} has failed on h1`);
     await untilSaid("absent", /rejected .*No such image: absent:1/);
     const unknown = await lab.host(1).tryRun(["shoal", "why", "nobody"]);
     expect([unknown.code, unknown.stderr]).toEqual([
       1,
-      'There is no service and no task "nobody": see docker service ls, docker service ps\n',
+      'No such service or task "nobody": list them with docker service ls and docker service ps\n',
     ]);
   });
 

@@ -13,7 +13,7 @@ import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
 import { type Caller, isOfStacks } from "../../specs/access.ts";
 
 const SERVICE_ID_LABEL = "com.docker.swarm.service.id";
-/** A longer event is dropped: it cannot be checked without buffering it whole. */
+/** Longer events are dropped, because an event must be buffered whole before it can be checked. */
 const EVENT_BYTES_MAX = 1024 * 1024;
 const LF = 0x0a;
 /** Begins each record of application/json-seq (RFC 7464). */
@@ -35,7 +35,9 @@ export function isVisibleContainer(
   return !stacks || isOfStacks((serviceLabelsOf(ports, labels) ?? labels)[STACK_LABEL], stacks);
 }
 
-/** Returns undefined on workers, and once the task and its service are removed. */
+/**
+ * Returns the labels of the container's service. Returns undefined on workers, or once task and service are removed.
+ */
 function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
   try {
     return ports.logs.readLocal((view) => {
@@ -82,7 +84,7 @@ export function visibleEngineEvents(
         rest = rest.subarray(end + 1);
         if (isVisible(line)) kept.push(line);
       }
-      // The remainder of that line is not valid JSON, so it is dropped as well.
+      // The rest of an oversized line is not valid JSON, so it is dropped too when it arrives.
       if (rest.length > EVENT_BYTES_MAX) rest = Buffer.alloc(0);
       if (kept.length > 0) return Buffer.concat(kept);
     }

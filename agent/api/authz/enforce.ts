@@ -1,18 +1,24 @@
 /**
- * The front for users who may not do everything: what is not for them goes to no server. Handlers behind it are told
- * who asks, and what a change means is looked at there (write-policy.ts).
+ * Enforces roles in the proxy: a request that the user may not make reaches no server. Handlers receive the caller's
+ * identity, and write-policy.ts checks the changes that they propose.
  *
- * Working in a container (exec, attach, cp, a forwarded port) is as good as being what runs there. So it is for
- * containers of the cluster's tasks only, of their stacks, that have no hold on their hosts; and a program that they
- * start there gets no more rights than the container has. Reads are limited to the same containers, and
- * any other container is reported as not found.
+ * Entering a container (exec, attach, cp, port forwarding) grants everything the container can do. Limited users may
+ * therefore enter only task containers that are in their stacks and have no host access, and may not start a privileged
+ * exec. Reads are limited to the task containers in their stacks. Any other container is reported as not found.
  */
 import type { RequestHead } from "../../../net/http/framing.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { createRecent } from "../../host/recent.ts";
 import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
 import { hostReachOf } from "../../specs/validate/host-privileges.ts";
-import { type Access, type Caller, isAtLeast, isLimited, refusalFor } from "../../specs/access.ts";
+import {
+  type Access,
+  type Caller,
+  isAtLeast,
+  isLimited,
+  refusalFor,
+  roleName,
+} from "../../specs/access.ts";
 import {
   type ContainerCall,
   containerCall,
@@ -27,7 +33,7 @@ import { readExecId } from "../remote/remote-containers.ts";
 import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
 import type { Visits } from "../remote/audit.ts";
 
-/** How many programs that such users have made, and not yet forgotten, are remembered: those made last. */
+/** Number of recent exec instances whose creator is remembered. */
 const EXECS_MAX = 10_000;
 
 /** Inspections of the local engine's own objects. `docker inspect NAME` tries each kind until one is not a 404. */
@@ -35,19 +41,22 @@ const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))
 
 type Choose = NonNullable<FrontUpstreams["choose"]>;
 
-/** What is needed to know whose containers are where, and to tell who worked there. */
+/** Dependencies for locating task containers and recording audit events. */
 export type LimitPorts = { node: Pick<ApiPorts, "logs" | "note">; visits: Visits };
 
-/** Gives the front for each user of it. Without `ports` nobody who is limited works in containers. */
+/**
+ * Returns a function that builds the proxy configuration for a user. Without `ports`, limited users cannot access any
+ * container.
+ */
 export function createLimits(
   upstreams: FrontUpstreams,
   requiredRole: (request: RequestHead) => Promise<Access>,
   ports?: LimitPorts,
 ): (caller: Caller) => FrontUpstreams {
-  /** By id: whose program it is. Whoever may look sees the ids of all. */
+  /** Maps exec IDs to their creators. Knowing an ID is not enough to use it, because every viewer can see the IDs. */
   const execs = createRecent<string>(EXECS_MAX);
 
-  /** As if the client had written the id: a container of this host may have the name that was meant. */
+  /** Forwards the request by container ID, because an unrelated local container could have the requested name. */
   const pass = async (
     found: FoundContainer | undefined,
     call: ContainerCall,
@@ -116,8 +125,8 @@ const AMBIGUOUS_PATH: Refusal = {
 };
 
 /**
- * Reports whether the servers behind the front could split the path differently from the role check, which would
- * authorize one route and serve another. URL parsers read a backslash as a slash, and only some decode `%2F`.
+ * Returns whether the upstream servers could split the path differently from the role check, which would authorize one
+ * route and serve another. URL parsers read a backslash as a slash, and only some decode `%2F`.
  */
 function isAmbiguous(target: string): boolean {
   const [path = ""] = target.split("?");
@@ -139,7 +148,7 @@ function refuseRoute(caller: Caller, { method, target }: RequestHead, needed: Ac
   const [kind, name] = [match[1] ?? match[3], match[2] ?? match[4]];
   return {
     status: 404,
-    message: `No such ${kind}: ${name}: the ${caller.access} role cannot see a host's ${kind}s`,
+    message: `No such ${kind}: ${name}: the ${roleName(caller.access)} role cannot see a host's ${kind}s`,
   };
 }
 
@@ -168,7 +177,7 @@ function placeOf(
   return forbid(caller, `entering a container with host access (${reach})`, "all");
 }
 
-/** `docker exec --privileged` is root on the host. */
+/** Rejects `docker exec --privileged`, which amounts to root on the host. */
 async function refuseRights(
   caller: Caller,
   readBody: () => Promise<string | undefined>,
@@ -177,7 +186,7 @@ async function refuseRights(
   if (body === undefined) {
     return {
       status: 400,
-      message: "Cannot read the request: its body is too long, or has no length",
+      message: "Cannot read the request: its body is too large or has no Content-Length",
     };
   }
   let asked: unknown;
@@ -187,7 +196,7 @@ async function refuseRights(
     if (!(error instanceof SyntaxError)) throw error;
     return { status: 400, message: `invalid JSON: ${error.message}` };
   }
-  // The engine takes the field in any case of its letters, and the last one of several.
+  // The engine matches field names case-insensitively, so check every spelling.
   const isPrivileged = Object.entries(asked ?? {}).some(
     ([name, value]) => name.toLowerCase() === "privileged" && Boolean(value),
   );

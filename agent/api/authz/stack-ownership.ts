@@ -44,7 +44,10 @@ function stackNames(view: ClusterView): Set<string> {
   ]);
 }
 
-/** Returns what the service would use outside the scope. Anything that `kept` uses as well is accepted. */
+/**
+ * Returns a message if the service uses an object outside the scope. Objects that the `kept` spec also uses are
+ * allowed.
+ */
 export function foreignUseProblem(
   scope: Scope,
   spec: ServiceSpec,
@@ -74,7 +77,7 @@ function referencesOf(spec: ServiceSpec) {
   ];
 }
 
-/** The status of a waiting task reports the state and errors of the service it depends on. */
+/** Rejects dependencies on other stacks: a waiting task's status would reveal the state and errors of that service. */
 function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) {
   const { view, stacks } = scope;
   const current = kept ?? view.serviceByName(spec.Name)?.spec;

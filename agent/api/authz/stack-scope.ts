@@ -76,7 +76,7 @@ export function findOwnTask(view: ClusterView, ref: string): Task {
   return findTask(ownView(view), ref);
 }
 
-/** An entry that records no stack, and whose service is gone, has no known owner and stays hidden. */
+/** Returns whether the caller may see an event log entry. An entry with no stack whose service is gone stays hidden. */
 export function isOwnEntry(view: ClusterView, entry: JournalEntry): boolean {
   const { type, id, name, stack } = entry;
   if (!currentCaller()?.stacks || type === "node") return true;

@@ -1,6 +1,7 @@
 /**
- * What somebody who may not do everything may change, by what the change means: the same words of the API scale a
- * service, and give it the host's files. Asked of every proposal that a call makes, so no handler forgets it. Pure.
+ * Decides whether a limited user may make a change. The decision depends on the change's effect, because the same route
+ * can scale a service or mount the host's files into it. Every proposal passes through here, so no handler can skip the
+ * check. Pure.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -41,11 +42,11 @@ const DOING: Record<StoreAction["type"], string> = {
   "task-status": "updating",
 };
 
-/** What is no more than another number of the same tasks, or the same tasks anew. */
+/** Spec fields that only scale or restart a service, which the operator role may change. */
 const RUN_FIELDS =
   /^(?:Mode\.(?:Replicated\.Replicas|ReplicatedJob\.(?:MaxConcurrent|TotalCompletions))|TaskTemplate\.(?:ForceUpdate|ContainerSpec\.PullOptions(?:\..*)?))$/;
 
-/** As far as all objects of the cluster are alike. */
+/** The fields that all cluster objects share. */
 type Named = { spec?: { Name?: string; Labels?: Labels } };
 type Step = {
   type: StoreAction["type"];
@@ -53,11 +54,11 @@ type Step = {
   name: string;
   before: Named | undefined;
   after: Named | undefined;
-  /** Of a service that is made or changed. */
+  /** Set if the step creates or updates a service. */
   service?: { before?: Service; spec: ServiceSpec };
 };
 
-/** @throws {ClusterError} forbidden, saying what takes which access. */
+/** @throws {ClusterError} forbidden if an action needs a higher role or leaves the caller's stacks. */
 export function refuseBeyond(
   view: ClusterView,
   actions: readonly StoreAction[],
@@ -74,7 +75,7 @@ export function refuseBeyond(
     };
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
-    // A rollback is checked only for what it brings back: the current spec was accepted from someone entitled to it.
+    // A rollback is checked only for the settings that it restores. The current spec has already been authorized.
     const kept = kind === "rollback" ? service?.before?.spec : undefined;
     const checked = kind === "scale" ? undefined : service?.spec;
     const problem =
@@ -128,7 +129,10 @@ function objectOf(view: ClusterView, table: TableName, id: string): Named | unde
   return table === "stack" || table === "node" ? view[table](id) : undefined;
 }
 
-/** `scale` includes restarts. `rollback` restores the previous spec. The run role may do both. */
+/**
+ * Classifies a service update. `scale` includes restarts, and `rollback` restores the previous spec. Operators may do
+ * both.
+ */
 function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
   if (!before || before.spec === spec) return "change";
   if (changesOf(before.spec, spec).every(({ path }) => RUN_FIELDS.test(path))) return "scale";
@@ -136,7 +140,7 @@ function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "roll
   return previousSpec && changesOf(previousSpec, spec).length === 0 ? "rollback" : "change";
 }
 
-/** Clients send back the spec that they were shown, with defaults filled in and lists reordered. */
+/** Diffs normalized specs, because clients send a spec back with defaults filled in and lists reordered. */
 function changesOf(from: ServiceSpec, to: ServiceSpec): FieldChange[] {
   return diffFields(normalized(withWords(from)), normalized(withWords(to)));
 }

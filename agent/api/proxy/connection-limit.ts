@@ -1,29 +1,28 @@
-/** How many clients a listener of the API serves at once, and who makes room for the next. */
+/** Limits the number of concurrent clients of an API listener. */
 import type net from "node:net";
 
-/** How many clients may be connected to a listener at once. */
 export const CONNECTIONS_MAX = 4096;
-/** How long a request's head may take from its first byte to its last. Clients send it at once. */
+/** Timeout from the first to the last byte of a request's headers. Clients normally send them in one write. */
 const HEAD_TIMEOUT_MS = 30_000;
 
 export type ClientLimits = { connectionsMax: number; headTimeoutMs: number };
 
 /**
- * The clients of one listener. When there are too many, the one that has asked for nothing for the longest time is
- * cut off, so that those who only hold connections keep nobody out; without such a one the newcomer is refused.
+ * Tracks the clients of one listener. At the limit, the client that has been idle longest is disconnected, so idle
+ * connections cannot lock others out. If no client is idle, the new one is rejected.
  */
 export type ClientRoom = {
   headTimeoutMs: number;
-  /** False when there is no room. */
+  /** Registers a new client. Returns false if the limit is reached and no client is idle. */
   enter(client: net.Socket): boolean;
-  /** The client has no request under way, or has one again. */
+  /** Records whether the client is between requests. */
   setIdle(client: net.Socket, isIdle: boolean): void;
 };
 
 export function createClientRoom(limits: Partial<ClientLimits> = {}): ClientRoom {
   const { connectionsMax = CONNECTIONS_MAX, headTimeoutMs = HEAD_TIMEOUT_MS } = limits;
   const clients = new Set<net.Socket>();
-  /** The longest idle first. */
+  /** Idle clients, longest idle first. */
   const idle = new Set<net.Socket>();
   return {
     headTimeoutMs,

@@ -1,20 +1,15 @@
 /**
- * The docker-compatible unix socket: a front of raw bytes. It reads the heads of requests, sends
- * those that are ours (request/paths.ts) to the inner server and all others to the local engine, and passes
- * every byte on as it came: hijacked connections (attach, exec, BuildKit sessions), chunked uploads,
- * half-closed streams, `Expect: 100-continue`. An HTTP client in between could not do the first.
- *
- * Owned here: one client connection. Neighbours: its connections to the servers behind, upstreams.ts; what
- * is ours, request/paths.ts; where messages end, net/http/framing.ts; answers, api/app.ts.
+ * Proxies one client connection of the Docker API at the byte level. It parses request headers and sends each request
+ * to shoal's API server or the local engine (request/paths.ts). It works on bytes because an HTTP client could not
+ * relay hijacked connections (attach, exec, BuildKit sessions). Chunked uploads, half-closes and `Expect: 100-continue`
+ * also pass through unchanged.
  *
  * Invariants:
- * 1. One exchange at a time on a client connection: the next head is held until the answer before
- *    it has ended, so that answers of two upstreams keep the order of their requests.
- * 2. Bytes are never changed, and never buffered beyond the sockets' own marks: a slow reader
- *    pauses the writer on its other side.
- * 3. A client that ends inside its request gets no more than the answer that has begun, or a refusal.
- * 4. The stream is raw only after the upstream said so (101, or an answer without length to a call
- *    that hijacks): a refused upgrade leaves the connection usable for the next request.
+ * 1. A connection has one request in flight, so responses from different upstreams stay in request order.
+ * 2. Bodies are never changed, nor buffered beyond the sockets' high-water marks: a slow reader pauses the writer.
+ * 3. A client that closes mid-request gets only the response that has already begun, or an error.
+ * 4. A connection becomes raw only if the upstream responds with 101, or without a length to a hijacking request.
+ * After a rejected upgrade the connection is still usable.
  */
 import type net from "node:net";
 import { reasonOf } from "../../../core/errors.ts";
@@ -35,45 +30,45 @@ import type { UpstreamName } from "../request/proxy-routes.ts";
 import { createUpstreamLines, type UpstreamLines } from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
 
-/** How long a refused client may still send before it is cut off. */
+/** How long a rejected client may keep sending before it is disconnected. */
 const REFUSED_LINGER_MS = 5_000;
-/** How long a body may be that decides where its request goes. */
+/** Largest request body that the proxy buffers to decide how to handle the request. */
 const READ_BODY_BYTES_MAX = 64 * 1024;
-/** How often a request goes to a server again that has closed without a word. */
+/** Maximum retries of a request whose upstream closed without responding. */
 const RETRIES_MAX = 5;
 
-/** The front's own answer, in place of any server's. */
+/** An error response that the proxy sends itself, without contacting an upstream. */
 export type Refusal = { status: number; message: string };
 
-/** The way of one request that does not go as it came, or not to one of this node's own servers. */
+/** Describes how to forward a request that is rewritten or that goes to another node or a container port. */
 export type Route = {
   upstream: UpstreamKey;
-  /** In place of the one that came. */
+  /** The request line and headers to send instead of the original ones. */
   head: Uint8Array;
-  /** Makes the connection, unless this client has one there; its error's message is the client's answer. */
+  /** Connects to the upstream if this client has no connection to it yet. An error's message is sent to the client. */
   open?(): Promise<net.Socket>;
-  /** Is shown the connection before the request is sent. */
+  /** Called with the upstream connection before the request is sent. */
   watch?(upstream: net.Socket): void;
 };
-/** What a client has one connection to each: servers of this node, engines of others, ports of containers. */
+/** Identifies an upstream: a local server, another node, or a container port. A client has one connection per key. */
 type UpstreamKey = UpstreamName | `node ${string}` | `port ${string}`;
 
-/** Who answers what the clients of a front ask. */
+/** The servers behind a proxy, and the hooks that choose between them. */
 export type FrontUpstreams = {
-  /** The inner server (serveApp). */
+  /** Socket of shoal's API server (inner-server.ts). */
   innerSocketPath: string;
-  /** The server of long answers (serveStreams); absent: the inner server gives them too. */
+  /** Socket of the server for streaming responses (stream-server.ts). Defaults to `innerSocketPath`. */
   streamSocketPath?: string;
-  /** As of now; absent: never. */
+  /** Returns whether this node is currently a manager. Defaults to false. */
   isManager?(): boolean;
-  /** The local Docker Engine. */
+  /** Socket of the local Docker Engine. */
   engineSocket: string;
-  /** Who the client is, for this node's own servers: they believe the front's word. */
+  /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
   callerOf?(client: net.Socket): Caller;
   /**
-   * Who answers, where the request alone does not tell; absent or undefined: request/paths.ts decides. Requests that may
-   * be repeated are asked for again when their server ends before its answer. `readBody` resolves with the request's
-   * body, which is sent all the same; undefined when it is long, has no length, or ends before.
+   * Chooses the upstream. If this hook is absent or returns undefined, request/paths.ts decides. A bodiless GET or HEAD
+   * routed by this hook is retried if its upstream closes before responding. `readBody` returns the request body
+   * without consuming it, or undefined if the body is too long, chunked or truncated.
    */
   choose?(
     request: RequestHead,

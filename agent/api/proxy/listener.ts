@@ -1,7 +1,4 @@
-/**
- * The listeners of the docker-compatible API: the unix socket, and whoever else has clients to serve. What is done with
- * a client's bytes is connection.ts's.
- */
+/** Listens on the Docker-compatible Unix socket and hands each client to connection.ts. */
 import { chmodSync, chownSync } from "node:fs";
 import { lstat, readFile, rmdir, unlink } from "node:fs/promises";
 import net from "node:net";
@@ -10,13 +7,12 @@ import { connectTo, destroyWhenGone, fdOf, isAlive, peerPidOf } from "../../host
 import { type ClientLimits, createClientRoom } from "./connection-limit.ts";
 import { type FrontUpstreams, type ServedClient, serveClient } from "./connection.ts";
 
-/** The socket's owner and group may connect, others not, as with dockerd's. */
+/** Like dockerd's socket, only the owner and the group may connect. */
 const SOCKET_MODE = 0o660;
-/** How long requests that came before the end may still take to be answered. */
+/** Grace period for in-flight requests when the listener closes. */
 const LAST_ANSWERS_MS = 1_000;
 
 export type FrontOptions = FrontUpstreams & {
-  /** Where docker clients connect. */
   socketPath: string;
   limits?: Partial<ClientLimits>;
 };
@@ -24,11 +20,11 @@ export type FrontOptions = FrontUpstreams & {
 export type Front = {
   server: net.Server;
   clientCount(): number;
-  /** Ends all connections; answers that are due get a moment for it. */
+  /** Closes all connections, after a short grace period for in-flight requests. */
   close(): Promise<void>;
 };
 
-/** Serves whoever connects to `server`, which is the caller's to let listen. */
+/** Creates the proxy. The caller must make the returned `server` listen. */
 export function createFront(options: FrontUpstreams, limits?: Partial<ClientLimits>): Front {
   const clients = new Map<net.Socket, ServedClient>();
   const room = createClientRoom(limits);
@@ -53,9 +49,9 @@ export function createFront(options: FrontUpstreams, limits?: Partial<ClientLimi
 }
 
 /**
- * Listens on `socketPath`; a socket file that nobody serves is replaced. `fd` is the listening socket's, for
- * whoever keeps it open beyond this process.
- * @throws {ClusterError} in-use when another process serves that path, or it is no socket.
+ * Listens on `socketPath`, replacing a stale socket file. Returns the listener's descriptor, so that another process
+ * can keep the socket open after this one exits.
+ * @throws {ClusterError} in-use if another process serves the path, or the path is not a socket.
  */
 export async function startFront(
   options: FrontOptions,
@@ -67,8 +63,8 @@ export async function startFront(
     front.server.once("error", reject);
     front.server.listen(options.socketPath, resolve);
   });
-  // Under the usual umask nobody but root can connect before these two are done. From here to what the caller does
-  // next no connection is served: it may still have to begin what answers them.
+  // With the usual umask only root can connect until the owner and mode are set. Do not await from here on: the caller
+  // may still have to start the upstream servers before the first connection is served.
   if (gid !== undefined) chownSync(options.socketPath, 0, gid);
   chmodSync(options.socketPath, SOCKET_MODE);
   return {
@@ -83,23 +79,28 @@ export async function startFront(
 async function removeStaleSocket(path: string): Promise<void> {
   const found = await lstat(path).catch(ignoreMissing);
   if (!found) return;
-  // Where an engine was to mount the socket while it was not there, it has made a directory.
+  // The engine creates a directory if a container mounts the socket path while the socket is missing.
   if (found.isDirectory()) await rmdir(path).catch(() => undefined);
   else if (found.isSocket()) {
     if (await isServed(path)) {
-      throw new ClusterError("in-use", `Cannot listen on "${path}": another process serves it`);
+      throw new ClusterError(
+        "in-use",
+        `Cannot listen on "${path}": another process is using this socket`,
+      );
     }
     await unlink(path).catch(ignoreMissing);
   }
   if (await lstat(path).catch(ignoreMissing)) {
     throw new ClusterError(
       "in-use",
-      `Cannot listen on "${path}": a file that is no socket is there`,
+      `Cannot listen on "${path}": the path exists and is not a socket`,
     );
   }
 }
 
-/** Not by an agent that has ended, whose listener a holder keeps open (../../socket/holder.ts). */
+/**
+ * Returns whether a live process serves the socket. A dead agent's listener may still be open (../../socket/holder.ts).
+ */
 async function isServed(path: string): Promise<boolean> {
   const connection = await connectTo(path);
   if (!connection) return false;

@@ -1,4 +1,4 @@
-/** Where an answer ends whose bytes go past, or that it has none: then both ways are raw from there on. */
+/** Finds the end of a proxied HTTP response, or detects that the connection becomes a raw stream in both directions. */
 import {
   type BodyScanner,
   createBodyScanner,
@@ -8,11 +8,13 @@ import {
 } from "../../../net/http/framing.ts";
 
 export type AnswerReader = {
-  /** `endless-head`: it is no answer of a server that we know. After another word than `open` nothing is read. */
+  /**
+   * Consumes response bytes. Call it only while it returns `open`. `endless-head` means the headers exceed the limit.
+   */
   read(bytes: Uint8Array): "open" | "done" | "raw" | "endless-head";
 };
 
-/** `mayHijack`: the request was one whose answer without length is a stream both ways. */
+/** `mayHijack`: treat a response without a length as the start of a bidirectional raw stream. */
 export function createAnswerReader(method: string, mayHijack: boolean): AnswerReader {
   const heads = createHeadReader();
   let body: BodyScanner | undefined;
@@ -32,7 +34,7 @@ export function createAnswerReader(method: string, mayHijack: boolean): AnswerRe
         if (!head) return heads.heldBytes() > HEAD_BYTES_MAX ? "endless-head" : "open";
         const answer = parseResponseHead(head, method);
         if (!answer) {
-          // Not HTTP/1: what follows cannot be told apart, so the connection ends with it.
+          // The response is not HTTP/1, so its end is unknown. Forward bytes until the connection closes.
           body = createBodyScanner({ type: "until-close" });
           continue;
         }

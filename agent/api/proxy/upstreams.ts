@@ -1,6 +1,6 @@
 /**
- * The connections that one client of the front has to the servers behind it: one to each of this node's own, and one to
- * another node. They stay for the client's next requests; what comes over them is the front's matter.
+ * The upstream connections of one proxy client: one to each local server, and at most one to another node or a
+ * container port. They are reused for the client's later requests.
  */
 import net from "node:net";
 import type { UpstreamName } from "../request/proxy-routes.ts";
@@ -8,36 +8,36 @@ import type { FrontUpstreams, Route } from "./connection.ts";
 
 type Key = Route["upstream"];
 
-/** How long a line to another node stays without a request. */
+/** Idle timeout of a connection to another node or a container port. */
 const REST_MS = 30_000;
 
 export type UpstreamLines = {
-  /** To one of this node's servers. */
+  /** Returns the connection to a local server, connecting if needed. */
   to(name: UpstreamName): net.Socket;
-  /** On a route. Undefined when the client does not want it any more once it is there. */
+  /** Returns the connection for a route. Returns undefined if `isWanted` is false by the time it is established. */
   reach(route: Route, isWanted: () => boolean): Promise<net.Socket | undefined>;
-  /** Whether it leads to that server, and has not ended. */
+  /** Returns whether `upstream` is the open connection to the named server. */
   isTo(name: UpstreamName, upstream: net.Socket): boolean;
-  /** The client has its answer: a line to another node, of which there are few, does not wait for long for the next. */
+  /** Starts the idle timeout after a response, because connections to other nodes are limited in number. */
   rest(): void;
-  /** The client has begun to ask for something. */
+  /** Cancels the idle timeout when a new request begins. */
   wake(): void;
-  /** They may send again. */
+  /** Resumes reading from all upstreams after back-pressure. */
   resume(): void;
   destroy(): void;
 };
 
 export type LineEvents = {
   onData(upstream: net.Socket, bytes: Uint8Array): void;
-  /** It takes more again. */
+  /** An upstream can accept writes again. */
   onDrain(): void;
   onEnd(upstream: net.Socket): void;
-  /** `answer`: the status and words for a client that was told nothing yet. */
+  /** `answer` is the status and message to send if the client has received no response yet. */
   onError(upstream: net.Socket, answer: [number, string]): void;
   onClose(upstream: net.Socket): void;
 };
 
-/** Nothing is connected before it is asked for. */
+/** Creates the connection set. Connections are opened on first use. */
 export function createUpstreamLines(
   options: FrontUpstreams,
   events: LineEvents,
@@ -65,7 +65,7 @@ export function createUpstreamLines(
     upstream.on("data", (bytes: Uint8Array) => events.onData(upstream, bytes));
     upstream.on("drain", events.onDrain);
     upstream.on("end", () => {
-      // Also told of a line that was ended here, which is nobody's matter any more.
+      // Ignore the event if the proxy has already dropped this connection.
       if (lines.get(name) !== upstream) return;
       forget();
       events.onEnd(upstream);
@@ -95,7 +95,7 @@ export function createUpstreamLines(
         made?.destroy();
         return undefined;
       }
-      // One line a client: who asks all nodes in turn is not to hold one to each.
+      // Keep one remote connection per client, so a client that queries every node does not hold one to each.
       dropElsewhere();
       return adopt(name, made);
     },
@@ -121,13 +121,13 @@ function isHere(name: Key): name is UpstreamName {
   return name === "engine" || name === "inner" || name === "streams";
 }
 
-/** What a client is told when the server behind the front cannot be reached; without one: another node. */
+/** Returns the status and message for a failed upstream connection. `server` is undefined for another node. */
 function upstreamProblem(
   server: { name: UpstreamName; path: string } | undefined,
   error: NodeJS.ErrnoException,
 ): [number, string] {
   const reason = error.code ?? error.message;
-  if (!server) return [503, `The connection to the container's node broke: ${reason}`];
+  if (!server) return [503, `Lost the connection to the container's node: ${reason}`];
   const { name, path } = server;
   if (name !== "engine") {
     return [503, `Cannot reach shoal's API server at unix://${path}: ${reason}. Is it starting?`];

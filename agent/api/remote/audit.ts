@@ -1,6 +1,6 @@
 /**
- * Who worked in which task's container, or took something out of it, for the cluster's journal. Who only asks how it is
- * (inspect, top, stats) is not told.
+ * Creates audit events for the event log when a user enters a task's container or reads its files or logs. Status
+ * requests (inspect, top, stats) are not recorded.
  */
 import { existsSync, readFileSync } from "node:fs";
 import type net from "node:net";
@@ -13,13 +13,13 @@ import { callerOfCertificate } from "../request/user-certificate.ts";
 import type { ContainerCall } from "./container-calls.ts";
 import type { FoundContainer } from "./find-container.ts";
 
-/** How long the same visit is no news again: a monitor's would fill the journal. */
+/** Identical events within this period are recorded once, so that a monitoring tool cannot flood the event log. */
 const PERIOD_MS = 600_000;
 const VISITS_MAX = 10_000;
 const USERS_MAX = 100;
 const PASSWD = "/etc/passwd";
 
-/** What is to be written of a call; undefined for most. */
+/** Returns the audit event for a container request, or undefined if none should be recorded. */
 export type Visits = (
   visit: { method: string; call: ContainerCall; client: net.Socket },
   found: FoundContainer,
@@ -34,7 +34,7 @@ export function createVisits(nowMs: () => number): Visits {
     const atMs = nowMs();
     const key = `${name} ${text} ${by}`;
     const isKnown = atMs - (told.get(key) ?? Number.NEGATIVE_INFINITY) < PERIOD_MS;
-    // Reads that follow each other are one visit, for as long as they do: a log is polled.
+    // Each read extends the period, so continuous polling of a log is recorded only once.
     if (!isKnown || text === READS.log || text === READS.files) told.set(key, atMs);
     if (isKnown) return undefined;
     return { atMs, type: "task", id: serviceId, name, text, by };
@@ -42,15 +42,15 @@ export function createVisits(nowMs: () => number): Visits {
 }
 
 function deedOf(method: string, { kind, rest }: ContainerCall): string | undefined {
-  if (kind === "forward") return `port ${rest.slice(1)} reached`;
-  if (rest === "/exec") return "program run in its container";
-  if (rest.startsWith("/attach")) return "container attached to";
+  if (kind === "forward") return `connection forwarded to port ${rest.slice(1)}`;
+  if (rest === "/exec") return "exec session started";
+  if (rest.startsWith("/attach")) return "attach session started";
   if (rest === "/logs") return READS.log;
   if (rest !== "/archive" || method === "HEAD") return undefined;
   return method === "PUT" ? "files copied into its container" : READS.files;
 }
 
-/** The name in a certificate; on this host the user of the process. */
+/** Returns the name in the client's certificate or, on the Unix socket, the user of the client process. */
 export function nameOfClient(client: net.Socket): string {
   if (client instanceof TLSSocket) {
     const certificate = certificateOf(client);
@@ -63,10 +63,10 @@ export function nameOfClient(client: net.Socket): string {
   return known;
 }
 
-/** Of this host's users, by number: each request has one. */
+/** Caches user names by UID, because every request needs one. */
 const names = createRecent<string>(USERS_MAX);
 
-/** Users of a directory service are not in the file. */
+/** Looks up a user name in /etc/passwd. Falls back to the UID for users of a directory service such as LDAP. */
 function nameOfUser(uid: number): string {
   if (uid === 0) return "root";
   const lines = existsSync(PASSWD) ? readFileSync(PASSWD, "utf8").split("\n") : [];

@@ -1,9 +1,9 @@
-/** Which calls of the Docker API reach containers of the cluster's tasks on other nodes. Pure. */
+/** Parses and rewrites the container requests that a manager can forward to other nodes. Pure. */
 import { findProxyRoute, routedPath, splitVersion } from "../request/paths.ts";
 
 /**
- * By name or id of a container, or by the id of an exec. `rest` begins with a slash. `forward` is shoal's own: a
- * connection to a port of the container.
+ * A request for a container (`ref` is its name or ID), an exec instance, or a forwarded container port. `rest` is the
+ * path after `ref`, starting with a slash.
  */
 export type ContainerCall = { kind: Kind; ref: string; rest: string };
 type Kind = "containers" | "exec" | "forward";
@@ -14,7 +14,7 @@ const ROOTS: Record<Kind, string> = {
   forward: "/shoal/v1/forward",
 };
 
-/** Undefined for all other calls. */
+/** Parses a request that can be forwarded to another node. Returns undefined for any other request. */
 export function containerCall(method: string, target: string): ContainerCall | undefined {
   const match = /^(\/containers|\/exec|\/shoal\/v1\/forward)\/([^/]+)(\/.+)$/.exec(
     routedPath(target),
@@ -37,14 +37,14 @@ export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inne
   return kind === "containers" && rest === "/json" ? "inner" : "engine";
 }
 
-/** The same call of a container by its id; in another version of the API where one is given. */
+/** Builds the request target for `call`. Keeps the query of `target`, and its API version unless `version` is given. */
 export function targetOf(call: ContainerCall, target: string, version?: string): string {
   const asked = version ?? splitVersion(target).version;
   const query = target.indexOf("?");
   return `${asked === undefined ? "" : `/v${asked}`}${ROOTS[call.kind]}/${call.ref}${call.rest}${query === -1 ? "" : target.slice(query)}`;
 }
 
-/** The head of a request with another target; all else stays as it came. */
+/** Replaces the target in a request line, and leaves the headers unchanged. */
 export function withTarget(head: Uint8Array, target: string): Uint8Array {
   const line = Buffer.from(head.buffer, head.byteOffset, head.length);
   const from = line.indexOf(" ") + 1;

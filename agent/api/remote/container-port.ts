@@ -1,4 +1,4 @@
-/** A connection to a port of a container of this node, as a stream that begins with the answer to who asked for it. */
+/** Forwards a client connection to a port of a local container. */
 import net from "node:net";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
@@ -6,7 +6,7 @@ import type { Engine } from "../../engine/client.ts";
 import { checkShape } from "../../host/shape.ts";
 import type { Route } from "../proxy/connection.ts";
 
-/** How long one address may take to accept a connection; the program is on this host. */
+/** Connect timeout per container address. It is short because the container is on this host. */
 const CONNECT_TIMEOUT_MS = 3_000;
 const AGREED = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
 
@@ -18,7 +18,7 @@ const containerSchema = z.looseObject({
   }),
 });
 
-/** The program gets none of the request's head: only what follows. */
+/** Returns a route that responds with 101 and then relays raw bytes. The container never sees the HTTP headers. */
 export function portRoute(engine: Engine, container: string, port: number): Route {
   return {
     upstream: `port ${container}:${port}`,
@@ -29,8 +29,8 @@ export function portRoute(engine: Engine, container: string, port: number): Rout
         containerSchema,
       );
       if (!found.State.Running)
-        throw new ClusterError("failed-precondition", "The container does not run");
-      let reason = "the container is on no network";
+        throw new ClusterError("failed-precondition", "The container is not running");
+      let reason = "the container is not attached to a network";
       for (const host of addressesOf(found)) {
         try {
           const socket = await connect(host, port);
@@ -42,7 +42,7 @@ export function portRoute(engine: Engine, container: string, port: number): Rout
       }
       throw new ClusterError(
         "unavailable",
-        `Nothing answers on port ${port} of the container: ${reason}`,
+        `Cannot connect to port ${port} of the container: ${reason}`,
       );
     },
   };
@@ -57,7 +57,10 @@ function addressesOf({ HostConfig, NetworkSettings }: z.infer<typeof containerSc
 function connect(host: string, port: number): Promise<net.Socket> {
   return new Promise((resolve, reject) => {
     const socket = net.connect({ host, port, allowHalfOpen: true });
-    const timer = setTimeout(() => socket.destroy(new Error("no answer")), CONNECT_TIMEOUT_MS);
+    const timer = setTimeout(
+      () => socket.destroy(new Error("connection timed out")),
+      CONNECT_TIMEOUT_MS,
+    );
     socket.once("error", (error) => {
       clearTimeout(timer);
       reject(error);

@@ -1,6 +1,6 @@
 /**
- * The container that a user means by `web.2`, `web.2.<task id>`, `agent.<host>` (of a global service) or the id of a
- * container, wherever in the cluster it is. Pure.
+ * Finds a task's container anywhere in the cluster by `web.2`, `web.2.<task id>`, `agent.<host>` (for a global service)
+ * or container ID. Pure.
  */
 import type { NodeId } from "../../../core/ids.ts";
 import { shownSlot, type Task, taskName } from "../../../core/objects/task.ts";
@@ -13,15 +13,15 @@ export type FoundContainer = {
   serviceId: string;
   taskId: string;
   nodeId: string;
-  /** `web.2` on `h3`, for people. */
+  /** Display name, such as `web.2`. */
   name: string;
   nodeName: string;
 };
 
-/** `hint`: why there is none under what seems to be a name of the cluster's. */
+/** `hint` explains why a reference that names a cluster object does not identify a container. */
 export type Finding = { found: FoundContainer } | { hint: string } | undefined;
 
-/** By the name of a task, with or without its id. Names of services have no dots. */
+/** Finds a container by task name, with or without the task ID. Service names contain no dots. */
 export function findByName(view: ClusterView, ref: string): Finding {
   const [serviceName = "", slot, taskId, ...more] = ref.split(".");
   const service = view.serviceByName(serviceName);
@@ -32,7 +32,7 @@ export function findByName(view: ClusterView, ref: string): Finding {
     const names = wanted.toSorted(byNumber.compare);
     const some = names.length > 3 ? [...names.slice(0, 3), "…"] : names;
     return {
-      hint: `it is a service, with ${some.length > 0 ? `the tasks ${some.join(", ")}` : "no tasks"}`,
+      hint: `this is a service with ${some.length > 0 ? `the tasks ${some.join(", ")}` : "no tasks"}`,
     };
   }
   const inSlot = tasks.filter(
@@ -43,18 +43,18 @@ export function findByName(view: ClusterView, ref: string): Finding {
   if (task) return foundOf(view, task);
   if (!last) return { hint: `service ${serviceName} has no task ${slot}` };
   const why = last.status.err ?? last.status.message;
-  return { hint: `that task has no container yet, it is ${last.status.state}: ${why}` };
+  return { hint: `the task has no container yet; its state is ${last.status.state}: ${why}` };
 }
 
-/** By the whole id of a container or its beginning. Looks at every task. */
+/** Finds a container by ID or ID prefix. Scans all tasks. */
 export function findById(view: ClusterView, ref: string): Finding {
   const tasks = view.tasks().filter((task) => task.status.container?.id.startsWith(ref));
   const [only, other] = tasks;
-  if (other) return { hint: "several containers have ids that begin so" };
+  if (other) return { hint: "the ID prefix matches several containers" };
   return only ? foundOf(view, only) : undefined;
 }
 
-/** What is wanted under a name such as `web.2`, or was last, with a container or without. */
+/** Returns the current or most recent task for a name such as `web.2`, whether or not it has a container. */
 export function findByPlace(view: ClusterView, ref: string): Task | undefined {
   const [serviceName = "", place = "", ...more] = ref.split(".");
   const service = more.length === 0 ? view.serviceByName(serviceName) : undefined;
@@ -65,7 +65,7 @@ export function findByPlace(view: ClusterView, ref: string): Task | undefined {
   return inOrder.findLast(isWantedSoon) ?? inOrder.at(-1);
 }
 
-/** By its engine's name or by its id, of a container of this node. Looks at the node's tasks alone. */
+/** Finds a container of the given node by full container name or ID prefix. Scans only that node's tasks. */
 export function findHere(
   view: ClusterView,
   ref: string,
@@ -78,10 +78,10 @@ export function findHere(
   return finding && "found" in finding ? finding.found : undefined;
 }
 
-/** The id of a task stays what `docker inspect` shows the task by. */
+/** Task IDs do not resolve to containers, so that `docker inspect TASK_ID` still shows the task. */
 function hintOfId(view: ClusterView, ref: string): Finding {
   const task = view.task(ref);
-  return task && { hint: `it is the id of a task: write ${shortName(view, task)}` };
+  return task && { hint: `this is a task ID; use ${shortName(view, task)} instead` };
 }
 
 function foundOf(view: ClusterView, task: Task): Finding {
@@ -101,13 +101,13 @@ function foundOf(view: ClusterView, task: Task): Finding {
   };
 }
 
-/** `web.2` before `web.10`. */
+/** Sorts `web.2` before `web.10`. */
 const byNumber = new Intl.Collator("en", { numeric: true });
 
 const isWanted = (task: Task) =>
   task.desiredState === "running" || task.desiredState === "complete";
 
-/** Running before ended, then the youngest. */
+/** Sorts running tasks first, then by creation time, newest first. */
 function newestFirst(one: Task, other: Task): number {
   const isRunning = (task: Task) => Number(task.status.state === "running");
   return isRunning(other) - isRunning(one) || other.createdAtMs - one.createdAtMs;
@@ -120,7 +120,7 @@ function isSlot(view: ClusterView, task: Task, slot: string): boolean {
   return task.nodeId === slot || (node !== undefined && namesOf(node).includes(slot));
 }
 
-/** What a user writes to mean the task that runs there now. */
+/** Returns the name by which users refer to the task's slot, such as `web.2`. */
 function shortName(view: ClusterView, task: Task): string {
   const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
   return `${task.serviceName}.${shownSlot(task) ?? (node ? nodeName(node) : "?")}`;

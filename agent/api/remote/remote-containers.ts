@@ -1,9 +1,9 @@
 /**
- * Calls of containers that run on other nodes: `docker exec web.2`, `logs`, `cp`, … on a manager. The bytes go to the
- * engine there over a line of the cluster's (../../streams/streams.ts), and come back as they are.
+ * Forwards container requests (`docker exec web.2`, `logs`, `cp` and so on) from a manager to the node that runs the
+ * container. The bytes travel unchanged over a node-to-node stream (../../streams/streams.ts).
  *
- * A container of this node wins, whatever it is called by. It is looked for before the cluster's, so that a call of a
- * container here costs one question to the engine, and that once.
+ * A local container takes precedence over a task with the same name or ID. Checking for one costs a request to the
+ * local engine, and the result is cached for IDs.
  */
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
@@ -23,16 +23,18 @@ import { nodeProgramCall } from "./upgrade.ts";
 import { createVisits, nameOfClient } from "./audit.ts";
 import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
 
-/** How many execs whose node is known, and containers known to be here, are remembered: those used last. */
+/** Size of each cache of exec and container locations. */
 const KNOWN_MAX = 10_000;
-/** How much of an answer is searched for the id of a new exec. */
+/** Maximum number of response bytes that are searched for the ID of a new exec instance. */
 const ANSWER_BYTES_MAX = 16_384;
-/** What may be a container's id. Of fewer digits the engine alone is asked: they are rather a name. */
+/** Matches a possible container ID. Shorter strings are probably names, so they go to the local engine. */
 const ID = /^[0-9a-f]{4,64}$/;
-/** The length of ids as docker shows them; a shorter one may be a name that some container gets here later. */
+/** Length of IDs as Docker prints them. Shorter prefixes are not cached: a local container may later get that name. */
 const SHOWN_ID_LENGTH = 12;
 
-/** Says of each request of a manager's front where it goes; undefined for those that are not of containers. */
+/**
+ * Returns the proxy's routing hook for container and upgrade requests on a manager. It returns undefined for others.
+ */
 export function createReach(
   ports: ApiPorts,
   visits = createVisits(() => ports.nowMs()),
@@ -40,7 +42,7 @@ export function createReach(
   const engine = createEngine(ports.engineSocket, () => ports.nowMs());
   const nodesOfExecs = createRecent<{ id: string; label: string }>(KNOWN_MAX);
   const idsHere = createRecent<true>(KNOWN_MAX);
-  /** By id, which stays where it is: to look for one goes through all tasks. */
+  /** Caches lookups by container ID, which scan all tasks. A container never moves to another node. */
   const foundById = createRecent<FoundContainer>(KNOWN_MAX);
 
   const isHere = async (ref: string): Promise<boolean> => {
@@ -49,7 +51,7 @@ export function createReach(
       await answer.arrayBuffer();
       return answer.status !== 404;
     } catch (error) {
-      // Without an engine no container can be used here.
+      // If the engine is down, no local container is usable.
       if (error instanceof ClusterError) return false;
       throw error;
     }
@@ -68,7 +70,7 @@ export function createReach(
     },
   });
 
-  /** By the local engine. */
+  /** Routes the request to this node. */
   const stay = (call: ContainerCall, ref: string, head: Uint8Array): Route =>
     call.kind === "forward"
       ? portRoute(engine, encodeURIComponent(ref), Number(call.rest.slice(1)))
@@ -111,7 +113,7 @@ export function createReach(
     const named = ports.logs.readLocal((view) => findByName(view, ref));
     if (!named && !mayBeId) return stay(call, ref, head);
     if (await isHere(ref)) {
-      // What is done in a task's container is told wherever it runs.
+      // Access to a task's container is audited even if the container is local.
       const { nodeId = "" } = ports.localNode();
       const isWhole = ref.length >= SHOWN_ID_LENGTH;
       const own = isWhole && ports.logs.readLocal((view) => findHere(view, ref, nodeId));
@@ -131,7 +133,7 @@ export function createReach(
     return visited(finding.found);
   };
 
-  /** A node's program is its own to tell of; this node's is asked as another's. */
+  /** Routes an upgrade request to the given node, which may be this one. */
   const toProgram = (nodeId: string, target: string, head: Uint8Array): Route => {
     const rewritten = withTarget(head, target);
     if (nodeId === ports.localNode().nodeId) return { upstream: "inner", head: rewritten };
@@ -140,7 +142,7 @@ export function createReach(
 
   const noteExchange = (nodeId: string, client: net.Socket) => {
     const name = ports.logs.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
-    const text = "told to try another version of shoal";
+    const text = "shoal upgrade requested";
     ports.note({
       atMs: ports.nowMs(),
       type: "node",
@@ -177,13 +179,13 @@ function isRemovedElsewhere(ports: ApiPorts, { nodeId, serviceId }: FoundContain
   return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
 }
 
-/** A manager that cannot read the cluster's state still has its own containers. */
+/** Falls back to the local engine: a manager that cannot read the cluster state still serves its own containers. */
 function orEngine(error: unknown): "engine" {
   if (error instanceof ClusterError) return "engine";
   throw error;
 }
 
-/** Follows one answer, which somebody else passes on, as far as the id of a new exec in it. */
+/** Watches a proxied response and calls `take` with the ID of the new exec instance in it. */
 export function readExecId(upstream: net.Socket, take: (id: string) => void): void {
   let text = "";
   const onData = (bytes: Uint8Array) => {
@@ -192,6 +194,6 @@ export function readExecId(upstream: net.Socket, take: (id: string) => void): vo
     if (id !== undefined) take(id);
     if (id !== undefined || text.length > ANSWER_BYTES_MAX) upstream.off("data", onData);
   };
-  // Before the one that passes the bytes on: the client's next call may follow at once.
+  // Run before the listener that forwards the bytes, because the client may use the ID immediately.
   upstream.prependListener("data", onData);
 }

@@ -1,6 +1,6 @@
 /**
- * What a manager may ask of this node over a line: calls of containers, by their ids (container-calls.ts), which the
- * local engine answers, byte by byte; and those of its program (upgrade.ts).
+ * Serves the requests that a manager forwards to this node over a stream. Container requests (container-calls.ts) go to
+ * the local engine, and upgrade requests (upgrade.ts) to the local API server.
  */
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
@@ -16,13 +16,13 @@ import { createClientRoom } from "../proxy/connection-limit.ts";
 import { type Refusal, type Route, serveClient } from "../proxy/connection.ts";
 import { splitVersion } from "../request/paths.ts";
 
-/** How many lines this node serves, of all managers together; an idle one gives way to a new one. */
+/** Maximum number of streams from all managers together. At the limit, an idle stream is closed to admit a new one. */
 const LINES_MAX = 1_000;
 const WHOLE_ID = /^[0-9a-f]{64}$/;
 
 export function createLineServer(options: {
   engineSocket: string;
-  /** Of this node's own API. */
+  /** Socket of this node's API server. */
   innerSocketPath: string;
   log: Logger;
 }): (line: net.Socket) => void {
@@ -40,11 +40,11 @@ export function createLineServer(options: {
     if (!call || !WHOLE_ID.test(call.ref)) {
       return { status: 403, message: `"${method} ${target}" ${PEER_ERROR_TEXTS.routeNotServed}` };
     }
-    // Who looked is of no interest, who worked in a container is.
+    // Log requests that act on a container, but not reads.
     if (method !== "GET" && method !== "HEAD") {
       log.info(
         { by: line.remoteAddress, method, call: `${call.kind}${call.rest}`, id: call.ref },
-        "Asked by a manager",
+        "Serving a container request forwarded by a manager",
       );
     }
     if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));
@@ -59,7 +59,7 @@ export function createLineServer(options: {
     try {
       return await engine.version();
     } catch (error) {
-      // The call itself will say so.
+      // If the engine is down, the forwarded request itself reports that.
       if (error instanceof ClusterError) return undefined;
       throw error;
     }
@@ -68,7 +68,9 @@ export function createLineServer(options: {
   return (line) => void serveClient(line, { engineSocket, innerSocketPath, choose }, room);
 }
 
-/** The client agreed on a version with the manager's engine, which may be older or newer than this one. */
+/**
+ * Clamps the API version to this engine's range. The client negotiated it with the manager's engine, which may differ.
+ */
 export function fitVersion(
   asked: string | undefined,
   engine: Pick<EngineVersion, "ApiVersion" | "MinAPIVersion"> | undefined,

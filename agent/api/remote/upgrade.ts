@@ -8,7 +8,7 @@ export function isProgramCall(target: string): boolean {
   return PROGRAM.test(routedPath(target));
 }
 
-/** The node that is meant, and what it is to be asked. */
+/** Parses /shoal/v1/nodes/{id}/program requests into the node ID and the target to send to that node. */
 export function nodeProgramCall(
   target: string,
 ): { nodeId: string; target: string; isExchange: boolean } | undefined {

@@ -1,6 +1,6 @@
 /**
- * Who asks, on the way from the front, which knows the connection, to the handlers behind it: as a field of the request
- * that only the front can write, and from there beside the handlers, which need not know.
+ * Carries the caller's identity from the proxy to the handlers. The proxy sets a header that clients cannot forge, and
+ * the router keeps its value in async-local storage.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import { z } from "zod";
@@ -23,7 +23,7 @@ const callerSchema = z.strictObject({
   stacks: z.array(z.string()).exactOptional(),
 });
 
-/** The head with who asks in it, in place of what the client may have written there itself. */
+/** Sets the caller header in a request, and removes any that the client sent. */
 export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8Array {
   const lines = Buffer.from(head.buffer, head.byteOffset, head.length)
     .toString("latin1")
@@ -36,24 +36,29 @@ export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8A
 
 const scope = new AsyncLocalStorage<Caller | undefined>();
 
-/** Runs a request for whoever the front says; without its word for the node itself, which may do everything. */
+/**
+ * Runs a request as the caller in the header. Without the header, the request comes from this node and has full access.
+ */
 export function runForCaller<T>(field: string | undefined, run: () => T): T {
   return scope.run(field === undefined ? undefined : readCaller(field), run);
 }
 
-/** Undefined while the node itself asks. */
+/** Returns the caller of the current request, or undefined if this node made it. */
 export function currentCaller(): Caller | undefined {
   return scope.getStore();
 }
 
-/** For what is done outside of the cluster's state. @throws {ClusterError} forbidden */
+/**
+ * Requires the admin role for an action that does not pass through the write policy.
+ * @throws {ClusterError} forbidden
+ */
 export function refuseLimited(what: string): void {
   const caller = currentCaller();
   if (!caller || !isLimited(caller)) return;
   throw new ClusterError("forbidden", refusalFor(caller, what, "all"));
 }
 
-/** Whether who asks may see the objects of this stack. */
+/** Returns whether the caller may see the objects of this stack. */
 export function isOwnStack(stack: string | undefined): boolean {
   return isOfStacks(stack, currentCaller()?.stacks);
 }
@@ -69,7 +74,11 @@ function readCaller(field: string): Caller {
   try {
     return callerSchema.parse(JSON.parse(decodeURIComponent(field)));
   } catch (cause) {
-    // Of another program on this host that talks to the inner socket: nobody is let in by guessing.
-    throw new ClusterError("forbidden", "Cannot read who asks", { cause });
+    // Only another local process on the private socket can send a malformed header. Deny the request.
+    throw new ClusterError(
+      "forbidden",
+      `Permission denied: the ${CALLER_HEADER} header is malformed`,
+      { cause },
+    );
   }
 }

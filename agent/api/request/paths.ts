@@ -1,9 +1,9 @@
-/** Which calls of the Docker API are shoal's; all others are the local engine's. Pure. */
+/** Normalizes request paths, and decides whether shoal or the local engine handles a request. Pure. */
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { createRouteMatcher } from "./declaration.ts";
 import { PROXY_ROUTES, type ProxyRoute, type UpstreamName } from "./proxy-routes.ts";
 
-/** Objects whose every path is the cluster's, and no engine knows anything of. */
+/** Shoal handles every path below these, declared or not, so that none reaches the engine's own swarm mode. */
 const CLUSTER_ROOTS = new Set([
   "swarm",
   "nodes",
@@ -13,17 +13,17 @@ const CLUSTER_ROOTS = new Set([
   "configs",
   "shoal",
 ]);
-/** Paths that the engine answers, with the cluster's part put in. */
+/** Shoal handles these paths by adding cluster information to the engine's response. */
 const MERGED_ROOTS = new Set(["info", "version", "_ping"]);
 
 const matchProxyRoute = createRouteMatcher<ProxyRoute>(Object.values(PROXY_ROUTES));
 
 /**
- * `/v1.41/services?x=1` → version "1.41", path "/services". The version is absent without prefix. The path is in its
- * plain form: what is written otherwise and means the same is the same call.
+ * Splits a request target into its optional API version and its normalized path. For example, `/v1.41/services?x=1`
+ * gives version "1.41" and path "/services".
  */
 export function splitVersion(target: string): { version?: string; path: string } {
-  // Some clients send the absolute form; only its path decides.
+  // Some clients send an absolute URL. Only its path matters.
   const withoutOrigin = target.replace(/^https?:\/\/[^/?]*/, "");
   const end = withoutOrigin.search(/[?#]/);
   const path = plainPath(end === -1 ? withoutOrigin : withoutOrigin.slice(0, end));
@@ -32,15 +32,16 @@ export function splitVersion(target: string): { version?: string; path: string }
   return { version: match[1], path: match[2] ?? "/" };
 }
 
-/** `/v1.41` of a target that begins so, else nothing: what the engine is to be asked in on this client's behalf. */
+/** Returns the target's version prefix, such as `/v1.41`, or "". Engine requests made for the client reuse it. */
 export function versionPrefix(target: string): string {
   const { version } = splitVersion(target);
   return version === undefined ? "" : `/v${version}`;
 }
 
 /**
- * Without escapes of characters that need none, doubled slashes, `.` and `..`. The engine's router sees through all of
- * these: `//swarm/init` and `/%73warm/init` would make a swarm of its own. Source: RFC 3986 §6.2.2; Go, path.Clean.
+ * Decodes unnecessary escapes and removes doubled slashes, `.` and `..`, as the engine's router does. Otherwise
+ * `//swarm/init` or `/%73warm/init` would reach the engine and start its own swarm mode.
+ * Source: RFC 3986 §6.2.2; Go, path.Clean.
  */
 function plainPath(path: string): string {
   const written = path.replace(/%[0-9a-fA-F]{2}/g, (escape) => {
@@ -57,13 +58,13 @@ function plainPath(path: string): string {
   return `/${segments.join("/")}${hasSlash ? "/" : ""}`;
 }
 
-/** With slashes that were written as escapes, as the engine's router reads it. */
+/** Returns the path as the engine's router sees it: without a version, and fully decoded, including escaped slashes. */
 export function routedPath(target: string): string {
   const { path } = splitVersion(target);
   try {
     return plainPath(decodeURIComponent(path));
   } catch (error) {
-    // No text in UTF-8; such names are nowhere.
+    // The escapes are not valid UTF-8, so no object has this name.
     if (error instanceof URIError) return path;
     throw error;
   }
@@ -93,24 +94,24 @@ export function isShoalPath(method: string, target: string): boolean {
 }
 
 /**
- * Reports whether a request lists or inspects containers. The engine's response is complete but for the IDs of
- * overlay networks (routes/container-list.ts), so the engine may answer alone while the agent is down.
+ * Returns whether a request lists or inspects containers. The handler only replaces overlay network IDs
+ * (routes/container-list.ts), so the engine may respond alone while the agent is down.
  */
 export function isContainerRead(method: string, target: string): boolean {
   return findProxyRoute(method, target)?.canEngineRespond !== undefined;
 }
 
-/** Whether only the cluster has an answer: to all else the engine has one of its own. */
+/** Returns whether only the cluster can handle the request. For all other paths the engine has its own response. */
 export function isClusterOnly(target: string): boolean {
   return CLUSTER_ROOTS.has(rootOf(splitVersion(target).path));
 }
 
-/** Requests after which the stream can become raw without an Upgrade header (older clients). */
+/** Returns whether the connection can become a raw stream without an Upgrade header, which older clients omit. */
 export function canHijack(method: string, target: string): boolean {
   return matchProxyRoute(method, splitVersion(target).path)?.canHijack === true;
 }
 
-/** Whether a log, or the events, are asked for without an end. */
+/** Returns whether the request follows logs or events indefinitely. */
 export function isFollowing(target: string): boolean {
   const query = new URLSearchParams(target.split("?")[1]);
   if (routedPath(target) === "/events") return ["", "0"].includes(query.get("until") ?? "");

@@ -1,26 +1,29 @@
 /**
- * Who a user of the API is, and how far their access goes, in their certificate. On this host's socket everybody may do
- * everything. Pure.
+ * Encodes a user's name, role and stacks in a client certificate, and decodes them. Pure.
  *
- * Access and stacks are in the certificate itself, so every manager knows them and none has a list to keep.
+ * The certificate carries the role and stacks itself, so managers need no user list. Clients of the local Unix socket
+ * have no certificate and always have the admin role.
  */
 import type { X509Certificate } from "node:crypto";
 import { identityOf, ROLE_UNITS } from "../../../net/pki/read.ts";
 import { ACCESSES, type Access, type Caller } from "../../specs/access.ts";
 
-/** Names of stacks, as they can be in a certificate. */
+/** Stack names that can be encoded in a certificate. */
 export const STACK_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 
 const ORGANISATION = "shoal-api-";
-/** Behind the access: an agent that knows no stacks would take it for one to all of them. */
+/**
+ * Appended to the role, so that an agent that does not know stack scopes rejects the certificate instead of granting
+ * all stacks.
+ */
 const OF_STACKS = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const NAME_LENGTH_MAX = 64;
 
 /**
- * What a certificate has to say for somebody who may not do everything. An agent of a version that does not know this
- * access takes it for a node's certificate, and refuses it: it would have let them do everything. No cluster has such
- * an id, so none takes it for a node of its own.
+ * Returns the certificate fields that limit a user. They mimic a node certificate, so an older agent that does not know
+ * roles rejects the user instead of granting full access. The organization is never a valid cluster ID, so no cluster
+ * accepts the certificate as a node's.
  */
 export function certificateOfAccess(
   access: Access,
@@ -34,12 +37,12 @@ export function certificateOfAccess(
   };
 }
 
-/** Undefined for a node, which is no user, and for whoever has an access that is not known here. */
+/** Returns the user in a certificate, or undefined for a node certificate or an unknown role. */
 export function callerOfCertificate(certificate: X509Certificate): Caller | undefined {
   const subject = certificate.subject.split("\n");
   const valuesOf = (key: string) =>
     subject.filter((line) => line.startsWith(`${key}=`)).map((line) => line.slice(key.length + 1));
-  const name = (valuesOf("CN")[0] ?? "a certificate without a name").slice(0, NAME_LENGTH_MAX);
+  const name = (valuesOf("CN")[0] ?? "unnamed user").slice(0, NAME_LENGTH_MAX);
   const stacks = stacksOf(certificate);
   const limits = valuesOf("O").filter((value) => value.startsWith(ORGANISATION));
   const [limit, ...more] = limits;
@@ -52,7 +55,7 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
   return access && { name, access, ...(stacks.length === 0 ? {} : { stacks }) };
 }
 
-/** What cannot be read is a stack that nobody has: it limits, too. */
+/** Returns the stacks in a certificate. A malformed name is kept: it matches no stack, but the user remains scoped. */
 function stacksOf({ subjectAltName }: X509Certificate): string[] {
   const names = (subjectAltName ?? "").split(", ");
   return names

@@ -1,11 +1,11 @@
-/** API versions of clients: `/v1.41/…`, between our least and the engine's own. */
+/** Checks the API version that a client requests, such as `/v1.41/`. */
 import { ClusterError } from "../../../core/errors.ts";
 import { isOlder } from "../../engine/api-version.ts";
 
-/** The oldest API version that is served. Source: moby, the least version that any daemon has served since 2017. */
+/** The oldest supported API version. Source: moby, the lowest version that every daemon since 2017 has served. */
 export const API_VERSION_MIN = "1.24";
 
-/** @throws {ClusterError} invalid-argument with Docker's words outside of [min, max]. */
+/** @throws {ClusterError} invalid-argument, with Docker's message, if the version is outside the supported range. */
 export function checkVersion(version: string, max: string): void {
   if (isOlder(version, API_VERSION_MIN)) {
     throw new ClusterError(

@@ -1,10 +1,10 @@
 /**
- * Containers that users put on overlay networks themselves: `docker run --network`, `docker network
- * connect`. Both go to the local engine as they are, unless they name a network of the cluster; then the
- * cluster gives the address, this node gets the network's bridge, and the call goes on with both in it.
+ * Attaches standalone containers to overlay networks (`docker run --network`, `docker network connect`). Requests go to
+ * the local engine unchanged unless they name a cluster network. In that case the cluster allocates an address, this
+ * node creates the network's bridge, and the request is forwarded with both filled in.
  *
- * The engine alone could not: it neither knows the network before a task is here, nor which addresses
- * other nodes use.
+ * The engine cannot do this alone: it does not know the network until a task runs here, nor which addresses other nodes
+ * use.
  */
 import type { Context } from "hono";
 import { z } from "zod";
@@ -23,11 +23,13 @@ import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
 
-/** How long the engine's bridge may take once the address is there: the assignment, then one engine call. */
+/**
+ * Timeout for the local bridge to appear after an address is allocated. It takes one assignment and one engine call.
+ */
 const BRIDGE_WAIT_MS = 15_000;
 const BRIDGE_POLL_MS = 50;
 const CREATE_TIMEOUT_MS = 120_000;
-/** Names that stand for the engine's built-in networks, not for ones that somebody made. */
+/** Names of the engine's built-in networks. */
 const BUILT_IN = new Set(["", "default", "bridge", "host", "none", "nat"]);
 
 const endpointSchema = z.looseObject({
@@ -64,7 +66,7 @@ export const ATTACH_ROUTES = [
       let host = { ...body.HostConfig };
       const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
       let { Labels } = body;
-      // Tools that recreate a container copy its settings, and the new one may be on other networks.
+      // Drop a DNS server that shoal set earlier: tools that recreate a container copy it, but the networks may differ.
       if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
       const ids: string[] = [];
       let answering: { id: string; gateway: string } | undefined;
@@ -81,8 +83,9 @@ export const ATTACH_ROUTES = [
           if (given.gateway !== "") answering ??= given;
         }
         if (answering) {
-          // The engine's resolver forwards names that it does not know to this node's DNS server, at the gateway. It
-          // cannot do so with other servers or with an ndots option: such containers are redirected (container-dns.ts).
+          // The engine's resolver forwards unknown names to this node's DNS server at the gateway. That does not work
+          // with custom servers or an ndots option, so those containers' queries are redirected instead
+          // (container-dns.ts).
           const options = host.DnsOptions?.length
             ? host.DnsOptions
             : readEngineDns(context.ports.engineSocket).options;
@@ -95,10 +98,10 @@ export const ATTACH_ROUTES = [
           host = await withResolvConf(context, host, answering, [...all]);
         }
       } catch (error) {
-        // There will be no container: what its other networks gave goes back at once.
+        // The container will not be created, so release the addresses that were already allocated.
         for (const id of ids) context.ports.attached(id, false);
         if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
-        // To the CLI a 404 is an image that is missing: it would pull it, and ask again.
+        // The Docker CLI treats a 404 as a missing image, and would pull it and retry.
         throw new ClusterError("invalid-argument", error.message);
       }
       if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
@@ -134,7 +137,7 @@ export const ATTACH_ROUTES = [
     },
   }),
 
-  // Only the node's own containers are concerned; but the engine knows the network by another id.
+  // Disconnecting is local to this node, but the engine knows the network by a different ID.
   route({
     ...PROXY_ROUTES.disconnectNetwork,
     handler: async (c, context) => {
@@ -148,7 +151,7 @@ export const ATTACH_ROUTES = [
   }),
 ];
 
-/** What the engine shall refuse, it refuses in its own words. */
+/** Returns undefined for an invalid body, which is then forwarded so that the engine reports the error. */
 function readOrUndefined<T>(text: string, schema: z.ZodType<T>): T | undefined {
   try {
     return parseBody(text, schema);
@@ -165,12 +168,13 @@ function networksOf(body: z.infer<typeof createSchema>): string[] {
 }
 
 /**
- * What the cluster is asked for: the network's name as the user wrote it, or its id where they named this node's
- * bridge of it by an id of the engine's. `isBridge`: this node has or had it, so the engine must not be asked for it.
+ * `network` is the reference to send to the cluster: the user's own, or the cluster's ID if the user gave the engine's
+ * ID of the local bridge. `isBridge` is true if this node has a bridge for it. If the network has been removed, the
+ * request must not fall back to that leftover bridge.
  */
 type ClusterRef = { network: string; isBridge: boolean };
 
-/** Undefined for a network of the engine's own. */
+/** Resolves a network reference for the cluster. Returns undefined for one of the engine's own networks. */
 async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef | undefined> {
   if (context.ports.localNode().state !== "active") return undefined;
   const answer = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
@@ -182,8 +186,8 @@ async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef 
 }
 
 /**
- * Undefined when the cluster does not know the network either. `ref`: as the user named it.
- * @throws {ClusterError} not-found for a network that was removed while its bridge is still here
+ * Allocates an address and waits for the local bridge. Returns undefined if the cluster does not know the network.
+ * @throws {ClusterError} not-found if the network was removed but its bridge still exists
  */
 async function attach(
   context: ApiContext,
@@ -203,17 +207,17 @@ async function attach(
     return undefined;
   }
   try {
-    // On a network of a local driver the engine gives the address, or the user.
+    // `address` is empty on networks with a local driver, where the engine or the user chooses addresses.
     if (IPv6Address && given.address !== "") {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot give address ${IPv6Address} on network ${ref}: the cluster chooses IPv6 addresses of overlay networks; leave --ip6 out`,
+        `Cannot assign address ${IPv6Address} on network ${ref}: IPv6 addresses on overlay networks are allocated automatically; remove --ip6`,
       );
     }
     if (IPv4Address && given.address !== "" && given.address !== IPv4Address) {
       throw new ClusterError(
         "not-implemented",
-        `Cannot give address ${IPv4Address} on network ${ref}: the leader's version of shoal is too old; upgrade it, or leave --ip out`,
+        `Cannot assign address ${IPv4Address} on network ${ref}: the leader's version of shoal is too old; upgrade it or remove --ip`,
       );
     }
     await refuseMissingConfig(context, given.configFrom);
@@ -244,8 +248,8 @@ async function refuseMissingConfig(context: ApiContext, name: string | undefined
 }
 
 /**
- * A bridge that is about to go does not count: of a network that had the name before, or of this one, when its last
- * container has just left.
+ * Waits until the network's bridge exists on this node. Ignores a bridge that is about to be removed, either because it
+ * belongs to an earlier network with the same name or because its last container has just left.
  */
 async function waitForBridge(
   context: ApiContext,
@@ -264,7 +268,7 @@ async function waitForBridge(
     if (performance.now() > endsAtMs) {
       throw new ClusterError(
         "deadline",
-        `Network ${name} did not come up on this node in ${BRIDGE_WAIT_MS / 1_000} s: see the log of shoal here, and try again`,
+        `Network ${name} did not come up on this node within ${BRIDGE_WAIT_MS / 1_000} s: check the shoal log on this node and try again`,
         { retry: "later" },
       );
     }
@@ -298,7 +302,7 @@ async function settled(
   return answer;
 }
 
-/** The engine's answer as ours. */
+/** Sends the request to the engine and relays its response. */
 async function forward(
   context: ApiContext,
   c: Context,
@@ -316,7 +320,7 @@ async function forward(
   return passOn(c, answer);
 }
 
-/** With the client's API version, which decides what the engine reads in the body. */
+/** Returns the path including the client's API version, which determines how the engine reads the body. */
 function splitPath(c: Context): string {
   return new URL(c.req.url).pathname;
 }

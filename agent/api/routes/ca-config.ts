@@ -1,10 +1,10 @@
 /**
- * What a swarm's spec asks of its CA: a rotation of the root (a higher ForceRotate, or a root of the user's own, with
- * its key or with external CAs that have it), and external CAs for a root. Answers with what is to be set.
+ * Turns the CAConfig of a swarm update into changes to the cluster object. It handles external CAs and root rotation,
+ * which is requested by a higher ForceRotate or by a custom root with either its key or external CAs.
  *
- * As in stock a wish for the present root ends a rotation under way, one for another root takes its place. Unlike
- * stock's, an external CA is proven by a certificate that it signs for this manager and that is thrown away; only
- * when something of it changes; and a rotation may go from one external CA to another, or away from one that is gone.
+ * As in Swarm, requesting the current root cancels a rotation in progress, and requesting another root replaces it.
+ * Unlike Swarm, shoal verifies an external CA by having it sign a throwaway certificate, and only when its settings
+ * change. A rotation may also go from one external CA to another, or away from one that no longer exists.
  *
  * Source: SwarmKit manager/controlapi/ca_rotation.go, validateCAConfig.
  */
@@ -21,12 +21,11 @@ import { proveRoot } from "../../node/certificates/prove-root.ts";
 import type { Vault } from "../../sealing/vault.ts";
 import { controlError } from "../../specs/request/problem.ts";
 
-/** How many external CAs a spec may name. */
 const EXTERNAL_CAS_MAX = 16;
-/** How many rotations may have been replaced by later ones before the last one has ended. */
+/** Maximum number of times that an unfinished rotation can be replaced by a new one. */
 const REPLACED_MAX = 2;
 
-/** CAConfig as a request has it. */
+/** The CAConfig field of a request. */
 export type CaWish = {
   ForceRotate?: number;
   ExternalCAs?: ExternalCaWish[];
@@ -44,31 +43,33 @@ export type CaPorts = {
   vault: Vault;
   random: Random;
   nowMs(): number;
-  /** Resolves when one of the CAs signs for this manager by that root. @throws {ClusterError} unavailable. */
+  /**
+   * Resolves if one of the CAs signs a certificate for this manager under that root. @throws {ClusterError} unavailable
+   */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
 };
 
-/** What is set on the cluster object, and what is taken from it. */
+/** The fields to set on, and remove from, the cluster object. */
 export type CaChange = {
   set: Partial<Pick<Cluster, "rootCa" | "caRotation">>;
   unset: "caRotation"[];
 };
 
 /**
- * The entries as they are stored.
- * @throws {ClusterError} invalid-argument for another protocol, in stock's words; for an address that is not https,
- * or a root that is no certificate.
+ * Validates external CA entries and returns them in stored form.
+ * @throws {ClusterError} invalid-argument for an unknown protocol, a URL that is not HTTPS, or an invalid root
+ * certificate.
  */
 export function externalCas(wanted: readonly ExternalCaWish[] | undefined): ExternalCa[] {
   const refuse = (message: string) => new ClusterError("invalid-argument", message);
   const entries = (wanted ?? []).map(({ Protocol = "", URL: url = "", Options, CACert = "" }) => {
-    // No protocol is the first one, as in stock.
+    // An empty protocol means cfssl, as in Swarm.
     if (!["", "cfssl"].includes(Protocol.toLowerCase())) {
       throw refuse(`invalid protocol: ${JSON.stringify(Protocol)}`);
     }
     if (!URL.canParse(url) || !url.startsWith("https://")) {
       throw refuse(
-        `cannot use the external CA at ${JSON.stringify(url)}: write https://HOST:PORT/api/v1/cfssl/sign`,
+        `invalid external CA URL ${JSON.stringify(url)}: use https://HOST:PORT/api/v1/cfssl/sign`,
       );
     }
     const hasOptions = Options && Object.keys(Options).length > 0;
@@ -80,12 +81,12 @@ export function externalCas(wanted: readonly ExternalCaWish[] | undefined): Exte
     };
   });
   if (entries.length > EXTERNAL_CAS_MAX) {
-    throw refuse(`${entries.length} external CAs are too many: ${EXTERNAL_CAS_MAX} are possible`);
+    throw refuse(`too many external CAs: got ${entries.length}, the limit is ${EXTERNAL_CAS_MAX}`);
   }
   return entries;
 }
 
-/** In canonical form, which is what roots are compared by. */
+/** Re-encodes certificates in canonical PEM, so that roots can be compared as strings. */
 function rootsIn(pem: string): string {
   return decodeCertificates(pem)
     .map((der) => encodePem("CERTIFICATE", der))
@@ -93,8 +94,8 @@ function rootsIn(pem: string): string {
 }
 
 /**
- * Which of the entries stay when the request brings a root with its key: who gives the key wants the cluster to sign,
- * and `docker swarm ca` can only send the entries back as they were. Stock keeps them and goes on asking.
+ * Drops a root's external CAs when the request supplies that root's key. Supplying the key means that the cluster
+ * should sign, but `docker swarm ca` always sends the old entries back. Swarm keeps them and continues to use them.
  */
 export function keptExternalCas(
   wanted: CaWish | undefined,
@@ -112,7 +113,7 @@ function isSameList(a: readonly ExternalCa[], b: readonly ExternalCa[] | undefin
   return JSON.stringify(a) === JSON.stringify(b ?? []);
 }
 
-/** @throws {ClusterError} invalid-argument, in stock's words where it has some; failed-precondition. */
+/** Plans the CA change. @throws {ClusterError} invalid-argument or failed-precondition */
 export async function planCaChange(
   wanted: CaWish | undefined,
   entries: ExternalCa[],
@@ -161,7 +162,7 @@ export async function planCaChange(
   else await proveRoot(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
     const next = sealRoot(ports.vault, root);
-    // Some nodes may have certificates of the other root already: they are brought back first.
+    // Some nodes may already have certificates from the other root, so rotate them back to this one.
     if (caRotation?.isSigning) return begin(root, { ...cluster, rootCa: next }, ports);
     return { set: { rootCa: next }, unset: caRotation ? ["caRotation"] : [] };
   }
@@ -175,7 +176,7 @@ export async function planCaChange(
   return begin(root, cluster, ports);
 }
 
-/** A rotation to that root, instead of the one under way if there is one. */
+/** Starts a rotation to `root`, replacing any rotation in progress. */
 function begin(root: Cluster["rootCa"], cluster: Cluster, { vault, random }: CaPorts): CaChange {
   const { caRotation, rootCa } = cluster;
   const before = caRotation ? (caRotation.replacedPem ?? "") + caRotation.certificatePem : "";
@@ -183,7 +184,7 @@ function begin(root: Cluster["rootCa"], cluster: Cluster, { vault, random }: CaP
   if (replaced.length > REPLACED_MAX) {
     throw new ClusterError(
       "failed-precondition",
-      "the root CA is being rotated already, for the third time: it ends when every node has followed; remove nodes that are gone for good by docker node rm",
+      "cannot start another root CA rotation: three are already unfinished. Wait until every node has its new certificate, and remove permanently lost nodes with docker node rm",
     );
   }
   const token = () => makeJoinToken(root.certificatePem, random);

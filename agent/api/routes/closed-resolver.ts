@@ -1,6 +1,6 @@
 /**
- * A resolv.conf for users' containers whose networks are all internal, on engines whose resolver passes nothing on from
- * there: no name of the cluster would be found.
+ * Mounts a resolv.conf into standalone containers whose networks are all internal. Some engine versions do not forward
+ * DNS queries from such networks, so cluster names would not resolve.
  */
 import { z } from "zod";
 import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
@@ -9,7 +9,7 @@ import { checkShape } from "../../host/shape.ts";
 import { RESOLV_CONF, resolvConf } from "../../specs/render/resolv-conf.ts";
 import type { ApiContext } from "./context.ts";
 
-/** Engines from the first version on, and before the second. Source: moby, libnetwork/resolver.go, `proxyDNS`. */
+/** Affected engine versions, as [first affected, first fixed]. Source: moby, libnetwork/resolver.go, `proxyDNS`. */
 const SILENT_ENGINES = [
   ["23.0.11", "24"],
   ["25.0.5", "26.1.3"],
@@ -28,9 +28,9 @@ const hostSchema = z.looseObject(resolverFields);
 type HostConfig = z.infer<typeof hostSchema>;
 
 /**
- * What the user chose wins: servers, or a resolv.conf of their own.
- * @param given an address of the container, on a network where the mesh answers
- * @param networks all of the container's, as the engine knows them
+ * Adds the resolv.conf mount if the container needs it, unless the user set DNS servers or mounted a resolv.conf.
+ * @param given the container's attachment to a network whose gateway serves cluster DNS
+ * @param networks the engine's names of all the container's networks
  */
 export async function withResolvConf<T extends HostConfig>(
   { engine, ports }: ApiContext,
@@ -39,7 +39,7 @@ export async function withResolvConf<T extends HostConfig>(
   networks: readonly string[],
 ): Promise<T> {
   const { Binds, Dns, DnsOptions, DnsSearch, Mounts } = host;
-  // Tools that make a container anew copy the mounts of the one before, whose file goes with it.
+  // Tools that recreate a container copy its mounts, but the old resolv.conf is deleted with the old container.
   const mounts = (Mounts ?? []).filter(({ Source }) => !ports.resolvConfs.isOwn(Source ?? ""));
   const isChosen =
     Dns?.length !== 1 ||
@@ -55,7 +55,7 @@ export async function withResolvConf<T extends HostConfig>(
     isSilent((await engine.version()).Version) &&
     (await Promise.all(networks.map(isInternal))).every(Boolean);
   if (!isNeeded) return Mounts ? { ...host, Mounts: mounts } : host;
-  // The engine's resolver knows the names of networks that the container joins later; if it fails, the gateway is asked.
+  // List the engine's resolver first, because it knows the networks that the container joins later.
   const text = resolvConf([ENGINE_RESOLVER, given.gateway], {
     search: DnsSearch ?? [],
     options: DnsOptions ?? [],
@@ -68,7 +68,7 @@ export async function withResolvConf<T extends HostConfig>(
 const networkSchema = z.looseObject({ Internal: z.boolean().default(false) });
 
 function isSilent(engineVersion: string): boolean {
-  // As Debian writes it: 20.10.24+dfsg1.
+  // Strip distribution suffixes, as in Debian's 20.10.24+dfsg1.
   const version = /^[\d.]+/.exec(engineVersion)?.[0] ?? "";
   return SILENT_ENGINES.some(([first, next]) => !isOlder(version, first) && isOlder(version, next));
 }

@@ -1,7 +1,7 @@
 /**
- * Nodes, services and tasks in memory, for who looks at all of them again and again: to read ten thousand tasks from
- * the disk takes the main thread 0.4 s, to go through them here 0.02 s. It is made when it is first asked for, follows
- * what is applied, and is forgotten once nobody has asked for a while.
+ * An in-memory cache of nodes, services and tasks for clients that poll the whole cluster. Reading 10,000 tasks from
+ * disk blocks the main thread for 0.4 s, while iterating over them here takes 0.02 s. The cache is built on first use,
+ * follows applied changes, and is dropped when unused.
  */
 import type { ServiceId } from "../../../core/ids.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
@@ -21,10 +21,10 @@ type Copy = {
   services: Map<string, Service>;
   tasks: Map<ServiceId, TaskList>;
 };
-/** `sorted`: by id, until one changes. */
+/** `sorted` caches the tasks in ID order, and is cleared when a task changes. */
 type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
 
-/** Gives a view that is as new as `ports.read` gives, and good until the next turn. @throws {ClusterError} as read. */
+/** Returns a function that yields a view as fresh as `ports.read`. The view is valid until the next event-loop tick. */
 export function createClusterCopy(
   ports: Pick<ApiPorts, "read" | "onChanges">,
   keptMs = KEPT_MS,
@@ -71,7 +71,7 @@ function copyOf(view: ClusterView): Copy {
 
 function takeChanges(copy: Copy, changes: readonly Change[]): void {
   for (const change of changes) {
-    // What the copy was made of has those that were on their way.
+    // Skip changes that the initial snapshot already contains.
     if (change.index <= copy.index) continue;
     const isGone = change.kind === "remove";
     if (change.table === "node") put(copy.nodes, change.object, isGone);
@@ -88,7 +88,7 @@ function takeChanges(copy: Copy, changes: readonly Change[]): void {
       else copy.tasks.delete(serviceId);
     }
   }
-  // In their order, and all of one entry of the log together.
+  // Changes arrive in order, and a batch never splits a log entry.
   copy.index = Math.max(copy.index, changes.at(-1)?.index ?? 0);
 }
 

@@ -1,6 +1,6 @@
 /**
- * Lists and inspections of containers, adjusted where the engine knows less than the cluster: the filter `is-task`
- * (tasks' containers have a label), and the IDs of the cluster's networks, in filters and in responses.
+ * Lists and inspects containers through the engine, adding what only the cluster knows: the `is-task` filter, which
+ * becomes a label filter, and the IDs of overlay networks in filters and responses.
  */
 import type { Context } from "hono";
 import { z } from "zod";
@@ -14,7 +14,7 @@ import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
-/** With `size=1` the engine measures each container's files. */
+/** The timeout is long because `size=1` makes the engine measure each container's files. */
 const READ_TIMEOUT_MS = 600_000;
 
 const listSchema = z.array(z.looseObject({ Labels: z.record(z.string(), z.string()).nullish() }));
@@ -38,7 +38,7 @@ export const CONTAINER_LIST_ROUTES = [
     ...PROXY_ROUTES.listContainers,
     handler: async (c, context) => {
       const { searchParams } = new URL(c.req.url);
-      // What is no filter at all, the engine refuses in its own words.
+      // Malformed filters are passed on, so that the engine reports the error.
       const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
       const isTask = wantedKind(filters);
       const known = new Map(filters);
@@ -71,7 +71,7 @@ async function respond(c: Context, context: ApiContext, response: Response): Pro
   return c.body(body, 200, { "Content-Type": "application/json" });
 }
 
-/** Undefined when it is not asked for, or by a word that is none. */
+/** Returns the value of the `is-task` filter, or undefined if it is absent or invalid. */
 function wantedKind(filters: Filters): boolean | undefined {
   const [word, ...more] = filters.get("is-task") ?? [];
   if (word === undefined || more.length > 0) return undefined;

@@ -1,4 +1,4 @@
-/** What every group of routes gets: the node's ports and the engine's client. */
+/** The dependencies that every route handler receives, and helpers for proposing changes. */
 import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -17,11 +17,11 @@ export type ApiContext = {
   engine: Engine;
   /** Undefined if this agent cannot replace its own binary. */
   upgrade: HostUpgrade | undefined;
-  /** For changes that choose a subnet. */
+  /** Serializes changes that allocate a subnet. */
   inTurn: Turns;
 };
 
-/** Credentials for a registry, base64url JSON; empty ones are as none. Never logged or shown. */
+/** Returns the registry credentials (base64url JSON), or undefined if they are empty. Never log or show them. */
 export function registryAuth(c: Context): string | undefined {
   const header = c.req.header("x-registry-auth");
   // "e30" is the base64 of "{}", which some clients send for "no credentials".
@@ -29,8 +29,8 @@ export function registryAuth(c: Context): string | undefined {
 }
 
 /**
- * As ports.propose, with refusals in the words of stock Swarm's control API; for whoever asks, and as far as they may.
- * @throws {ClusterError} see ApiPorts.propose; forbidden
+ * Authorizes the actions for the current caller and proposes them. Errors use the format of Swarm's control API.
+ * @throws {ClusterError} forbidden, or any error of ApiPorts.propose
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
@@ -44,14 +44,13 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
   }
 }
 
-/** How often a change is tried when managers write first: they write services, nodes and the cluster too. */
+/** Maximum attempts at an update that races with the managers' own writes to the same object. */
 const SEQUENCE_TRIES_MAX = 5;
 
 /**
- * Proposes the action for the object as it is now. A user's version is good for as long as no spec
- * was set since (seenVersion, spec-versions.ts); what the managers write beside the spec is no reason to
- * refuse it, so the action is made anew when that came between.
- * @throws {ClusterError} version-conflict when another spec came first.
+ * Builds an action from the current state and proposes it, retrying on version conflicts. A client's version stays
+ * valid until the spec changes (spec-versions.ts), so a concurrent status write by a manager must not fail the request.
+ * @throws {ClusterError} version-conflict if the spec was changed concurrently.
  */
 export async function proposeInSequence(
   context: ApiContext,
@@ -68,7 +67,7 @@ export async function proposeInSequence(
   }
 }
 
-/** Undefined on nodes that cannot read the cluster's state now: they still have their own networks. */
+/** Reads the cluster state, or returns undefined if this node is not a manager or the state is unavailable. */
 export async function readIfManager<T>(
   context: ApiContext,
   read: (view: ClusterView) => T,

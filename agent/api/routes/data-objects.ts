@@ -1,6 +1,6 @@
 /**
- * /secrets and /configs: named bytes that never change, only their labels do. They differ in what
- * is shown and how large they may be.
+ * Routes for /secrets and /configs. Both hold immutable data with mutable labels, and differ only in their size limit
+ * and in whether the data is returned.
  *
  * Source: Docker Engine API, tags Secret and Config; SwarmKit manager/controlapi/secret.go, config.go.
  */

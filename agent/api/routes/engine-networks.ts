@@ -1,4 +1,4 @@
-/** What the engine calls a network of the cluster: the same name, but an id of its own. */
+/** Translates between cluster networks and their local bridges, which have the same name but a different ID. */
 import { z } from "zod";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { checkShape } from "../../host/shape.ts";
@@ -6,7 +6,7 @@ import type { Engine } from "../../engine/client.ts";
 import { createRecent } from "../../host/recent.ts";
 
 const NETWORK_IDS_MAX = 10_000;
-/** The following field tells it from a user's label of the same name: labels are sorted. */
+/** Requiring "EndpointID" next rules out a user label named NetworkID: labels are sorted, so it would come before. */
 const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
 const listSchema = z.array(
@@ -18,14 +18,14 @@ const listSchema = z.array(
 );
 
 /**
- * In place of each reference the name of the cluster's network whose id begins so, where this node has it; else the
- * reference as it is.
+ * Replaces each cluster network ID (or unique prefix) with the name of its local bridge. Other references are returned
+ * unchanged.
  */
 export async function engineNetworkNames(
   engine: Engine,
   refs: readonly string[],
 ): Promise<string[]> {
-  // Names and the engine's own ids are hardly ever the beginning of an id of ours.
+  // Skip the engine request unless a reference has the form of a cluster ID.
   const mayBeId = (ref: string) => /^[0-9a-z]{1,25}$/.test(ref);
   if (!refs.some(mayBeId)) return [...refs];
   const query = encodeURIComponent(JSON.stringify({ label: [NETWORK_ID_LABEL] }));
@@ -45,7 +45,7 @@ export async function engineNetworkNames(
  * The JSON is not parsed, since it holds 64-bit numbers.
  */
 export function createNetworkIdTranslator(engine: Engine): (response: Response) => Promise<string> {
-  /** The ID to show for each ID of the engine. Neither ever changes. */
+  /** Maps the engine's network IDs to the IDs that clients see. The mapping never changes. */
   const shown = createRecent<string>(NETWORK_IDS_MAX);
   return async (response) => {
     const text = await response.text();

@@ -1,7 +1,4 @@
-/**
- * GET /shoal/v1/journal: what has happened in the cluster (../../event-log), as this manager has applied it; and
- * /shoal/v1/journal/at/<time>: what the cluster was like then, as far as that tells.
- */
+/** Routes that read this manager's event log (../../event-log), and reconstruct earlier cluster states from it. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { JournalEntry } from "../../event-log/entry.ts";
 import { lastingFacts, type NowObject, type PastCluster, pastOf } from "../../event-log/history.ts";
@@ -13,7 +10,7 @@ import { parseTime } from "./events.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
-/** How many entries an answer has at most: the newest ones of those that were asked for. */
+/** Maximum entries in a response. The newest matches are kept. */
 const ENTRIES_MAX = 5_000;
 const SINCE_DEFAULT = "24h";
 
@@ -82,7 +79,7 @@ export const EVENT_LOG_ROUTES = [
           .filter(isOwnService)
           .map((service) => nowObject(service.id, describeService(service))),
       }));
-      // Of all: that nothing of theirs has changed is known, too.
+      // Use the unfiltered log: its start also shows since when the caller's objects are known to be unchanged.
       const [first] = written;
       return c.json({
         atMs,

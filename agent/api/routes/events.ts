@@ -1,9 +1,8 @@
 /**
- * GET /events on a manager: the engine's stream with the cluster's own events between its lines. The
- * engine's answer leads: its refusal is the answer, its lines are passed on byte for byte, and the
- * stream ends when its does (`until`, restart of the engine), as if there were no cluster.
+ * Serves GET /events on a manager by merging cluster events into the engine's event stream. The engine's errors and
+ * lines are relayed byte for byte, and the stream ends when the engine's does (`until`, or an engine restart). Past
+ * events (`since`) from both sources are ordered by time.
  *
- * Past events (`since`) of both are put in the order of their times.
  * Source: Docker Engine API, SystemEvents; moby daemon/events/filter.go.
  */
 import type { ContentfulStatusCode } from "hono/utils/http-status";
@@ -18,13 +17,13 @@ import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
 const ENGINE_TIMEOUT_MS = 20_000;
-/** How many event streams one manager serves at once. */
+/** Maximum concurrent event streams per manager. */
 export const EVENT_STREAMS_MAX = 256;
-/** How many events may wait for a client; one that falls back further is cut off, as by the engine. */
+/** Maximum events queued for a client. A slower client is disconnected, as the engine does. */
 const WAITING_MAX = 10_000;
-/** How long past events wait for older lines of the engine. */
+/** How long past cluster events are held back, so that older engine events can be sent first. */
 const PAST_FLUSH_MS = 100;
-/** The longest line of the engine that is kept whole; a longer one is passed on in pieces. */
+/** Longest engine line that is buffered whole. A longer line is forwarded in chunks. */
 const LINE_BYTES_MAX = 1024 * 1024;
 const LF = 0x0a;
 /** The character that begins each record of application/json-seq (RFC 7464), which newer clients ask for. */
@@ -41,7 +40,7 @@ export const EVENT_ROUTES = [
       if (open.count >= EVENT_STREAMS_MAX) {
         throw new ClusterError(
           "busy",
-          `Cannot open one more event stream: ${open.count} are open, at most ${EVENT_STREAMS_MAX} are possible`,
+          `Too many event streams: ${open.count} are open and the limit is ${EVENT_STREAMS_MAX}. Try again later`,
           { retry: "later" },
         );
       }
@@ -91,34 +90,32 @@ export const EVENT_ROUTES = [
               includes: () => false,
               mark: "",
             });
-      // Whatever the engine says, its body is with it.
+      // The cast is safe because every engine response to this request has a body.
       return c.body(body, engine.status as ContentfulStatusCode, headers);
     },
   }),
 ];
 
-/** One event in the engine's JSON, with its line end. */
+/** Renders an event as one line of JSON in the engine's format. */
 export function renderEvent(event: ClusterEvent): string {
   const { type, action, id, attributes, atMs, nanoseconds } = event;
   const sorted = Object.fromEntries(
     Object.entries(attributes).sort(([one], [other]) => (one < other ? -1 : 1)),
   );
   const actor = JSON.stringify({ ID: id, Attributes: sorted });
-  // Nanoseconds since 1970 are more than a JSON number of ours holds.
+  // Build the number as text, because nanoseconds since 1970 exceed JavaScript's safe integers.
   const timeNano = `${atMs}${String(nanoseconds).padStart(6, "0")}`;
   return `{"Type":"${type}","Action":"${action}","Actor":${actor},"scope":"swarm","time":${Math.floor(atMs / 1_000)},"timeNano":${timeNano}}\n`;
 }
 
-// ---- filters --------------------------------------------------------------------------------------
-
-/** Filters by kinds of objects that no event of the cluster is about. */
+/** Filter keys that only engine events can match. */
 const ENGINE_KINDS = ["container", "image", "volume", "plugin", "daemon"];
 
 function mayMatch(filters: Filters): boolean {
   return !ENGINE_KINDS.some((kind) => filters.has(kind));
 }
 
-/** Whether stock's filter includes it, but that filters by a container's name match no service. */
+/** Applies Docker's event filters. Unlike in Swarm, a filter on a container's name never matches a service. */
 export function matches(event: ClusterEvent, filters: Filters): boolean {
   if (!mayMatch(filters)) return false;
   const has = (key: string, value: string) => filters.get(key)?.includes(value) ?? true;
@@ -147,7 +144,7 @@ export function matches(event: ClusterEvent, filters: Filters): boolean {
 
 type Test = (event: ClusterEvent) => boolean;
 
-/** Without `since` nothing of the past is wanted. */
+/** Selects the past events to replay. Without `since` there are none. */
 function isSince(since: string | undefined, nowMs: number): Test {
   const sinceMs = since ? parseTime(since, nowMs) : undefined;
   return (event) => sinceMs !== undefined && event.atMs >= Math.floor(sinceMs);
@@ -160,7 +157,7 @@ function isBefore(until: string | undefined, nowMs: number): Test {
 
 const UNIT_MS: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 
-/** Seconds with a fraction, a span before now, or a date, in milliseconds since 1970. */
+/** Parses a Unix timestamp in seconds, a duration before now, or a date, into Unix milliseconds. */
 export function parseTime(text: string, nowMs: number): number | undefined {
   if (/^\d+(?:\.\d+)?$/.test(text)) return Number(text) * 1_000;
   if (/^(?:\d+(?:\.\d+)?(?:h|ms|m|s))+$/.test(text)) {
@@ -174,29 +171,27 @@ export function parseTime(text: string, nowMs: number): number | undefined {
   return Number.isNaN(atMs) ? undefined : atMs;
 }
 
-// ---- the stream -----------------------------------------------------------------------------------
-
 export type MergeOptions = {
   engine: EngineStream;
-  /** Called once, however it ends. */
+  /** Called once when the stream ends for any reason. */
   onEnd(): void;
   past: readonly ClusterEvent[];
   listen(handler: (event: ClusterEvent) => void): () => void;
   includes(event: ClusterEvent): boolean;
-  /** Before each event of ours. */
+  /** Prefix written before each cluster event. */
   mark: string;
 };
 
-/** The engine's lines as they are, with events of the cluster between them. */
+/** Returns the engine's event stream with cluster events inserted between its lines. */
 export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   const { engine, mark } = options;
-  /** Events not written yet, in the order of time. */
+  /** Cluster events that are not yet written, oldest first. */
   let waiting: ClusterEvent[] = options.past.filter((event) => options.includes(event));
-  /** Until then lines of the engine may be older than what waits. */
+  /** True while the engine may still replay lines that are older than the waiting events. */
   let isOrdering = waiting.length > 0;
-  /** The engine's bytes after its last line end. */
+  /** The engine's incomplete last line. */
   let rest: Uint8Array = new Uint8Array(0);
-  /** A very long line was begun: nothing may come between its pieces. */
+  /** True while an oversized line is partly written. No event may be inserted until it ends. */
   let isMidLine = false;
   let reading: Promise<void> | undefined;
   let pieces: Uint8Array[] = [];
@@ -244,7 +239,7 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
       .map((event) => `${mark}${renderEvent(event)}`)
       .join("");
   };
-  /** What can be written now. */
+  /** Returns the bytes that are ready to be written. */
   const next = (): Uint8Array[] => {
     const out: Uint8Array[] = [];
     for (const piece of pieces.splice(0)) {
@@ -268,7 +263,7 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
     if (text !== "") out.push(Buffer.from(text));
     return out;
   };
-  /** Whole lines, each after the events that are older. */
+  /** Interleaves complete engine lines with the waiting cluster events by time. */
   const ordered = (lines: Uint8Array): Uint8Array[] => {
     const out: Uint8Array[] = [];
     for (let from = 0; from < lines.length; ) {

@@ -1,4 +1,4 @@
-/** /_ping, /version and /info: the engine's answers with the cluster's part put in. */
+/** Serves /_ping, /version and /info by adding cluster information to the engine's responses. */
 import type { Context } from "hono";
 import { z } from "zod";
 import { nodesInWave, WAVE_HOLD_MS } from "../../../core/dispatcher/absence.ts";
@@ -28,7 +28,7 @@ const versionSchema = z.looseObject({
 });
 
 export const INFO_ROUTES = [
-  // Hono answers HEAD by the handler of GET, without its body.
+  // Hono also uses this handler for HEAD, and drops the body.
   route({
     method: "GET",
     path: "/_ping",
@@ -67,7 +67,7 @@ export const INFO_ROUTES = [
       const { engine } = context;
       const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
       const swarm = await swarmInfo(context);
-      // The CLI prints those of the engine's own list.
+      // The Docker CLI prints only the top-level warnings, so copy the swarm's warnings there.
       const { Warnings: own } = swarm;
       const firewall = await firewallProblem(info);
       const added = [
@@ -83,7 +83,7 @@ export const INFO_ROUTES = [
 ];
 
 async function ping(c: Context, { ports, engine }: ApiContext): Promise<Response> {
-  // The cluster's part works while the engine is away, and clients decide by this answer how they speak to it.
+  // Respond even if the engine is down: cluster routes still work, and clients need this to negotiate the API version.
   const answer = await engine.request("/_ping").catch((error: unknown) => {
     if (error instanceof ClusterError) return undefined;
     throw error;
@@ -110,7 +110,7 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
   const reasons = [
     [
       "KeepOldSnapshots",
-      "use shoal backup to keep old states, and reset it with docker swarm update --max-snapshots 0",
+      "use shoal backup to keep old states, and reset the setting with docker swarm update --max-snapshots 0",
     ],
     ["ElectionTick", "shoal's Raft timing is fixed"],
     ["HeartbeatTick", "shoal's Raft timing is fixed"],
@@ -123,7 +123,7 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
     );
 }
 
-/** Also on workers, and on nodes in no cluster. */
+/** Warns about an expiring API certificate, on any node including workers and nodes outside a cluster. */
 function apiWarnings({ ports }: ApiContext): string[] {
   const { apiCertificate } = ports.localNode();
   const text = apiCertificate && certificateEndWarning(apiCertificate, ports.nowMs());
@@ -169,34 +169,34 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
     });
     return { ...info, ...counts };
   } catch (error) {
-    // No leader: the node is still what it is, and says what is wrong.
+    // Without a leader, still report the node's own state, together with the error.
     if (!(error instanceof ClusterError)) throw error;
     return { ...info, Error: error.message };
   }
 }
 
-/** For the time of an upgrade. */
+/** Explains why the cluster's feature level is below this binary's, which is normal during an upgrade. */
 function levelWarning(view: ClusterView): string {
   const old = oldManagers(view, OWN_LEVEL);
   const why =
     old.length > 0
-      ? `${old.join(", ")} still ${old.length === 1 ? "runs" : "run"} an older shoal`
-      : "it rises within a minute";
-  return `WARNING: The cluster has feature level ${clusterLevel(view)}, this shoal knows ${OWN_LEVEL}: ${why}.`;
+      ? `${old.join(", ")} still ${old.length === 1 ? "runs" : "run"} an older version of shoal`
+      : "it will be raised within a minute";
+  return `WARNING: The cluster is at feature level ${clusterLevel(view)}, but this version of shoal supports ${OWN_LEVEL}: ${why}.`;
 }
 
-/** Said for as long as it lasts: the nodes' tasks are not made elsewhere meanwhile. */
+/** Warns during a mass disconnect, because rescheduling of the affected nodes' tasks is on hold. */
 function silenceWarnings(view: ClusterView): string[] {
   const silent = nodesInWave(view);
   if (silent.length === 0) return [];
   const names = silent.slice(0, NAMES_MAX).map((node) => nodeName(node));
   if (silent.length > names.length) names.push("others");
-  const what = `${silent.length} of ${view.nodes().length} nodes fell silent at the same moment (${names.join(", ")})`;
+  const what = `${silent.length} of ${view.nodes().length} nodes became unreachable at the same time (${names.join(", ")})`;
   return [
-    `WARNING: ${what}. The fault may be near the leader: look at its network and its load. Their tasks are not made elsewhere for ${WAVE_HOLD_MS / 1_000} s.`,
+    `WARNING: ${what}. The fault may be on the leader's side: check its network and load. Their tasks will not be rescheduled for ${WAVE_HOLD_MS / 1_000} s.`,
   ];
 }
 const NAMES_MAX = 5;
 
 const TWO_MANAGERS =
-  "WARNING: The cluster has two managers: losing either one stops it. Have one or three managers.";
+  "WARNING: The cluster has two managers: losing either one loses quorum. Run one or three managers.";

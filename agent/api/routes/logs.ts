@@ -1,5 +1,5 @@
 /**
- * GET /services/{id}/logs and /tasks/{id}/logs. What is read and how is agent/logs' business.
+ * Serves GET /services/{id}/logs and /tasks/{id}/logs. agent/logs collects the lines from the nodes.
  * Source: Docker Engine API, ServiceLogs, TaskLogs; moby api/server/router/swarm/helpers.go.
  */
 import type { Context } from "hono";
@@ -15,9 +15,9 @@ import { isOlder } from "../../engine/api-version.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
-/** How many log requests one manager serves at once. */
+/** Maximum concurrent log requests per manager. */
 export const LOG_REQUESTS_MAX = 64;
-/** The first API version in which frames have a content type of their own. */
+/** The first API version that has a separate content type for multiplexed streams. */
 const MULTIPLEXED_SINCE = "1.42";
 
 const openRequestsOf = perApp(() => ({ count: 0 }));
@@ -62,7 +62,7 @@ async function streamLogs(
   if (open.count >= LOG_REQUESTS_MAX) {
     throw new ClusterError(
       "busy",
-      `Cannot follow one more log: ${open.count} are being read through this manager, at most ${LOG_REQUESTS_MAX} are possible; ask another manager`,
+      `Too many log streams on this manager: ${open.count} are open and the limit is ${LOG_REQUESTS_MAX}. Try again later or use another manager`,
       { retry: "later" },
     );
   }
@@ -95,15 +95,15 @@ function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   if (!PluginSpec) return ContainerSpec.TTY === true;
   throw new ClusterError(
     "invalid-argument",
-    "service logs only supported on container tasks: what a plugin writes is in the log of the engine on its node",
+    "service logs only supported on container tasks: see the Docker Engine's log on the plugin's node",
   );
 }
 
 export type LogOptions = Omit<LogWish, "kind" | "id"> & Pick<RenderOptions, "timestamps">;
 
 /**
- * The query of a log request.
- * @throws {ClusterError} invalid-argument with Docker's words
+ * Parses the query of a log request.
+ * @throws {ClusterError} invalid-argument, with Docker's message
  */
 export function logOptions(query: (name: string) => string | undefined): LogOptions {
   const [stdout, stderr] = [isTruthy(query("stdout")), isTruthy(query("stderr"))];
@@ -137,7 +137,7 @@ function parseTail(text: string): number | undefined {
 }
 
 function parseSince(text: string): string | undefined {
-  // A time before 1970 is before all that there is.
+  // A time before 1970 excludes nothing.
   if (text === "" || text === "0" || /^-\d{1,12}$/.test(text)) return undefined;
   if (/^\d{1,12}(?:\.\d{1,9})?$/.test(text)) return text;
   throw new ClusterError(
@@ -157,7 +157,7 @@ async function hasMultiplexedType({ engine }: ApiContext, url: string): Promise<
   }
 }
 
-/** Collects as the client takes; ends with the client. */
+/** Returns a stream that collects logs only as fast as the client reads, and stops when the client disconnects. */
 function logBody(
   collection: LogCollection,
   format: RenderOptions,
@@ -184,7 +184,7 @@ function logBody(
               return;
             }
             const bytes = renderItems(items, format, nowText);
-            // A piece without bytes would not call for the next.
+            // An empty chunk would not trigger another pull.
             if (bytes.length === 0) continue;
             controller.enqueue(bytes);
             return;

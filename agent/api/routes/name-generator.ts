@@ -1,4 +1,4 @@
-/** Names for services that were given none: `<adjective>_<surname>`. */
+/** Generates names of the form `<adjective>_<surname>` for services created without a name. */
 import type { Random } from "../../../core/random.ts";
 
 const ADJECTIVES =

@@ -1,6 +1,6 @@
 /**
- * What stock's gossip tells of an overlay network where a node takes part in it: `Peers`, the nodes on it,
- * and with `verbose` `Services`, who answers there by which name. Here the cluster's state tells it. Pure.
+ * Renders the `Peers` (nodes) and verbose `Services` fields of an overlay network inspection. Swarm learns these by
+ * gossip; shoal reads them from the cluster state. Pure.
  *
  * Source: moby daemon/network (buildDetailedNetworkResources), libnetwork agent.go (Services).
  */
@@ -11,10 +11,10 @@ import { networkIdsOf } from "../../../core/store/claims.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Json } from "../../specs/render/render.ts";
 
-/** How long the name of a peer is: gossip's names in stock have this length. */
+/** Peer names have the same length as Swarm's gossip names. */
 const PEER_NAME_LENGTH = 12;
 
-/** Nodes with something that runs on the network, in the order of their names. */
+/** Returns the nodes that have a running task or an attached container on the network, sorted by name. */
 export function renderPeers(network: Network, view: ClusterView): Json[] {
   const nodeIds = new Set<string>();
   for (const task of view.tasks()) {
@@ -29,7 +29,7 @@ export function renderPeers(network: Network, view: ClusterView): Json[] {
   }));
 }
 
-/** By name. Of containers elsewhere the endpoint's id is not known: it is empty. */
+/** Returns the network's services, keyed by name. The endpoint ID is empty for containers on other nodes. */
 export function renderNetworkServices(
   network: Network,
   view: ClusterView,
@@ -58,7 +58,7 @@ export function renderNetworkServices(
       return [
         service.spec.Name,
         {
-          // Newer clients read it as an address, which "<nil>" is not.
+          // Swarm prints "<nil>" for a missing VIP, but newer clients parse this field as an address.
           VIP: vip?.address ?? "",
           Ports: network.spec.Ingress ? ingressPorts(service) : [],
           LocalLBIndex: 0,
@@ -69,7 +69,7 @@ export function renderNetworkServices(
   );
 }
 
-/** The address by which a running task answers there. */
+/** Returns the task's address on the network if the task is running. */
 function addressOn(network: Network, task: Task): string | undefined {
   if (task.status.state !== "running") return undefined;
   return task.networks?.find(({ networkId }) => networkId === network.id)?.address;

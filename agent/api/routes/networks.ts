@@ -1,8 +1,7 @@
 /**
- * /networks: the cluster's networks and the local engine's own, as one list. On a node an overlay
- * network is a plain bridge of the engine that carries the label `shoal.network.id`; users never see
- * that bridge, only the network that it belongs to. Of a network of a local driver (local-network.ts)
- * they see what the engine has, as the cluster's.
+ * Routes for /networks, which merge the cluster's networks with the local engine's. On each node an overlay network is
+ * implemented by an engine bridge with the label `shoal.network.id`; users see the overlay network, never that bridge.
+ * For a swarm-scoped network with a local driver (local-network.ts) they see the engine's details.
  *
  * Source: Docker Engine API, tag Network; moby daemon/server/router/network.
  */
@@ -54,7 +53,7 @@ import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
 
 const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] as const;
-/** Two creations at one time choose the same subnet or number; the second one chooses again. */
+/** Concurrent creations can choose the same subnet or VXLAN ID. The loser retries up to this many times. */
 const CREATE_TRIES_MAX = 20;
 
 const engineNetworkSchema = z.looseObject({
@@ -76,7 +75,7 @@ export const NETWORK_ROUTES = [
       const filters = parseFilters(text, FILTERS);
       const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
       const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
-      // Values that the engine refuses, it refuses in its own words.
+      // Relay the engine's error for filter values that it rejects.
       if (answer.status !== 200) return passOn(c, answer);
       const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
       const cluster = await readIfManager(context, (view) =>
@@ -109,7 +108,7 @@ export const NETWORK_ROUTES = [
         return isAgain ? forward(context, c, "/networks/create", text) : answer;
       }
       refusePredefinedName(request.Name);
-      // First of all whether this node can, as in stock.
+      // As in Swarm, "not a manager" takes precedence over validation errors.
       await ports.read((view) => view.index);
       checkNetworkRequest(request);
       if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
@@ -174,7 +173,7 @@ export const NETWORK_ROUTES = [
       const found = await findAny(context, c.req.param("id"), "");
       if (found.type === "local") {
         refuseLimited("removing a local network");
-        // Without a manager's word a bridge of the cluster must not go from under its containers.
+        // Only managers may remove a cluster network. On a worker `read` throws, which protects the bridge.
         if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
         await refuseConfigInUse(context, found.network);
         return forward(context, c, `/networks/${found.network.Id}`);
@@ -189,13 +188,15 @@ function clusterIdOf(network: Pick<EngineNetwork, "Labels">): string | undefined
   return network.Labels?.[NETWORK_ID_LABEL];
 }
 
-/** `here`: the engine's network that this node has for it. */
+/** Renders a cluster network. `here` is its counterpart in the local engine, if there is one. */
 function renderAny(network: Network, here: EngineNetwork | undefined): Json {
   if (!isNodeLocal(network)) return renderNetwork(network);
   return here ? renderLocalNetworkHere(here) : renderLocalNetwork(network);
 }
 
-/** Clients of this version and later take a missing EnableIPv4 for a no. Source: Docker Engine API, history. */
+/**
+ * From this API version on, clients treat a missing EnableIPv4 as false. Source: Docker Engine API, version history.
+ */
 const IPV4_TOLD_SINCE = "1.48";
 
 function withFamilies(c: Context, shown: Json): Json {
@@ -204,15 +205,15 @@ function withFamilies(c: Context, shown: Json): Json {
   return isTold ? { EnableIPv4: true, ...shown } : shown;
 }
 
-/** Only managers know which addresses are in use. */
+/** Renders the network's address usage, which only managers know. */
 async function statusOf(context: ApiContext, c: Context, network: Network): Promise<Json> {
-  // Without a version in the path the client gets the engine's newest, which the response names.
+  // A path without a version means the engine's newest version, which is in the response header.
   const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
   if (version === null || isOlder(version, NETWORK_STATUS_SINCE)) return {};
   return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
 }
 
-/** A node that is no manager knows an overlay network by its bridge only. */
+/** Renders a local bridge as its overlay network. Workers have no other information about the network. */
 function asSeenByWorker(network: EngineNetwork): Json {
   const id = clusterIdOf(network);
   if (id === undefined) return network;
@@ -228,10 +229,10 @@ type Found =
 type Candidate = { ids: string[]; name: string; found: Found };
 
 /**
- * By id, name or prefix of an id, over both sides. The engine's own `bridge`, `host` and `none` come
- * before the cluster's objects of these names, which only their ids and `scope=swarm` show. The bridge of a network
- * that the cluster does not have any more is nobody's to name: it goes with its last container.
- * @throws {ClusterError} not-found, invalid-argument when ambiguous
+ * Finds a cluster or engine network by ID, name or ID prefix. The engine's `bridge`, `host` and `none` hide the
+ * cluster's networks of those names, unless the lookup is by ID or has `scope=swarm`. The leftover bridge of a removed
+ * cluster network is never found; it disappears with its last container.
+ * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous
  */
 async function findAny(context: ApiContext, ref: string, scope: string): Promise<Found> {
   const isSwarmOnly = scope === "swarm";
@@ -245,7 +246,7 @@ async function findAny(context: ApiContext, ref: string, scope: string): Promise
   try {
     local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));
   } catch (error) {
-    // What the cluster says of its own networks needs no engine.
+    // With scope=swarm, the lookup works even if the engine is down.
     if (!isSwarmOnly || !(error instanceof ClusterError)) throw error;
   }
   const own = local.filter((network) => clusterIdOf(network) === undefined);
@@ -290,8 +291,8 @@ function choose(candidates: readonly Candidate[], ref: string): Found {
 }
 
 /**
- * What a node that does not manage has of the cluster's networks, and what its containers could join. The managers
- * say whether a bridge still stands for a network; while they say nothing it does.
+ * Returns the cluster networks that a worker can show: those with a local bridge, and attachable ones. The leader
+ * confirms whether a bridge's network still exists. If it is unreachable, the bridges are assumed to be valid.
  */
 async function clusterNetworksOfWorker(
   context: ApiContext,
@@ -321,7 +322,7 @@ async function clusterNetworksOfWorker(
 const containersSchema = z.record(z.string(), z.looseObject({ EndpointID: z.string().nullish() }));
 type LocalContainers = z.infer<typeof containersSchema>;
 
-/** An overlay network where this node takes part in it: then stock knows more of it. */
+/** Renders an overlay network that has a bridge on this node. As in Swarm, this adds containers, peers and services. */
 async function renderHere(
   context: ApiContext,
   network: Network,
@@ -352,14 +353,14 @@ async function localContainers(
 ): Promise<LocalContainers | null> {
   const schema = z.looseObject({ Containers: containersSchema.nullish() });
   const answer = await context.engine.request(`/networks/${bridgeId}`);
-  // Removed since the list was read: then it has no containers here.
+  // The bridge was removed after the list was read, so no local containers are attached.
   if (answer.status === 404) return null;
   return checkShape(await answer.json(), schema).Containers ?? {};
 }
 
 /**
- * Takes away the bridge of a removed network, which stays for a while and has the name still. False when there is none,
- * or containers are on it.
+ * Removes the leftover bridge of a removed cluster network, which still occupies the name. Returns false if there is no
+ * such bridge or containers are attached to it.
  */
 async function dropRemoved(context: ApiContext, name: string): Promise<boolean> {
   const local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));
@@ -374,7 +375,7 @@ async function dropRemoved(context: ApiContext, name: string): Promise<boolean> 
   return answer.ok;
 }
 
-/** Yes while nobody says no. */
+/** Returns whether the network still exists. Assumes that it does if the managers are unreachable. */
 async function isKnownToManagers({ ports }: ApiContext, id: string): Promise<boolean> {
   try {
     return (await ports.findNetwork(id)) !== undefined;
@@ -393,7 +394,9 @@ async function refuseLocalName(context: ApiContext, name: string): Promise<void>
   if (taken && clusterIdOf(taken) === undefined) throw nameTaken(name);
 }
 
-/** The engine does not know that networks of the cluster here were made from it. */
+/**
+ * Protects a config-only network that a cluster network was created from. The engine does not know of this dependency.
+ */
 async function refuseConfigInUse(context: ApiContext, network: EngineNetwork): Promise<void> {
   const networks = checkShape(
     await context.engine.getJson("/networks"),
@@ -410,7 +413,7 @@ async function refuseConfigInUse(context: ApiContext, network: EngineNetwork): P
 async function refuseUnknownDriver(context: ApiContext, driver: string): Promise<void> {
   const info = checkShape(await context.engine.getJson("/info"), engineInfoSchema);
   const known = info.Plugins?.Network ?? [];
-  // Plugins are listed with their tags, and may be named without.
+  // The engine lists plugins with their tags, but users may omit ":latest".
   if (driver === "" || known.some((name) => name === driver || name === `${driver}:latest`)) return;
   throw new ClusterError("not-found", `plugin "${driver}" not found`);
 }

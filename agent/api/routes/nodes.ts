@@ -1,4 +1,4 @@
-/** /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
+/** Routes for /nodes. Source: Docker Engine API, tag Node; SwarmKit manager/controlapi/node.go. */
 import { clusterLevel, nodeLevel } from "../../../core/store/levels.ts";
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import { absenceProblem } from "../../../core/objects/node-absence.ts";
@@ -98,7 +98,7 @@ export const NODE_ROUTES = [
         return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
       });
       await proposed.catch((error: unknown) => {
-        // The manager that was to answer may have ended by what it was asked for.
+        // A manager that demotes itself may stop before it sees the result of the proposal. That counts as success.
         if (!isOwnDemotion || ports.localNode().isManager) throw error;
       });
       return c.body(null, 200);
@@ -132,7 +132,7 @@ export const NODE_ROUTES = [
             `node ${node.id} is not down and can't be removed`,
           );
         }
-        // With the version, so that a promotion or a return in between is not lost.
+        // Check the version, so that a node that was just promoted or has just reconnected is not removed.
         const { id, version } = node;
         return { type: "remove", table: "node", id, ...(force ? {} : { ifVersion: version }) };
       });
@@ -141,7 +141,10 @@ export const NODE_ROUTES = [
   }),
 ];
 
-/** Reachability of managers; without a leader the nodes are still listed. */
+/**
+ * Returns the Raft status, which shows manager reachability. Returns undefined on failure, so nodes can still be
+ * listed.
+ */
 async function raftStatus(context: ApiContext): Promise<RaftStatus | undefined> {
   try {
     return await context.ports.clusterStatus();
@@ -162,7 +165,10 @@ function matches(node: NodeObject, filters: Filters): boolean {
   );
 }
 
-/** The filter in lower case: case does not matter, as in stock. @throws {ClusterError} invalid-argument */
+/**
+ * Validates a filter and lowercases its values, which are case-insensitive in Swarm. @throws {ClusterError}
+ * invalid-argument
+ */
 function wordsOf(filters: Filters, key: string, words: readonly string[]): [string, string[]][] {
   const values = filters.get(key);
   if (!values) return [];
@@ -174,29 +180,32 @@ function wordsOf(filters: Filters, key: string, words: readonly string[]): [stri
 }
 
 function oneOf<W extends string>(field: string, value: string, words: readonly W[]): W {
-  // Case does not matter, as in stock.
+  // The value is case-insensitive, as in Swarm.
   const word = words.find((word) => word === value.toLowerCase());
   if (!word) throw new ClusterError("invalid-argument", `invalid ${field}: "${value}"`);
   return word;
 }
 
-/** It would take no part (core/store/levels.ts). One that was never there yet says what it is when it comes. */
+/**
+ * Rejects promoting a node below the cluster's feature level (core/store/levels.ts), which could not act as a manager.
+ * A node that has never connected has no known level and is accepted.
+ */
 function refuseOldManager(view: ClusterView, node: NodeObject): void {
   const needed = clusterLevel(view);
   if (!node.description || nodeLevel(node) >= needed) return;
   throw controlError(
     "failed-precondition",
-    `cannot promote node ${node.description.Hostname}: its shoal is older than the cluster (feature level ${nodeLevel(node)}, needed is ${needed}); install the cluster's version there first`,
+    `cannot promote node ${node.description.Hostname}: its version of shoal is older than the cluster's (feature level ${nodeLevel(node)}, required ${needed}); upgrade the node first`,
   );
 }
 
-/** Managers dial each other: one that they cannot reach would be told of nothing, and never take part. */
+/** Rejects promoting a node behind NAT. Managers connect to each other, so it would never receive the Raft log. */
 function refuseUnreached({ description, dataPathAddr }: NodeObject): void {
   if (!description?.behind || description.isLetThrough) return;
   const { Hostname, behind } = description;
   throw controlError(
     "failed-precondition",
-    `cannot promote node ${Hostname}: it is behind address translation (its own address is ${dataPathAddr}, others see ${behind}), where the other managers cannot reach it; promote a node outside, or let 2377/tcp through to it and restart its agent with --advertise-addr ${behind}`,
+    `cannot promote node ${Hostname}: it is behind NAT (local address ${dataPathAddr}, public address ${behind}), so the other managers cannot reach it; promote another node, or forward 2377/tcp to this one and restart its agent with --advertise-addr ${behind}`,
   );
 }
 
@@ -206,10 +215,10 @@ function refuseLastManager(view: ClusterView, node: NodeObject): void {
   throw controlError("failed-precondition", "attempting to demote the last manager of the swarm");
 }
 
-/** The managers that stay must be a quorum by themselves. Source: SwarmKit CanRemoveMember. */
+/** Rejects a demotion unless the remaining reachable managers form a quorum. Source: SwarmKit CanRemoveMember. */
 function refuseQuorumLoss(node: NodeObject, raft: RaftStatus): void {
   const voters = raft.members.filter((member) => !member.isLearner);
-  // Not a member (yet): promoted a moment ago, and taken back.
+  // The node is not a voter yet, for example because it was promoted a moment ago.
   if (!voters.some((member) => member.nodeId === node.id)) return;
   const rest = voters.filter((member) => member.nodeId !== node.id);
   const reachable = rest.filter(

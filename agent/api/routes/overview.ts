@@ -1,5 +1,5 @@
 /**
- * GET /shoal/v1/picture: the whole cluster in few words (../../specs/overview.ts), and nothing while it is the same.
+ * Serves GET /shoal/v1/picture, a compact cluster overview (../../specs/overview.ts) with an ETag for cheap polling.
  */
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
@@ -27,7 +27,7 @@ import { isOwnService } from "../authz/stack-scope.ts";
 import { json } from "./openapi.ts";
 import { perApp, route } from "./route.ts";
 
-/** How many failures are shown of one service. */
+/** Maximum number of failures listed per service. */
 const FAILURES_MAX = 5;
 const BATCHES_MAX = 10;
 const BATCH_TASKS_MAX = 20;
@@ -146,7 +146,10 @@ function updateIn(
   return state.endsWith("completed") ? told : { ...told, batches: batchesOf(made, nameOf) };
 }
 
-/** By when the first task of each slot was made: those of one batch are made at once. `made`: by the update. */
+/**
+ * Groups the tasks that an update created (`made`) into batches. The first tasks of a batch's slots share a creation
+ * time.
+ */
 function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): PictureBatch[] {
   const slots = [...Map.groupBy(made.toSorted(compareTasks), slotKeyOf).values()];
   const batches = Map.groupBy(slots, ([first]) => first?.createdAtMs ?? 0);
@@ -161,7 +164,7 @@ function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): Pictu
     });
 }
 
-/** `slot`: its tasks, the oldest first. */
+/** Summarizes one slot of a batch. `slot` lists the slot's tasks, oldest first. */
 function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): PictureBatchTask[] {
   const newest = slot.findLast(isWanted) ?? slot.at(-1);
   if (!newest) return [];

@@ -1,6 +1,6 @@
 /**
- * Image references pinned to a digest here, for clients that leave it to the server: those that speak
- * an API before 1.30. Later ones ask `/distribution/{name}/json` themselves, or want no digest.
+ * Pins image references to a digest for clients older than API 1.30. Newer clients resolve digests themselves through
+ * `/distribution/{name}/json`, or choose not to.
  * Source: moby daemon/cluster/services.go (imageWithDigestString, digestWarning), router/swarm.
  */
 import { z } from "zod";
@@ -18,8 +18,8 @@ const distributionSchema = z.looseObject({
 });
 
 /**
- * The spec with its image's digest, when a registry that this node's engine can reach has it; else as
- * it was, and stock's warning. `registryAuth`: the client's X-Registry-Auth. Never rejects.
+ * Returns the spec with its image pinned to a digest. If the local engine cannot resolve the digest, returns the spec
+ * unchanged with Swarm's warning. `registryAuth` is the client's X-Registry-Auth header.
  */
 export async function pinImage(
   engine: Pick<Engine, "request">,
@@ -28,7 +28,7 @@ export async function pinImage(
 ): Promise<{ spec: ServiceSpec; warnings: string[] }> {
   const { Image } = spec.TaskTemplate.ContainerSpec;
   const reference = imageReference(Image);
-  // What is no reference is refused in its own words; it must not become another path of the engine.
+  // An invalid reference must not be put into an engine URL. Spec validation rejects it later.
   if (Image === "" || !/^[\w.:/[\]-]+$/.test(reference) || reference.includes(".."))
     return { spec, warnings: [] };
   const digest = await digestOf(engine, reference, registryAuth);

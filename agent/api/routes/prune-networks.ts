@@ -1,7 +1,6 @@
 /**
- * POST /networks/prune: the cluster's networks that nobody uses, and the engine's own. What is in use,
- * `apply` and the engine refuse to remove. The bridges of the cluster's networks are never the user's to
- * prune: a task may come for them.
+ * Serves POST /networks/prune for both cluster and engine networks. The store and the engine each refuse to remove a
+ * network in use. Local bridges of cluster networks are never pruned, because a task may be about to use them.
  *
  * Source: moby daemon/prune.go (clusterNetworksPrune, localNetworksPrune).
  */
@@ -30,7 +29,7 @@ const engineNetworkSchema = z.looseObject({
 export async function pruneNetworks(context: ApiContext, c: Context): Promise<Response> {
   const text = c.req.query("filters");
   const filters = readFilters(text);
-  // Filters that mean nothing to us, the engine refuses in its own words.
+  // Forward invalid filters, so that the engine reports the error.
   if (!filters) return passOn(c, await pruneEngine(context, text ?? ""));
   const given = JSON.stringify({ ...Object.fromEntries(filters), "label!": [NETWORK_ID_LABEL] });
   const untilMs = untilOf(filters, context.ports.nowMs());
@@ -58,14 +57,14 @@ function readFilters(text: string | undefined): Filters | undefined {
   }
 }
 
-/** Undefined for what is no time, or several. */
+/** Returns the `until` filter in Unix milliseconds, or undefined if it is invalid or given more than once. */
 function untilOf(filters: Filters, nowMs: number): number | undefined {
   const [text, ...more] = filters.get("until") ?? [];
   if (text === undefined) return Number.POSITIVE_INFINITY;
   return more.length > 0 ? undefined : parseTime(text, nowMs);
 }
 
-/** `label!` excludes what has all of its labels. */
+/** Applies the label filters. `label!` excludes a network only if it has all of the listed labels. */
 function matchesPruneLabels(filters: Filters, labels: Labels | undefined): boolean {
   const isExcluded = filters.has("label!") && matchesLabels(filters, "label!", labels);
   return matchesLabels(filters, "label", labels) && !isExcluded;
@@ -94,8 +93,8 @@ async function pruneCluster(context: ApiContext, isWanted: IsWanted): Promise<st
 }
 
 /**
- * As the engine's own pruning. It cannot be told to leave out what has one of several labels, and the
- * user's `label!` beside ours would be both.
+ * Prunes engine networks one by one. The engine's prune combines `label!` filters with AND, so it cannot exclude both
+ * the user's labels and the label of cluster bridges.
  */
 async function removeUnused(context: ApiContext, isWanted: IsWanted): Promise<string[]> {
   const filters = encodeURIComponent('{"type":["custom"],"dangling":["true"]}');

@@ -1,6 +1,6 @@
 /**
- * Removes from responses what a limited user may not see, where the response is assembled without knowledge of the
- * caller: by the engine, by other nodes, or as the text of an error.
+ * Removes data that a limited user may not see from responses that were built without knowing the caller: responses of
+ * the engine or other nodes, and error messages.
  */
 import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { z } from "zod";
@@ -18,7 +18,7 @@ import { isVisibleContainer } from "../authz/container-filter.ts";
 import { isVisibleNetwork, ownView } from "../authz/stack-scope.ts";
 
 const HIDDEN = "<hidden>";
-/** A name or id in a text. A dot at the end belongs to the sentence. */
+/** Matches a name or ID in free text. A trailing dot is treated as punctuation. */
 const WORD = /[\w-]+(?:\.+[\w-]+)*/g;
 
 const labelsSchema = z.record(z.string(), z.string()).nullish();
@@ -31,7 +31,7 @@ const networkSchema = z.looseObject({
   Services: z.record(z.string(), z.unknown()).nullish(),
 });
 
-/** Middleware for the routes that are added after it. */
+/** Returns the filtering middleware. It applies only to routes that are registered after it. */
 export function ownResponses(context: ApiContext): Hono {
   const app = new Hono();
   app.use(async (c, next) => {
@@ -107,9 +107,9 @@ function pick(map: Record<string, unknown>, keys: ReadonlySet<string> | undefine
   return Object.fromEntries(Object.entries(map).filter(([key]) => keys?.has(key)));
 }
 
-/** Conflicts name the other party, such as the service that holds a port. */
+/** Hides other stacks' objects in an error message, such as the service that already publishes a port. */
 async function redactError(context: ApiContext, c: Context): Promise<void> {
-  // These repeat the request, or come from a manager that cannot read the cluster's state.
+  // A 404 only repeats the request. After a 503 the cluster state cannot be read.
   if ([404, 503].includes(c.res.status)) return;
   const foreign = await readIfManager(context, foreignNames);
   if (!foreign) return;
@@ -167,7 +167,9 @@ export async function ownConnections(
   });
 }
 
-/** Drops the samples of services outside the caller's stacks; on a worker, which cannot tell, of all services. */
+/**
+ * Drops the metrics of services outside the caller's stacks. A worker does not know their stacks, so it drops them all.
+ */
 export function ownMetrics({ ports }: ApiContext, text: string): string {
   if (!currentCaller()?.stacks) return text;
   let own = new Set<string>();

@@ -1,4 +1,4 @@
-/** /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
+/** Routes for /services. Source: Docker Engine API, tag Service; moby daemon/cluster/services.go. */
 import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -100,7 +100,7 @@ export const SERVICE_ROUTES = [
       const firstMs = nextRunAfter(resolved, nowMs);
       if (firstMs !== undefined) {
         warnings.push(
-          `${resolved.Name} runs first at ${goTime(firstMs)} (label ${SCHEDULE_LABEL}): a client without --detach waits until then`,
+          `${resolved.Name} first runs at ${goTime(firstMs)} (label ${SCHEDULE_LABEL}); without --detach the client waits until then`,
         );
       }
       return c.json({ ID: id, ...(warnings.length > 0 ? { Warnings: warnings } : {}) }, 201);
@@ -182,15 +182,15 @@ export const SERVICE_ROUTES = [
   }),
 ];
 
-/** Whether the client speaks this version of the API; without one in the path it speaks the newest. */
+/** Returns whether the client uses at least this API version. A path without a version means the newest. */
 function knows(c: Context, version: string): boolean {
   const spoken = splitVersion(c.req.url).version;
   return spoken === undefined || !isOlder(spoken, version);
 }
 
 /**
- * The spec of the body, without what clients of that version cannot have meant. Fields that came
- * after 1.41 are taken from everybody: the engine below may be older than they are.
+ * Reads the service spec, dropping fields that the client's API version does not have. Fields added after 1.41 are
+ * always accepted, because the negotiated version is capped by the local engine, which may be older.
  * Source: moby daemon/server/router/swarm/helpers.go.
  */
 async function readServiceSpec(c: Context): Promise<ParsedServiceSpec> {
@@ -232,8 +232,8 @@ function freshName(view: ClusterView, context: ApiContext): string {
 }
 
 /**
- * Runs `use` over a view with the spec's networks resolved in that view.
- * @throws {ClusterError} not-found for a network nobody has; forbidden for one of this node only.
+ * Resolves the spec's networks and calls `use` with the result, both in the same view.
+ * @throws {ClusterError} not-found for an unknown network; forbidden for a local network.
  */
 async function readSpec<T>(
   context: ApiContext,
@@ -265,20 +265,20 @@ async function unknownNetworkError(context: ApiContext, ref: string): Promise<Cl
   );
 }
 
-/** The body of a create or update; with the digest of its image when the client leaves that to us. */
+/** Reads the spec of a create or update request, and pins its image to a digest for old clients. */
 async function readPinnedSpec(context: ApiContext, c: Context) {
   const parsed = await readServiceSpec(c);
   const spec = normaliseServiceSpec(parsed);
   const warnings = droppedFieldWarnings(parsed);
-  // What a plugin is pulled from is no image.
+  // Plugins are not images, so they are not pinned.
   if (knows(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec) return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
 }
 
 /**
- * A manual rollback swaps the two specs, so that a second one goes forward again. A job runs again
- * with the spec before: nothing is rolled slot by slot, so there is no update status.
+ * Builds a manual rollback. It swaps the current and previous specs, so a second rollback undoes the first. A job
+ * simply runs again with the previous spec, so it gets no update status.
  */
 function rollbackAction(
   view: ClusterView,

@@ -1,4 +1,4 @@
-/** /shoal/v1: what Docker's API has no word for. */
+/** Routes under /shoal/v1 for status, backups, key rotation, port forwarding and diagnostics. */
 import { freeCount, openAddressPools, poolSize } from "../../../core/allocator/ipam.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels.ts";
@@ -21,7 +21,7 @@ import { listenerNotes, meshPortsOf } from "./why-network.ts";
 import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
 
-/** How long nodes may take to tell what they see of a service's ports; they usually answer within a second. */
+/** How long `shoal why` waits for nodes to report port conflicts. They usually respond within a second. */
 const LISTENERS_WAIT_MS = 4_000;
 
 export const SHOAL_ROUTES = [
@@ -141,7 +141,7 @@ export const SHOAL_ROUTES = [
         type: "cluster",
         id,
         name: "default",
-        text: "backup made",
+        text: "backup created",
       };
       ports.note({ ...entry, by: currentCaller()?.name ?? "root" });
       c.header("Content-Type", "application/octet-stream");
@@ -178,7 +178,7 @@ export const SHOAL_ROUTES = [
       if (ports.localNode().state !== "inactive") {
         throw new ClusterError(
           "unavailable",
-          'This node is already part of a swarm: a backup is restored on a node that is in none. Leave with "docker swarm leave --force" first',
+          'This node is already part of a swarm. To restore a backup, first leave with "docker swarm leave --force"',
         );
       }
       const query = (name: string) => c.req.query(name) || undefined;
@@ -191,7 +191,7 @@ export const SHOAL_ROUTES = [
       if (!isAvailability(availability)) {
         throw new ClusterError(
           "invalid-argument",
-          `invalid availability "${availability}": active, pause and drain are possible`,
+          `invalid availability "${availability}": use active, pause or drain`,
         );
       }
       const result = await ports.restore({
@@ -257,7 +257,7 @@ export const SHOAL_ROUTES = [
       const ref = c.req.param("ref");
       const { report, published } = await ports.read((view) => {
         const found = whyReport(view, ref, ports.nowMs());
-        // The scheduler names the tasks that hold a node's ports and resources.
+        // Scheduler messages name the tasks that hold a node's ports and resources, which may belong to other stacks.
         const foreign = foreignNames(view);
         for (const reason of found.pending
           .flatMap(({ nodes }) => nodes)
@@ -269,7 +269,7 @@ export const SHOAL_ROUTES = [
       });
       if (published.length > 0) {
         const late = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
-        // A node that does not answer says nothing of its programs; the rest of the report stands.
+        // If the network check fails or times out, return the report without port conflicts.
         const seen = await Promise.race([orError(() => ports.netDoctor({})), late]);
         if (seen && "value" in seen) report.notes.push(...listenerNotes(seen.value, published));
       }
@@ -277,7 +277,7 @@ export const SHOAL_ROUTES = [
     },
   }),
 
-  // Those that can be are taken before they come here (remote/remote-containers.ts).
+  // The proxy handles valid requests (remote/remote-containers.ts), so this handler only reports errors.
   route({
     method: "POST",
     path: "/shoal/v1/forward/:ref/:port",
@@ -295,7 +295,7 @@ export const SHOAL_ROUTES = [
       await ports.read((view) => view.index);
       throw new ClusterError(
         "invalid-argument",
-        "A forwarded port is a number up to 65535, and the connection a stream (Upgrade: tcp): see shoal forward",
+        'Invalid port forwarding request: it needs a port number up to 65535 and the header "Upgrade: tcp". Use shoal forward',
       );
     },
   }),
@@ -384,7 +384,7 @@ function isAvailability(text: string): text is NodeAvailability {
   return text === "active" || text === "pause" || text === "drain";
 }
 
-/** The cluster's feature level, and who holds back a higher one. */
+/** Returns the cluster's feature level, and the outdated managers that prevent raising it. */
 function levelBody(view: ClusterView) {
   return { cluster: clusterLevel(view), heldBackBy: oldManagers(view, OWN_LEVEL) };
 }

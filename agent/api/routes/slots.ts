@@ -1,4 +1,4 @@
-/** /shoal/v1/services/{id}/slots: where the slots of a stateful service live, moving and forgetting them. */
+/** Routes that list, move and release the slots of a stateful service. Each slot is pinned to a node. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -30,19 +30,19 @@ const moveSchema = z.strictObject({
   Force: z.boolean().default(false),
 });
 
-/** How many better nodes a refusal names. */
+/** Maximum number of alternative nodes that an error suggests. */
 const NAMES_MAX = 3;
 
 export type SlotLine = {
   Slot: number;
   Name: string;
-  /** Absent until it has been placed, and once it was given up. */
+  /** The pinned node. Absent before the slot is first scheduled, and after it is unpinned. */
   Node?: { ID: string; Hostname: string; State: string };
-  /** By network name. */
+  /** The slot's addresses, keyed by network name. */
   Addresses: Record<string, string>;
-  /** Of the task that is wanted there. */
+  /** State of the slot's current task. */
   TaskState?: string;
-  /** False for one that the service was scaled below: it is remembered. */
+  /** False for a slot above the replica count, whose node and addresses are kept for a later scale-up. */
   IsUsed: boolean;
 };
 
@@ -148,22 +148,24 @@ function findStateful(view: ClusterView, ref: string): Service {
   if (isStateful(service.spec)) return service;
   throw new ClusterError(
     "invalid-argument",
-    `service ${service.spec.Name} is not stateful, its tasks go anywhere: add the label ${STATEFUL_LABEL}=true to it`,
+    `service ${service.spec.Name} is not stateful, so its tasks are not pinned to nodes: add the label ${STATEFUL_LABEL}=true to pin them`,
   );
 }
 
-/** Else its home is given up, and the next one is chosen by the scheduler (stateful.ts). */
+/** Rejects a move without a target node, unless the slot's task is unassigned or its node is down or drained. */
 function refuseGivingUp(view: ClusterView, service: Service, slot: number): void {
   const task = view.tasksByService(service.id).find((one) => one.slot === slot && isWanted(one));
   const node = view.node(task?.nodeId ?? "");
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
   throw new ClusterError(
     "failed-precondition",
-    `slot ${slot} of ${service.spec.Name} is on ${nodeName(node)} and stays there: name the node that it is to move to`,
+    `slot ${slot} of ${service.spec.Name} is running on ${nodeName(node)}, which is available: specify the node to move it to`,
   );
 }
 
-/** The slot's task is stopped by a move: the next one must have where to go. Without `node`: anywhere. */
+/**
+ * Rejects a move if the replacement task could not start on `node` (or on any node), because a move stops the old task.
+ */
 function refuseWithoutRoom(
   view: ClusterView,
   wish: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
@@ -174,26 +176,26 @@ function refuseWithoutRoom(
   if (wait) {
     throw new ClusterError(
       "failed-precondition",
-      `${what} now: its next task ${wait.message}. With Force (--force) it moves all the same`,
+      `${what} now: its next task would be pending (${wait.message}). Use --force to move it anyway`,
     );
   }
   const all = moveVerdicts(view, service, slot, nowMs);
   const asked = node ? all.filter(({ nodeId }) => nodeId === node.id) : all;
   if (asked.some(({ reasons }) => reasons.length === 0)) return;
   const [nearest] = asked;
-  if (!nearest) throw new ClusterError("failed-precondition", `${what}: there is no node`);
+  if (!nearest) throw new ClusterError("failed-precondition", `${what}: no node is available`);
   const { hostname } = nearest;
-  const where = node ? `to ${hostname}` : `to any node; the nearest is ${hostname}`;
+  const where = node ? `to ${hostname}` : `to any node; the best candidate is ${hostname}`;
   const why = nearest.reasons.map(({ filter, text, fix }) => `${text} (${filter}: ${fix})`);
   const open = all.filter(({ reasons }) => reasons.length === 0).map((one) => one.hostname);
-  const better = open.length > 0 ? `. Free for it: ${open.slice(0, NAMES_MAX).join(", ")}` : "";
+  const better = open.length > 0 ? `. Suitable nodes: ${open.slice(0, NAMES_MAX).join(", ")}` : "";
   throw new ClusterError(
     "failed-precondition",
-    `${what} ${where}: ${why.join("; ")}${better}. With Force (--force) it moves, and waits until it can be placed`,
+    `${what} ${where}: ${why.join("; ")}${better}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
   );
 }
 
-/** A slot that is wanted, or may run, has its home for a reason. */
+/** Rejects releasing a slot that is in use or whose task may still be running. */
 function refuseForgetting(view: ClusterView, service: Service, slot: number): void {
   const tasks = view.tasksByService(service.id);
   const { Name } = service.spec;
@@ -201,7 +203,7 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
   if (wantedSlots(service, tasks).has(slot)) {
     throw new ClusterError(
       "failed-precondition",
-      `${what}: it is wanted. Scale the service below it (docker service scale ${Name}=${slot - 1}), or give it another home (${moveCommand(Name, slot)})`,
+      `${what}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
     );
   }
   const task = tasks.find((one) => one.slot === slot);
@@ -232,7 +234,7 @@ function isKnown(service: Service, slot: number): boolean {
 function noSlot(service: Service, text: string): ClusterError {
   return new ClusterError(
     "not-found",
-    `service ${service.spec.Name} has no slot ${JSON.stringify(text)}: it has 1 to ${replicasOf(service.spec) ?? 0}`,
+    `service ${service.spec.Name} has no slot ${JSON.stringify(text)}: its slots are 1 to ${replicasOf(service.spec) ?? 0}`,
   );
 }
 

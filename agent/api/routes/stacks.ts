@@ -1,6 +1,6 @@
 /**
- * /shoal/v1/stacks: stacks as objects of the cluster, from compose files (agent/stacks). Docker's API has no
- * word for them; `docker stack ls, ps, services` see their services by the label that stock uses.
+ * Routes for /shoal/v1/stacks, which stores stacks built from Compose files as cluster objects (agent/stacks). Docker's
+ * API has no stack objects. `docker stack ls`, `ps` and `services` still work, through Docker's stack label.
  */
 import type { Context } from "hono";
 import { z } from "zod";
@@ -26,9 +26,12 @@ import { registryOfImage } from "../../images/image-name.ts";
 import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
 
-/** How often a deployment is tried: the allocator writes services meanwhile, another network takes the subnet. */
+/**
+ * Maximum attempts at a deployment. It can race with the allocator's writes to services, or lose a subnet to another
+ * network.
+ */
 const DEPLOY_TRIES_MAX = 10;
-/** Refusals that may mean that another change came first; a reason that stays is the next plan's refusal. */
+/** Error codes that a concurrent change can cause. If the cause is permanent, planning fails on the next attempt. */
 const OVERTAKEN: ReadonlySet<string> = new Set([
   "version-conflict",
   "failed-precondition",
@@ -37,9 +40,12 @@ const OVERTAKEN: ReadonlySet<string> = new Set([
   "invalid-argument",
   "in-use",
 ]);
-/** How many registries are asked at once. */
+/** Maximum concurrent registry lookups. */
 const PINS_AT_ONCE = 8;
-/** How many files, variables and contents a request may have; what the files themselves hold is not counted here. */
+/**
+ * Maximum number of JSON values (files, variables, contents) in a request. Values inside the Compose files do not
+ * count.
+ */
 const REQUEST_VALUES_MAX = 50_000;
 const RESOLVE_WORDS = ["always", "changed", "never"] as const;
 type ResolveImage = (typeof RESOLVE_WORDS)[number];
@@ -54,7 +60,7 @@ const requestSchema = z.strictObject({
   Prune: z.boolean().default(true),
   ResolveImage: z.enum(RESOLVE_WORDS).default("always"),
   Token: z.string().default(""),
-  /** By registry, as in the image's name: what X-Registry-Auth would be. */
+  /** X-Registry-Auth values, keyed by the registry as it appears in image names. */
   RegistryAuth: z.record(z.string(), z.string()).default({}),
 });
 const rollbackSchema = z.strictObject({ RegistryAuth: requestSchema.shape.RegistryAuth });
@@ -65,7 +71,7 @@ export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 export type StackRequestBody = z.input<typeof requestSchema>;
 type Wanted = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
-  /** Of a revision; else the registries are asked. */
+  /** The images of the revision being restored. If absent, images are resolved through their registries. */
   images?: ReadonlyMap<string, string>;
 };
 
@@ -269,9 +275,7 @@ export const STACK_ROUTES = [
   }),
 ];
 
-// ---- requests ---------------------------------------------------------------------------------
-
-/** JSON; or a compose file itself, with the options in the query, for people with curl. */
+/** Reads a JSON request, or a raw Compose file with its options in the query string, which is convenient with curl. */
 async function readRequest(c: Context): Promise<StackRequest> {
   const type = c.req.header("content-type") ?? "";
   if (/json/.test(type) || type === "") {
@@ -329,7 +333,7 @@ function findStack(view: ClusterView, name: string): Stack {
   throw new ClusterError(
     "not-found",
     isClients
-      ? `stack ${name} not found: its services were deployed by a client; "shoal stack deploy" with its files takes it over as it is`
+      ? `stack ${name} not found: its services were deployed by another client, such as docker stack deploy. Run "shoal stack deploy" with the same files to adopt them`
       : `stack ${name} not found`,
   );
 }
@@ -340,11 +344,11 @@ function findRevision(stack: Stack, text: string): StackRevision {
   const kept = stack.revisions.map(({ number }) => number).join(", ");
   throw new ClusterError(
     "not-found",
-    `stack ${stack.spec.Name} has no revision ${JSON.stringify(text)}: kept are ${kept}`,
+    `stack ${stack.spec.Name} has no revision ${JSON.stringify(text)}: the available revisions are ${kept}`,
   );
 }
 
-/** The newest one that is not what is wanted now. */
+/** Returns the number of the newest revision that differs from the current one. */
 function previousOf(stack: Stack): string {
   const textOf = ({ model, images }: StackRevision) => JSON.stringify([model, images]);
   const newest = stack.revisions.at(-1);
@@ -352,17 +356,15 @@ function previousOf(stack: Stack): string {
   if (before) return String(before.number);
   throw new ClusterError(
     "failed-precondition",
-    `stack ${stack.spec.Name} has no earlier revision to go back to`,
+    `stack ${stack.spec.Name} has no earlier revision to roll back to`,
   );
 }
-
-// ---- plan and deployment ----------------------------------------------------------------------
 
 type Options = Pick<StackRequest, "Prune" | "ResolveImage" | "Token" | "RegistryAuth">;
 
 type Images = Awaited<ReturnType<typeof resolveImages>>;
 
-/** With the warnings of the files first, then those of the registries. */
+/** Plans a deployment. Warnings about the Compose files come first, then those from registries. */
 async function makePlan(
   context: ApiContext,
   name: string,
@@ -403,7 +405,7 @@ async function deploy(
       if (options.Token !== "" && options.Token !== plan.token) {
         throw new ClusterError(
           "name-conflict",
-          `Cannot deploy stack ${name}: the plan ${options.Token} is out of date, something has changed since; plan again`,
+          `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan`,
         );
       }
       return { actions: plan.actions, answer: renderPlan(plan) };
@@ -412,8 +414,8 @@ async function deploy(
 }
 
 /**
- * Proposes what was made for the cluster as it is; made anew when another change was faster. `prepare` may take long,
- * what it gives is done in turn: stacks that are deployed at once choose their subnets one after the other.
+ * Plans and proposes a change, and starts again if a concurrent change gets in first. `prepare` may be slow and runs
+ * concurrently. The function that it returns is serialized, so that concurrent deployments choose different subnets.
  */
 async function proposeUntilTaken<T>(
   context: ApiContext,
@@ -436,7 +438,7 @@ async function proposeUntilTaken<T>(
   }
 }
 
-/** By service, the image that its tasks are to have, with a digest where a registry tells one. */
+/** Returns the image for each service, pinned to a digest if its registry provides one. */
 async function resolveImages(
   context: ApiContext,
   model: StackModel,
@@ -452,7 +454,7 @@ async function resolveImages(
     const before = known[index];
     const isSame = before !== undefined && imageLabel(before) === imageLabel(spec);
     if (mode === "always" || (mode === "changed" && !isSame)) return true;
-    // As written it may be another image by now: what runs is what was meant.
+    // Keep the current digest: the tag may point to a different image by now.
     if (isSame) images.set(spec.Name, before.TaskTemplate.ContainerSpec.Image);
     return false;
   });
@@ -467,14 +469,14 @@ async function resolveImages(
   return { images, warnings: [...new Set(warnings)] };
 }
 
-/** The image as it was written. Source: docker CLI, cli/compose/convert. */
+/** Returns the image as written in the Compose file. Source: docker CLI, cli/compose/convert. */
 function imageLabel(spec: ServiceSpec): string {
   return spec.Labels?.["com.docker.stack.image"] ?? spec.TaskTemplate.ContainerSpec.Image;
 }
 
 /**
- * All services of its name, whoever made them. Networks, secrets and configs go with their last user
- * (core/orchestrator/stack-reaper.ts).
+ * Returns the actions that remove a stack and every service with its label, however it was created. Networks, secrets
+ * and configs are removed once unused (core/orchestrator/stack-reaper.ts).
  */
 function removal(view: ClusterView, stack: Stack): StoreAction[] {
   const services = view
@@ -484,8 +486,6 @@ function removal(view: ClusterView, stack: Stack): StoreAction[] {
   return [...services, { type: "remove", table: "stack", id: stack.id, ifVersion: stack.version }];
 }
 
-// ---- answers ----------------------------------------------------------------------------------
-
 export type StackSummary = {
   ID: string;
   Name: string;
@@ -494,7 +494,7 @@ export type StackSummary = {
   UpdatedAt: string;
   State: StackState;
   ServiceCount: number;
-  /** Services that are as they shall be. */
+  /** Number of services that are running or completed. */
   SettledCount: number;
 };
 
@@ -569,7 +569,7 @@ function filesOf(files: StackRevision["files"]): StackDetails["Files"] {
   return files.map(({ name, text }) => ({ Name: name, Text: text }));
 }
 
-/** The answer to a plan, and to a deployment: what it changes, or has changed. */
+/** The response to a plan or a deployment, listing the changes. */
 export type PlanAnswer = {
   Revision: number;
   IsChange: boolean;

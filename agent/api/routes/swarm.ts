@@ -1,4 +1,4 @@
-/** /swarm: the cluster itself. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
+/** Routes for /swarm. Source: Docker Engine API, tag Swarm; moby daemon/cluster/swarm.go. */
 import { ClusterError } from "../../../core/errors.ts";
 import {
   type Cluster,
@@ -39,9 +39,9 @@ const ALREADY_IN_SWARM =
 const NOT_IN_SWARM = "This node is not part of a swarm";
 const NOT_LOCKED = "swarm is not locked";
 
-/** ClusterInfo with the issuer's details; reading a certificate is cheap enough for each answer. */
+/** Renders ClusterInfo. Parsing the root certificate is cheap enough to do for every response. */
 export function clusterInfo(cluster: Cluster): Json {
-  // While roots change, the one that all nodes are to have at the end.
+  // During a CA rotation, show the new root.
   const { certificatePem } = cluster.caRotation ?? cluster.rootCa;
   return renderCluster(cluster, tlsInfo(certificatePem));
 }
@@ -200,7 +200,7 @@ export const SWARM_ROUTES = [
       const local = ports.localNode();
       if (local.state === "inactive") throw new ClusterError("unavailable", NOT_IN_SWARM);
       if (local.state !== "locked") {
-        // A worker says that it is none.
+        // On a worker, `read` throws the "not a manager" error.
         if (!local.isManager) await ports.read((view) => view.index);
         throw new ClusterError("name-conflict", NOT_LOCKED);
       }
@@ -216,7 +216,10 @@ function chosen(availability: NodeAvailability | "" | undefined): {
   return availability ? { Availability: availability } : {};
 }
 
-/** Who had the old one may have had the data key as well: that one changes with it. */
+/**
+ * Creates a new unlock key and starts a data key rotation, because a holder of the old unlock key could have read the
+ * data key.
+ */
 function newUnlockKey(
   { vault, nowMs }: Pick<ApiPorts, "vault" | "nowMs">,
   { dataKeys }: Cluster,
@@ -228,12 +231,14 @@ function newUnlockKey(
   };
 }
 
-/** The root is made by init: nobody else has its key yet, so without one of its own an external CA cannot sign. */
+/**
+ * Rejects an external CA without its own root certificate. Init generates the root key, so no external CA can have it.
+ */
 function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
   if (entries.every(({ CACert }) => CACert !== "")) return;
   throw new ClusterError(
     "invalid-argument",
-    "an external CA cannot sign by the root that init is about to make: init without it, then docker swarm ca --rotate --ca-cert FILE --external-ca protocol=cfssl,url=URL",
+    "an external CA cannot sign for the root CA that init generates: run init without it, then run docker swarm ca --rotate --ca-cert FILE --external-ca protocol=cfssl,url=URL",
   );
 }
 
@@ -241,22 +246,22 @@ function refuseSigningCa(wanted: CaWish | undefined): void {
   if (!wanted?.SigningCACert && !wanted?.SigningCAKey) return;
   throw new ClusterError(
     "not-implemented",
-    "a swarm begins with a CA of its own: bring yours in afterwards by docker swarm ca --rotate",
+    "a custom signing CA cannot be set at init: initialize the swarm first, then switch to it with docker swarm ca --rotate",
   );
 }
 
-/** The spec as stored. It replaces the old one: what is not given becomes zero, as in stock. */
+/** Validates a cluster spec and returns it in stored form. As in Swarm, it replaces the old spec instead of merging. */
 function checkClusterSpec(
   parsed: ParsedClusterSpec,
   current: ClusterSpec,
   ExternalCAs: ExternalCa[],
 ): ClusterSpec {
-  // No name is the default one, in stock too.
+  // An empty name means "default", as in Swarm.
   if (parsed.Name !== "" && parsed.Name !== "default") {
     throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
   }
   const ca = parsed.CAConfig;
-  // Zero is as not given.
+  // Zero means that the field is not set.
   if (ca && ca.NodeCertExpiry !== 0 && ca.NodeCertExpiry < CERT_EXPIRY_NS_MIN) {
     throw controlError("invalid-argument", "minimum certificate expiry time is: 1h0m0s");
   }
@@ -268,7 +273,7 @@ function checkClusterSpec(
   if (isNew && periodMs > 0 && periodMs < HEARTBEAT_PERIOD_MS_MIN) {
     throw controlError(
       "invalid-argument",
-      `heartbeat time period is too short: nodes send a heartbeat each ${HEARTBEAT_PERIOD_MS_MIN} ms at most`,
+      `heartbeat time period is too short: the minimum is ${HEARTBEAT_PERIOD_MS_MIN} ms`,
     );
   }
   const raft = parsed.Raft;
@@ -279,7 +284,7 @@ function checkClusterSpec(
   ) {
     throw controlError(
       "invalid-argument",
-      "the raft ticks cannot be changed: leave ElectionTick and HeartbeatTick as they are",
+      "the raft ticks cannot be changed: keep the current ElectionTick and HeartbeatTick",
     );
   }
   return {

@@ -1,4 +1,4 @@
-/** /tasks. Source: Docker Engine API, tag Task; SwarmKit manager/controlapi/task.go. */
+/** Routes for /tasks. Source: Docker Engine API, tag Task; SwarmKit manager/controlapi/task.go. */
 import { ClusterError } from "../../../core/errors.ts";
 import { TASK_STATE_ORDER, type Task, taskName } from "../../../core/objects/task.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
@@ -36,7 +36,7 @@ export const TASK_ROUTES = [
     handler: async (c, { ports }) => {
       const given = parseFilters(c.req.query("filters"), FILTERS);
       const states = given.get("desired-state");
-      // Case does not matter, as in stock.
+      // States are case-insensitive, as in Swarm.
       const filters = states
         ? new Map([...given, ["desired-state", states.map((state) => state.toLowerCase())]])
         : given;
@@ -67,7 +67,7 @@ export const TASK_ROUTES = [
   }),
 ];
 
-/** @throws {ClusterError} not-found when a filter names a service or node that is not there. */
+/** @throws {ClusterError} not-found if a filter names an unknown service or node. */
 function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
   const serviceIds = filters.get("service")?.map((ref) => findOwnService(view, ref).id);
   const nodeIds = filters.get("node")?.map((ref) => findNode(view, ref).id);

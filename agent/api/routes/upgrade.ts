@@ -8,7 +8,7 @@ import type { ApiContext } from "./context.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
-const digest = z.string().regex(/^[0-9a-f]{64}$/, "it is no SHA-256 in hexadecimal digits");
+const digest = z.string().regex(/^[0-9a-f]{64}$/, "expected a SHA-256 digest in hexadecimal");
 const exchangeSchema = z.object({
   id: digest,
   sha256: digest,

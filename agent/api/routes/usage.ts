@@ -1,4 +1,4 @@
-/** What hosts and tasks use, as the hosts say (../../usage): all of them now, or one with its last hours. */
+/** Routes that report the resource usage of nodes and tasks, both current and for the last hours (../../usage). */
 import type { NodeUse, TaskUse } from "../../../net/rpc/methods.ts";
 import { findNode } from "../../specs/request/lookup.ts";
 import { currentCaller } from "../request/caller.ts";
@@ -74,7 +74,8 @@ export const USAGE_ROUTES = [
     },
     handler: async (c, { ports }) => {
       const { id, nodeId } = await ports.read((view) => findOwnTask(view, c.req.param("id")));
-      if (nodeId === undefined) return c.json({ past: [], problem: "it is on no node yet" });
+      if (nodeId === undefined)
+        return c.json({ past: [], problem: "the task is not assigned to a node yet" });
       const [node] = await ports.use({ nodeId, past: id });
       return c.json(
         answerOf(
@@ -116,7 +117,7 @@ function onlyService(
   });
 }
 
-/** `now` is absent where there is none: of a task that does not run, or that has only just begun. */
+/** Builds a usage response. `now` is omitted for a task that is not running or has only just started. */
 function answerOf(node: NodeUse | undefined, now: object | undefined) {
   const { past = [], problem } = node ?? {};
   return { ...(now ? { now } : {}), past, ...(problem === undefined ? {} : { problem }) };

@@ -1,6 +1,6 @@
 /**
- * Refuses requests for cluster volumes (CSI), which the engine would answer with "This node is not a swarm manager".
- * All other volumes are the engine's.
+ * Rejects requests for cluster volumes (CSI), for which the engine would report "This node is not a swarm manager". All
+ * other volume requests go to the engine.
  */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -22,7 +22,7 @@ export const VOLUME_ROUTES = [
       if (isClusterVolume(body)) {
         throw new ClusterError(
           "not-implemented",
-          "cluster volumes (CSI) are not supported: use a volume driver, and leave out options such as --scope, --sharing and --type",
+          "cluster volumes (CSI) are not supported: use a volume driver, and omit options such as --scope, --sharing and --type",
         );
       }
       const type = c.req.header("content-type");
@@ -37,7 +37,7 @@ export const VOLUME_ROUTES = [
   }),
 ];
 
-/** The engine reports a malformed body itself. */
+/** Returns false for a malformed body, so that the engine reports the error. */
 function isClusterVolume(body: string): boolean {
   try {
     return parseBody(body, createSchema).ClusterVolumeSpec !== undefined;

@@ -1,6 +1,6 @@
 /**
- * What `shoal why` says of tasks on hosts that are not heard. Their last word may be that they run; by which rule they
- * are waited for or made elsewhere, and what a user can do about it, is said here. Pure.
+ * The `shoal why` notes for tasks on unreachable nodes, whose last reported state may still be "running". The notes say
+ * when the tasks will be rescheduled and what the user can do. Pure.
  */
 import { WAVE_MESSAGE } from "../../../core/dispatcher/absence.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -30,7 +30,7 @@ import { moveCommand } from "../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 
-/** The host of a task that nobody can ask now; undefined for one that can be asked, or has no host yet. */
+/** Returns the task's node if it is unreachable or down. Returns undefined for unassigned and finished tasks. */
 export function silentHostOf(view: ClusterView, task: Task): NodeObject | undefined {
   const { state } = task.status;
   if (isTaskDead(state) || !taskStateAtLeast(state, "assigned")) return undefined;
@@ -38,12 +38,14 @@ export function silentHostOf(view: ClusterView, task: Task): NodeObject | undefi
   return mayServe(node) ? undefined : node;
 }
 
-/** `silent, …`: as users are told of a host elsewhere. */
+/** Describes the state of a node that is out of contact. */
 export function silenceOf({ status }: NodeObject): string {
-  return status.state === "down" ? "down" : "silent";
+  return status.state === "down" ? "down" : "unreachable";
 }
 
-/** A sentence for each host, with the rule that holds there. `tasks`: those that are wanted. */
+/**
+ * Returns one note per unreachable node that has some of the desired `tasks`, with the rescheduling rule that applies.
+ */
 export function silentHostNotes(
   view: ClusterView,
   service: Service,
@@ -59,7 +61,7 @@ export function silentHostNotes(
     const isHome = homeOf(view, service, first.slot, nowMs) === node.id;
     const rule =
       node.status.state === "down" ? ruleOf(service, node, isHome && first) : patienceWith(node);
-    const end = rule ?? `${are} in service again if it returns`;
+    const end = rule ?? `${are} put back in service if the node returns`;
     return [`${what} on ${nameOf(node)}, which is ${silenceOf(node)}: ${end}`];
   });
 }
@@ -78,7 +80,7 @@ export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): st
         `On ${nameOf(node)}, the ${describeOutage(outage)}, so no task can start or stop there`,
         ...(running.length > 0 ? [`Tasks still running there: ${running.length}`] : []),
         ...(here.some(isHeld)
-          ? [`Its tasks are not replaced elsewhere (label ${WHEN_SILENT_LABEL}=stay)`]
+          ? [`Its tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay)`]
           : []),
         `To fix this, ${outageRemedy(nameOf(node))}`,
       ].join(". "),
@@ -86,46 +88,49 @@ export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): st
   });
 }
 
-/** Why a task that is held back for a time is. */
+/** Explains why a task's start is delayed. */
 export function delayOf(view: ClusterView, task: Task): string {
   const { serviceLabels: labels, serviceId, slot } = task;
   const isForSilence =
     stopsAfterMs(labels) !== undefined &&
     view.tasksByService(serviceId).some((other) => other.slot === slot && isAway(view, other));
   return isForSilence
-    ? `until then its host before may run it (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`
-    : "the restart delay of the service";
+    ? `its previous node may still be running the old task until then (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`
+    : "waiting for the service's restart delay";
 }
 
-/** Of a host that is silent and not given up yet. */
+/** Explains when an unreachable node will be marked down. */
 function patienceWith({ spec, status }: NodeObject): string {
   const label = spec.Labels[DOWN_AFTER_LABEL];
   const until =
     status.message === WAVE_MESSAGE || label === undefined
-      ? "a minute, since a large part of the nodes fell silent at once"
-      : `${label} (its label ${DOWN_AFTER_LABEL})`;
-  return `no requests go there until it answers, and it is given up after ${until}`;
+      ? "a minute, because many nodes became unreachable at once"
+      : `${label} (node label ${DOWN_AFTER_LABEL})`;
+  return `the node gets no traffic until it reconnects, and is marked down after ${until}`;
 }
 
-/** Undefined where others run instead at once. `atHome`: a task whose slot keeps to that host. */
+/**
+ * Explains the rescheduling rule for tasks on a down node, or returns undefined if they are rescheduled at once.
+ * `atHome` is a task whose slot is pinned to that node, if there is one.
+ */
 function ruleOf({ spec }: Service, node: NodeObject, atHome: Task | false): string | undefined {
   const { Labels: labels = {}, Name: name, TaskTemplate: template } = spec;
   const host = nameOf(node);
   if (atHome) {
-    const move = `give the slot another home, without its data: ${moveCommand(name, atHome.slot)}`;
+    const move = `move the slot to another node without its data: ${moveCommand(name, atHome.slot)}`;
     const rule = Number.isFinite(replaceAfterMs(labels))
-      ? `another host has the slot after ${labels[REPLACE_AFTER_LABEL]} (label ${REPLACE_AFTER_LABEL})`
-      : `nobody runs instead (label ${STATEFUL_LABEL})`;
+      ? `the slot moves to another node after ${labels[REPLACE_AFTER_LABEL]} (label ${REPLACE_AFTER_LABEL})`
+      : `stateful tasks are not rescheduled (label ${STATEFUL_LABEL})`;
     return `${rule}. Start ${host}, or ${move}`;
   }
   if (staysWhenSilent(labels)) {
-    return `nobody runs instead (label ${WHEN_SILENT_LABEL}=stay). Start ${host}, or if it is gone for good: docker node rm ${host}`;
+    return `its tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay). Start ${host}, or if it is permanently lost, run docker node rm ${host}`;
   }
   if (stopsAfterMs(labels) !== undefined) {
-    return `others run instead once it must have stopped its own (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`;
+    return `replacements start once the node has had time to stop its tasks (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`;
   }
   return template.RestartPolicy?.Condition === "none"
-    ? `nobody runs instead (restart condition none). Start ${host}`
+    ? `its tasks are not rescheduled (restart condition none). Start ${host}`
     : undefined;
 }
 

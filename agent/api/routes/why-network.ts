@@ -1,20 +1,19 @@
 /**
- * What `shoal why` says beside the managers' state: programs on hosts that listen on a port which the
- * service publishes. Only the nodes can see them, so they are asked as `shoal net doctor` asks. Stock
- * Swarm writes "could not bind" into the daemon's log of that node and goes on, as we do: the service
- * has the port, the program gets no connection from outside any more.
+ * The `shoal why` notes about host processes that listen on a port which the service publishes. Only the nodes can see
+ * such processes, so the notes come from a `shoal net doctor` check. The service takes over the port, and the process
+ * no longer gets outside connections. Swarm does the same, and only logs "could not bind" on that node.
  */
 import type { Service } from "../../../core/objects/service.ts";
 import type { NetReport } from "../../../net/rpc/methods.ts";
 
-/** The TCP ports that the service has on every node. */
+/** Returns the TCP ports that the service publishes through the routing mesh. */
 export function meshPortsOf(service: Service): number[] {
   return (service.endpoint?.ports ?? []).flatMap(({ Protocol, PublishedPort, PublishMode }) =>
     Protocol === "tcp" && PublishMode === "ingress" && PublishedPort ? [PublishedPort] : [],
   );
 }
 
-/** A sentence for each node and port. */
+/** Returns one note for each node and conflicting port. */
 export function listenerNotes(report: NetReport, ports: readonly number[]): string[] {
   const wanted = new Set(ports.map((port) => `${port}/tcp`));
   return report.nodes.flatMap(({ hostname, findings }) =>

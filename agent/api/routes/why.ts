@@ -1,7 +1,7 @@
 /**
- * GET /shoal/v1/why/{service or task}: why it does not run, from what every manager has. Pure.
- * Where a task could go and why not, the scheduler's filters say (core/scheduler/why.ts); why one that
- * had a node is not there any more, its own last status does.
+ * Builds the report of GET /shoal/v1/why/{service or task}, which explains from the cluster state why tasks are not
+ * running. Reasons for pending tasks come from the scheduler's filters (core/scheduler/why.ts), and reasons for failed
+ * tasks from their last status. Pure.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -35,13 +35,15 @@ export type WhyReport = {
   id: string;
   name: string;
   summary: string;
-  /** What holds things up beside nodes: a paused update, a delay, no replicas wanted. */
+  /** Obstacles other than scheduling, such as a paused update, a restart delay or zero replicas. */
   notes: string[];
-  /** Tasks without a node, by what they wait for. `nodes` is empty while they wait for something else. */
+  /**
+   * Unscheduled tasks, grouped by reason. `nodes` is empty if the tasks are waiting for something other than a node.
+   */
   pending: { tasks: string[]; reason: string; nodes: NodeVerdict[] }[];
-  /** On a node, and not running yet. */
+  /** Tasks that are assigned to a node but not running yet. */
   underWay: { task: string; node: string; state: string; message: string; since: string }[];
-  /** The newest first. */
+  /** Recent failures, newest first. */
   failures: {
     task: string;
     node: string;
@@ -54,13 +56,13 @@ export type WhyReport = {
 
 const FAILURES_MAX = 20;
 
-/** @throws {ClusterError} not-found, or invalid-argument for a prefix of several. */
+/** @throws {ClusterError} not-found, or invalid-argument if an ID prefix is ambiguous. */
 export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyReport {
   const found = serviceOrTask(view, ref);
   const { task } = found;
   const service = found.service ?? (task && view.service(task.serviceId));
   const ofService = view.tasksByService(service?.id ?? task?.serviceId ?? "");
-  // A dead task's successor in its slot is what runs or does not run now.
+  // For a single task, report on its whole slot: if the task is dead, its replacement is the one that matters.
   const tasks = task
     ? ofService.filter((one) => one.slot === task.slot && (task.slot > 0 || sameNode(one, task)))
     : ofService;
@@ -115,7 +117,7 @@ function serviceOrTask(
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
     throw new ClusterError(
       "not-found",
-      `There is no service and no task "${ref}": see docker service ls, docker service ps`,
+      `No such service or task "${ref}": list them with docker service ls and docker service ps`,
     );
   }
 }
@@ -138,7 +140,7 @@ function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs
   const groups = new Map<string, Task[]>();
   for (const task of wanted) {
     if (taskStateAtLeast(task.status.state, "assigned")) continue;
-    // Tasks of one version are alike to the scheduler, but for the node that they are bound to.
+    // The scheduler treats tasks of one spec version alike, unless they are bound to different nodes.
     const key = [task.specVersion, task.nodeId ?? "", task.status.state, task.status.err ?? ""];
     const group = groups.get(key.join("/"));
     if (group) group.push(task);
@@ -156,15 +158,15 @@ function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs
         reason:
           wait?.message ??
           first.status.err ??
-          (isNew ? "waits for its addresses" : first.status.message),
-        // Before that no node is looked for.
+          (isNew ? "waiting for IP address allocation" : first.status.message),
+        // The scheduler does not look for a node until addresses are allocated and dependencies are ready.
         nodes: isNew || wait ? [] : verdictsOn(view, first, nowMs),
       },
     ];
   });
 }
 
-/** Of a global service: nodes that have no task of it, since they may not have one. */
+/** For a global service, lists the nodes that have no task because they are not eligible. */
 function nodesLeftOut(
   view: ClusterView,
   service: Service,
@@ -181,7 +183,7 @@ function nodesLeftOut(
   return [
     {
       tasks: [name],
-      reason: `${nodes.length === 1 ? "1 node has" : `${nodes.length} nodes have`} no task of it`,
+      reason: `${nodes.length === 1 ? "1 node is" : `${nodes.length} nodes are`} not eligible to run this service`,
       nodes,
     },
   ];
@@ -194,27 +196,29 @@ function notesOf(
   nowMs: UnixMs,
 ): string[] {
   const notes: string[] = [];
-  if (!service) return ["The service is removed; its tasks are being stopped"];
+  if (!service) return ["The service was removed; its tasks are being stopped"];
   const update = service.updateStatus;
   if (update && update.state !== "completed" && update.state !== "rollback_completed") {
     notes.push(`Update ${update.state.replace("_", " ")}: ${update.message}`);
   }
   if (replicasOf(service.spec) === 0) {
-    notes.push(`0 replicas are wanted: docker service scale ${service.spec.Name}=1`);
+    notes.push(
+      `The service is scaled to 0 replicas. To start it, run docker service scale ${service.spec.Name}=1`,
+    );
   }
   const runsAtMs = nextRunAtMs(view, service, nowMs);
   if (runsAtMs !== undefined) {
-    notes.push(`It runs next at ${goTime(runsAtMs)}: label ${SCHEDULE_LABEL}`);
+    notes.push(`The next run is at ${goTime(runsAtMs)} (label ${SCHEDULE_LABEL})`);
   }
   const nextSlot = slotInTurn(service, wanted);
   if (nextSlot !== undefined) {
     notes.push(
-      `Slot ${nextSlot} is made when all slots below it run: label ${ORDER_LABEL}=parallel makes them at once`,
+      `Slot ${nextSlot} starts once all lower slots are running. Set the label ${ORDER_LABEL}=parallel to start them together`,
     );
   }
   for (const [port, names] of closedPorts(wanted)) {
     notes.push(
-      `Published port ${port} is closed in ${names.join(", ")}: see that its program listens there, and not on 127.0.0.1 alone`,
+      `Published port ${port} is closed in ${names.join(", ")}: check that the application listens on it, and not only on 127.0.0.1`,
     );
   }
   for (const task of wanted) {
@@ -239,7 +243,7 @@ function oomNotes({ spec }: Service, tasks: readonly Task[]): string[] {
   ];
 }
 
-/** Published ports on which some tasks run without listening, with the names of these. */
+/** Maps each published port to the running tasks that do not listen on it. */
 function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
   const closed = new Map<string, string[]>();
   for (const task of wanted.filter(isRunning)) {
@@ -251,7 +255,7 @@ function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
   return closed;
 }
 
-/** What cuts some of them off from others on their networks. */
+/** Returns notes about partitions of the networks that these tasks use. */
 function partedNotes(view: ClusterView, wanted: readonly Task[]): string[] {
   const networks = new Set(
     wanted.flatMap((task) => task.networks ?? []).map((one) => one.networkId),
@@ -261,7 +265,7 @@ function partedNotes(view: ClusterView, wanted: readonly Task[]): string[] {
     .map(({ seen, fix }) => `${seen}: ${fix}`);
 }
 
-/** The first slot of an ordered stateful service that is not there yet, as it waits for those below it. */
+/** Returns the first slot of an ordered stateful service that is still waiting for lower slots to run. */
 function slotInTurn({ spec, slots }: Service, wanted: readonly Task[]): number | undefined {
   if (!isStateful(spec) || !isOrdered(spec.Labels)) return undefined;
   const replicas = replicasOf(spec) ?? 0;
@@ -298,25 +302,25 @@ function taskSummary(view: ClusterView, task: Task, wanted: readonly Task[]): st
   const what = `${taskName(task)} ${is}${where}: ${err ?? message}`;
   const successor = wanted.find((one) => one.id !== task.id);
   if (!isTaskDead(state) || !successor) return what;
-  return `${what}. Its place has ${taskName(successor)}, which is ${successor.status.state}`;
+  return `${what}. It was replaced by ${taskName(successor)}, which is ${successor.status.state}`;
 }
 
-/** Of as many as `docker service ls` says. */
+/** Summarizes a service, with the same task counts as `docker service ls`. */
 function serviceSummary(
   view: ClusterView,
   service: Service | undefined,
   wanted: readonly Task[],
   report: WhyReport,
 ): string {
-  if (!service) return "The service is removed";
+  if (!service) return "The service was removed";
   const name = service.spec.Name;
   const { RunningTasks, DesiredTasks } = serviceStatus(service, view);
   const pendingCount = wanted.filter(
     (task) => !taskStateAtLeast(task.status.state, "assigned"),
   ).length;
-  const parts = [`${RunningTasks} of ${DesiredTasks} tasks of ${name} run`];
-  if (pendingCount > 0) parts.push(`${pendingCount} wait for a node`);
-  if (report.underWay.length > 0) parts.push(`${report.underWay.length} are being started`);
-  if (report.failures.length > 0) parts.push(`${report.failures.length} have failed lately`);
+  const parts = [`${RunningTasks} of ${DesiredTasks} tasks of ${name} running`];
+  if (pendingCount > 0) parts.push(`${pendingCount} pending`);
+  if (report.underWay.length > 0) parts.push(`${report.underWay.length} starting`);
+  if (report.failures.length > 0) parts.push(`${report.failures.length} failed recently`);
   return parts.join(", ");
 }

@@ -141,7 +141,7 @@ describe("GET /version and /info", () => {
     lab.ports.put("node", makeNode("node2", "beta", { status: silent }));
     lab.ports.put("node", makeNode("node3", "gamma", { status: silent }));
     const { body } = await lab.call("GET", "/info");
-    const text = "2 of 3 nodes fell silent at the same moment (beta, gamma)";
+    const text = "2 of 3 nodes became unreachable at the same time (beta, gamma)";
     expect(JSON.stringify(at(body, "Warnings"))).toContain(text);
     expect(JSON.stringify(at(body, "Swarm", "Warnings"))).toContain(text);
     expect(before.text).not.toContain("silent");

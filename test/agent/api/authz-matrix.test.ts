@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { RouteScope } from "../../../agent/api/request/declaration.ts";
 import { PROXY_ROUTES } from "../../../agent/api/request/proxy-routes.ts";
 import { ALL_ROUTES } from "../../../agent/api/routes/all.ts";
-import type { Access } from "../../../agent/specs/access.ts";
+import { type Access, roleName } from "../../../agent/specs/access.ts";
 import {
   type AuthzCluster,
   EXEC_ID,
@@ -262,8 +262,8 @@ function deniedProblems(
   const effects = authz.effects.filter((effect) => !reads.has(effect));
   if (effects.length > 0) problems.push(`had effects (${effects.join(", ")})`);
   const isBelow = ROLES.indexOf(user.role) < ROLES.indexOf(rule.role) && expected === 403;
-  const advice = /--access (\w+)/.exec(text)?.[1];
-  if (text !== "" && advice !== (isBelow ? rule.role : undefined))
+  const advice = /--role (\w+)/.exec(text)?.[1];
+  if (text !== "" && advice !== (isBelow ? roleName(rule.role) : undefined))
     problems.push("recommends the wrong role");
   return problems;
 }

@@ -133,8 +133,8 @@ describe("the run role", () => {
     expect(
       await scaled({ Mounts: Mounts.toReversed(), Ulimits: Ulimits.toReversed() }),
     ).toStartWith("200");
-    expect(await scaled({ Args: Args.toReversed() })).toContain("requires the steer role");
-    expect(await scaled({ Mounts: Mounts.slice(1) })).toContain("requires the steer role");
+    expect(await scaled({ Args: Args.toReversed() })).toContain("requires the deployer role");
+    expect(await scaled({ Mounts: Mounts.slice(1) })).toContain("requires the deployer role");
   });
 
   const bind = { Type: "bind", Source: "/etc", Target: "/e" };

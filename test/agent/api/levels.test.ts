@@ -95,7 +95,7 @@ test("a node below the cluster's level is not promoted", async () => {
   const answer = await updateNode(worker, { Role: "manager" });
   expect([answer.status, field(answer.body, "message")]).toEqual([
     400,
-    "rpc error: code = FailedPrecondition desc = cannot promote node gamma: its shoal is older than the cluster (feature level 1, needed is 2); install the cluster's version there first",
+    "rpc error: code = FailedPrecondition desc = cannot promote node gamma: its version of shoal is older than the cluster's (feature level 1, required 2); upgrade the node first",
   ]);
   expect(lab.ports.rows.node(worker)?.spec.Role).toBe("worker");
   lab.ports.put("node", makeNode(worker, "gamma"));
@@ -106,11 +106,11 @@ test("docker info and shoal status name the level, and who holds it back", async
   const warning = async () =>
     JSON.stringify(at((await lab.call("GET", "/info")).body, "Warnings") ?? []);
   const status = async () => at((await lab.call("GET", "/shoal/v1/status")).body, "level");
-  const known = `The cluster has feature level 1, this shoal knows ${OWN_LEVEL}`;
-  expect(await warning()).toContain(`${known}: beta still runs an older shoal.`);
+  const known = `The cluster is at feature level 1, but this version of shoal supports ${OWN_LEVEL}`;
+  expect(await warning()).toContain(`${known}: beta still runs an older version of shoal.`);
   expect(await status()).toEqual({ own: OWN_LEVEL, cluster: FIRST_LEVEL, heldBackBy: ["beta"] });
   lab.ports.put("node", makeNode(OLD_ID, "beta", { role: "manager" }));
-  expect(await warning()).toContain(`${known}: it rises within a minute.`);
+  expect(await warning()).toContain(`${known}: it will be raised within a minute.`);
   setLevel(OWN_LEVEL);
   expect(await warning()).not.toContain("feature level");
   expect(await status()).toEqual({ own: OWN_LEVEL, cluster: OWN_LEVEL, heldBackBy: [] });

@@ -166,7 +166,7 @@ describe("the API over TLS", () => {
   };
 
   test("gives nothing to a client without a certificate, or with one of another CA", async () => {
-    await expectRefusal(() => ask(undefined), "it showed no certificate");
+    await expectRefusal(() => ask(undefined), "it presented no certificate");
     await expectRefusal(() => ask("others/client-mallory"), "its certificate is not valid");
   });
 
@@ -185,7 +185,7 @@ describe("the API over TLS", () => {
     const identity = { ca: ca.certificatePem, cert: certificate, key: keyPem };
     await expectRefusal(
       () => until(connect({ host: "127.0.0.1", port: other.port, ...identity })),
-      "its certificate is a node's, not a user's",
+      "its certificate belongs to a node rather than a user",
     );
     await other.close();
   });
@@ -230,7 +230,9 @@ describe("the API over TLS", () => {
     problems.length = 0;
     writeFileSync(live.tlskey, "torn");
     while (problems.length === 0) await Bun.sleep(5);
-    expect(problems[0]).toContain("The API's certificates stay as they are: Cannot use --tlskey");
+    expect(problems[0]).toContain(
+      "Failed to reload the API certificates; the previous ones stay in use: Cannot use --tlskey",
+    );
     expect(await serial()).toBe(before);
     const renewed = filesOf("certs/server-127.0.0.1x");
     copyFileSync(renewed.tlscert, live.tlscert);
@@ -259,10 +261,10 @@ describe("what cannot be served", () => {
     expect(apiListenOf({})).toBeUndefined();
     expect(apiListenOf({ apiListen: "tcp://:2376", ...tls })).toMatchObject({ host: "0.0.0.0" });
     expect(apiListenOf({ apiListen: "tcp://[::]:2376", ...tls })).toMatchObject({ host: "::" });
-    expect(() => apiListenOf({ apiListen: "0.0.0.0:2376", ...tls })).toThrow("give tcp://");
-    expect(() => apiListenOf({ apiListen: "tcp://a:99999", ...tls })).toThrow("give tcp://");
-    expect(() => apiListenOf({ apiListen: "tcp://a:1" })).toThrow("clients need certificates");
-    expect(() => apiListenOf(tls)).toThrow("--api-listen, which is missing");
+    expect(() => apiListenOf({ apiListen: "0.0.0.0:2376", ...tls })).toThrow("use tcp://");
+    expect(() => apiListenOf({ apiListen: "tcp://a:99999", ...tls })).toThrow("use tcp://");
+    expect(() => apiListenOf({ apiListen: "tcp://a:1" })).toThrow("without client certificates");
+    expect(() => apiListenOf(tls)).toThrow("require --api-listen");
   });
 
   test("names the file that cannot be used", async () => {
@@ -270,8 +272,10 @@ describe("what cannot be served", () => {
     const start = async (files: Partial<ApiTlsFiles>) =>
       startTlsFront(options({ ...good, ...files })).catch(String);
     expect(await start({ tlskey: at("none.pem") })).toMatch(/--tlskey ".*none.pem": ENOENT/);
-    expect(await start({ tlscert: good.tlskey })).toContain("it is no certificate in PEM");
-    expect(await start({ tlskey: good.tlscert })).toContain("it is no private key");
-    expect(await start({ tlskey: at("certs/ca-key.pem") })).toContain("it is not the key of");
+    expect(await start({ tlscert: good.tlskey })).toContain("not a PEM certificate");
+    expect(await start({ tlskey: good.tlscert })).toContain("not an unencrypted PEM private key");
+    expect(await start({ tlskey: at("certs/ca-key.pem") })).toContain(
+      "does not match the certificate",
+    );
   });
 });

@@ -65,7 +65,7 @@ test("a task's failure is told for an hour, and is no change of the service's sp
   });
   expect(at(1_000 + 3_600_000, [failed], web("a"))?.failure).toBeUndefined();
   expect(at(500, [failed], web("a"))).toMatchObject({ was: web("a"), changes: 1 });
-  const visited = entry(1_500, "program run in its container", { type: "task", by: "alice" });
+  const visited = entry(1_500, "exec session started", { type: "task", by: "alice" });
   const moved = entry(1_600, "moved to h5: h3 is down", { type: "task", counts: "web 1600" });
   expect(at(2_000, [failed, visited, moved], web("a"))?.failure?.atMs).toBe(1_000);
 });

@@ -91,7 +91,7 @@ test("who may only look sees the cluster, and can do nothing and get no secrets"
   const service = cluster.ports.rows.serviceByName("web");
   const remove = await wall.call(`/services/${service?.id}/update?version=1`, post({}));
   expect(remove.status).toBe(403);
-  expect(await remove.text()).toContain("requires the run role");
+  expect(await remove.text()).toContain("requires the operator role");
   for (const path of [
     "/swarm",
     "/swarm/unlockkey",
@@ -115,7 +115,7 @@ test("who may run scales, restarts and undoes, and changes nothing else", async 
   const toImage = (spec: Spec) => void (spec.TaskTemplate.ContainerSpec.Image = "evil:1");
   const refusal = await change("carol", "web", toImage);
   expect(refusal).toContain("403");
-  expect(refusal).toContain("updating service web requires the steer role");
+  expect(refusal).toContain("updating service web requires the deployer role");
   expect(await change("dave", "web", toImage)).toBe("200 ");
   expect(await change("carol", "web", () => undefined, "&rollback=previous")).toBe("200 ");
   expect(cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "").spec).toMatchObject({
@@ -154,7 +154,7 @@ test("who may steer gets no hold on a host", async () => {
     const answer = await create(`hold${index}`, set);
     expect(answer).toContain("403");
     expect(answer).toContain(why);
-    expect(answer).toContain("--access all");
+    expect(answer).toContain("--role admin");
   }
   const node = cluster.ports.rows.node("node12");
   const spec = { ...node?.spec, Availability: "drain" };

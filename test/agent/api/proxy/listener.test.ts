@@ -561,10 +561,10 @@ describe("startFront()", () => {
     ]);
     if (stale.exitCode === 0) expect(existsSync(socketPath)).toBe(true);
     const front = await startFront(options);
-    expect(startFront(options)).rejects.toThrow("another process serves it");
+    expect(startFront(options)).rejects.toThrow("another process is using this socket");
     await front.close();
     expect(existsSync(socketPath)).toBe(false);
     writeFileSync(socketPath, "");
-    expect(startFront(options)).rejects.toThrow("no socket");
+    expect(startFront(options)).rejects.toThrow("is not a socket");
   });
 });

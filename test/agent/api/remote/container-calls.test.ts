@@ -101,10 +101,10 @@ describe("the container of a name", () => {
   });
 
   test("or the reason that there is none", () => {
-    expect(idOf("web")).toBe("it is a service, with the tasks web.1, web.2, web.3");
-    expect(idOf("web.3")).toContain("no container yet, it is pending");
+    expect(idOf("web")).toBe("this is a service with the tasks web.1, web.2, web.3");
+    expect(idOf("web.3")).toContain("no container yet; its state is pending");
     expect(idOf("web.9")).toBe("service web has no task 9");
-    expect(idOf("task0")).toBe("it is the id of a task: write web.1");
+    expect(idOf("task0")).toBe("this is a task ID; use web.1 instead");
     expect(idOf("nothing")).toBeUndefined();
   });
 

@@ -136,7 +136,7 @@ test("an exec is known where it was made", async () => {
   }
   // Once each, for the journal.
   const entry = {
-    text: "program run in its container",
+    text: "exec session started",
     by: expect.stringMatching(/^(?:root|user \d+)$/),
   };
   expect(lab.ports.noted).toMatchObject([
@@ -196,7 +196,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   await alice.json("/containers/web.3/exec", { method: "POST", body: {} });
   expect(lab.ports.noted.at(-1)).toMatchObject({
     by: "alice",
-    text: "program run in its container",
+    text: "exec session started",
   });
 
   const statusOf = async (path: string, body?: unknown) =>
@@ -283,7 +283,7 @@ test("a port of a task is a stream, of this node and of others", async () => {
     expect(text).toBe(`${task} back`);
   }
   const refusal = api.hijack("/shoal/v1/forward/web.3/1");
-  expect(refusal).rejects.toThrow("Nothing answers on port 1 of the container");
+  expect(refusal).rejects.toThrow("Cannot connect to port 1 of the container");
 });
 
 test("a node that cannot be reached is named with the reason", async () => {

@@ -78,7 +78,7 @@ describe("POST /containers/create", () => {
       HostConfig: { NetworkMode: "net1" },
       NetworkingConfig: { EndpointsConfig: { net1: wish } },
     });
-    expect(field(own.body, "message")).toContain("leave --ip6 out");
+    expect(field(own.body, "message")).toContain("remove --ip6");
   });
 
   test("an address of the user's own is given, if it is free", async () => {

@@ -143,7 +143,7 @@ describe("POST /nodes/{id}/update", () => {
     const refused = await update(WORKER_ID, spec({ Role: "manager" }));
     expect(refused.status).toBe(400);
     expect(refused.body).toMatchObject({
-      message: expect.stringMatching(/behind address translation .*--advertise-addr 192\.0\.2\.1$/),
+      message: expect.stringMatching(/behind NAT .*--advertise-addr 192\.0\.2\.1$/),
     });
     expect((await update(WORKER_ID, spec({ Labels: { a: "b" } }))).status).toBe(200);
     lab.ports.put("node", { ...node, description: { ...behind, isLetThrough: true } });

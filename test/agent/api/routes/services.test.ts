@@ -518,7 +518,7 @@ describe("jobs", () => {
       ID: expect.any(String),
       Warnings: [
         expect.stringMatching(
-          /^nightly runs first at 20\d\d-\d\d-\d\dT03:00:00Z \(label shoal\.schedule\): a client without --detach waits until then$/,
+          /^nightly first runs at 20\d\d-\d\d-\d\dT03:00:00Z \(label shoal\.schedule\); without --detach the client waits until then$/,
         ),
       ],
     });

@@ -48,7 +48,7 @@ test("a move to a node that cannot have it is refused, as one to nowhere while i
   expect([refused.status, refused.text]).toEqual([
     400,
     expect.stringContaining(
-      "slot 1 of db cannot move to beta: its availability is drain (ready: docker node update --availability active beta). Free for it: alpha. With Force (--force) it moves",
+      "slot 1 of db cannot move to beta: its availability is drain (ready: docker node update --availability active beta). Suitable nodes: alpha. Use --force to move it anyway",
     ),
   ]);
   const service = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
@@ -58,7 +58,7 @@ test("a move to a node that cannot have it is refused, as one to nowhere while i
   const stays = await move("db/slots/1");
   expect([stays.status, stays.text]).toEqual([
     400,
-    expect.stringContaining("is on alpha and stays there"),
+    expect.stringContaining("is running on alpha, which is available"),
   ]);
 });
 
@@ -82,7 +82,7 @@ test("a move is refused in the scheduler's words when the node has no room, and 
   expect([refused.status, refused.text]).toEqual([
     400,
     expect.stringContaining(
-      "slot 1 of big cannot move to beta: memory: 3000 MiB reserved by the task, 2814 MiB free of 3814 MiB (resources: reserve 2814 MiB or less (--reserve-memory), or move other services off beta). Free for it: alpha.",
+      "slot 1 of big cannot move to beta: memory: 3000 MiB reserved by the task, 2814 MiB free of 3814 MiB (resources: reserve 2814 MiB or less (--reserve-memory), or move other services off beta). Suitable nodes: alpha.",
     ),
   ]);
   expect(lab.ports.rows.serviceByName("big")?.slots).toBeUndefined();
@@ -98,7 +98,7 @@ test("a home is not given up while no node can take the slot, but by Force", asy
   const refused = await move("db/slots/1");
   expect([refused.status, refused.text]).toEqual([
     400,
-    expect.stringContaining("cannot move to any node; the nearest is alpha: it is down"),
+    expect.stringContaining("cannot move to any node; the best candidate is alpha: it is down"),
   ]);
   expect((await move("db/slots/1", { Force: true })).status).toBe(200);
 });
@@ -111,7 +111,7 @@ test("a slot does not move while its next task would wait for another service, b
   const refused = await move("late/slots/1", { Node: NODE_ID });
   expect([refused.status, refused.text]).toEqual([
     400,
-    expect.stringContaining("slot 1 of late cannot move now: its next task waits for"),
+    expect.stringContaining("slot 1 of late cannot move now: its next task would be pending ("),
   ]);
   expect((await move("late/slots/1", { Node: NODE_ID, Force: true })).status).toBe(200);
 });
@@ -129,7 +129,7 @@ test("a slot is forgotten once it is not wanted, and nothing of it runs", async 
   expect(await forget(2)).toEqual([
     400,
     expect.stringContaining(
-      "slot 2 of db cannot be forgotten: it is wanted. Scale the service below it (docker service scale db=1), or give it another home (shoal slots move db 2",
+      "slot 2 of db cannot be forgotten: it is still in use. Scale the service down (docker service scale db=1), or move the slot to another node (shoal slots move db 2",
     ),
   ]);
   const leaving = makeTask(db, "t3", { slot: 3, desiredState: "remove" });
@@ -191,7 +191,7 @@ test("what an update may be rolled back to keeps its slots' names", async () => 
 test.each([
   ["web/slots/1", {}, 400, "service web is not stateful"],
   ["nobody/slots/1", {}, 404, "service nobody not found"],
-  ["db/slots/3", {}, 404, "it has 1 to 2"],
+  ["db/slots/3", {}, 404, "its slots are 1 to 2"],
   ["db/slots/0", {}, 404, "has no slot"],
   ["db/slots/1e0", {}, 404, "has no slot"],
   ["db/slots/1", { Node: "nowhere" }, 404, "node nowhere not found"],

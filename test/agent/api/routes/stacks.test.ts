@@ -103,7 +103,7 @@ describe("stacks", () => {
     ["PUT", "", { Files: [] }, 400, "invalid value for Files"],
     ["PUT", "", request({ ResolveImage: "often" }), 400, "invalid value for ResolveImage"],
     ["PUT", "", request({ Contents: { a: "%" } }), 400, "invalid value for Contents.a"],
-    ["PUT", "", request({ Token: "0" }), 409, "the plan 0 is out of date"],
+    ["PUT", "", request({ Token: "0" }), 409, "plan 0 is out of date"],
     ["PUT", "", request({ Contents: {} }), 400, "./key"],
     ["PUT", "", { Files: [{ Name: "a", Text: "services: [" }] }, 400, "a:1"],
   ] as const)(
@@ -117,7 +117,7 @@ describe("stacks", () => {
 
   test("one that a client has deployed is told apart from one that is not there", async () => {
     await lab.createService({ Name: "shop_x", Labels: { "com.docker.stack.namespace": "shop" } });
-    expect((await stack("GET")).text).toContain("its services were deployed by a client");
+    expect((await stack("GET")).text).toContain("its services were deployed by another client");
   });
 
   test("1,000 broken files are planned or refused with a message, and nothing else", async () => {

@@ -63,11 +63,11 @@ describe("POST /swarm/init", () => {
     [{ Spec: { Name: "other" } }, 400, 'swarm spec must be named "default"'],
     [{ DataPathPort: 80 }, 400, "Datapath port number is not in valid range (1024-49151) : 80"],
     [{ Availability: "away" }, 400, "invalid value for Availability: "],
-    [{ Spec: { CAConfig: { ExternalCAs: [{ URL: "x" }] } } }, 400, "cannot use the external CA"],
+    [{ Spec: { CAConfig: { ExternalCAs: [{ URL: "x" }] } } }, 400, "invalid external CA URL"],
     [
       { Spec: { CAConfig: { ExternalCAs: [{ URL: "https://ca/sign" }] } } },
       400,
-      "cannot sign by the root that init is about to make",
+      "cannot sign for the root CA that init generates",
     ],
   ])("refuses %j", async (body, status, message) => {
     inactive();
@@ -149,7 +149,7 @@ describe("POST /swarm/update", () => {
       expect(cluster().caRotation?.replacedPem).toEndWith(before.certificatePem);
     }
     const fourth = await lab.call("POST", updatePath(), wish(4));
-    expect(field(fourth.body, "message")).toContain("rotated already, for the third time");
+    expect(field(fourth.body, "message")).toContain("three are already unfinished");
   });
 
   test("refuses a stale version as stock does", async () => {
@@ -165,7 +165,7 @@ describe("POST /swarm/update", () => {
     ["rotateWorkerToken=perhaps", {}, 400, "invalid value for rotateWorkerToken: perhaps"],
     ["", { Name: "mine" }, 400, 'swarm spec must be named "default"'],
     ["", { CAConfig: { NodeCertExpiry: 1 } }, 400, "minimum certificate expiry time is: 1h0m0s"],
-    ["", { CAConfig: { ExternalCAs: [{ URL: "http://ca" }] } }, 400, "write https://HOST:PORT/"],
+    ["", { CAConfig: { ExternalCAs: [{ URL: "http://ca" }] } }, 400, "use https://HOST:PORT/"],
     [
       "",
       { CAConfig: { ExternalCAs: [{ Protocol: "acme", URL: "https://ca" }] } },
@@ -176,7 +176,7 @@ describe("POST /swarm/update", () => {
       "",
       { CAConfig: { ExternalCAs: Array.from({ length: 17 }, () => ({ URL: "https://ca/sign" })) } },
       400,
-      "17 external CAs are too many",
+      "too many external CAs: got 17",
     ],
     ["", { Dispatcher: { HeartbeatPeriod: 1 } }, 400, "heartbeat time period is too short"],
     ["", { CAConfig: { SigningCAKey: "x" } }, 400, "the signing CA cert must also be provided"],

@@ -37,7 +37,10 @@ test("of one node or task, with the last hours", async () => {
   expect(await get("nodes/nobody/use")).toMatchObject({ message: "node nobody not found" });
   // It is on another node than the one that speaks of it.
   expect(await get("tasks/webtask2/use")).toEqual({ past: [] });
-  expect(await get("tasks/search2/use")).toEqual({ past: [], problem: "it is on no node yet" });
+  expect(await get("tasks/search2/use")).toEqual({
+    past: [],
+    problem: "the task is not assigned to a node yet",
+  });
 });
 
 test("of other stacks' tasks nothing is told", async () => {

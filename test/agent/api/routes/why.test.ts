@@ -43,9 +43,11 @@ const report = (ref: string) => whyReport(view, ref, START_MS);
 test("a service's report counts, groups what waits, and has the failures, newest first", () => {
   const found = report("web");
   expect(found.summary).toBe(
-    "1 of 4 tasks of web run, 2 wait for a node, 1 are being started, 2 have failed lately",
+    "1 of 4 tasks of web running, 2 pending, 1 starting, 2 failed recently",
   );
-  expect(found.notes).toEqual(["web.2.next starts in 4 s: the restart delay of the service"]);
+  expect(found.notes).toEqual([
+    "web.2.next starts in 4 s: waiting for the service's restart delay",
+  ]);
   expect(found.pending).toHaveLength(1);
   expect(found.pending[0]?.tasks).toEqual(["web.3.wait1", "web.4.wait2"]);
   expect(found.pending[0]?.nodes.map((node) => node.hostname)).toEqual(["host-n1", "host-n2"]);
@@ -65,7 +67,7 @@ test("a service whose program does not listen on its published port is told so",
   });
   const state = aState({ nodes, services: [api], tasks });
   expect(whyReport(state.view, "api", START_MS).notes).toEqual([
-    "Published port 80/tcp is closed in api.2.t2: see that its program listens there, and not on 127.0.0.1 alone",
+    "Published port 80/tcp is closed in api.2.t2: check that the application listens on it, and not only on 127.0.0.1",
   ]);
 });
 
@@ -74,9 +76,9 @@ test("what is on a node that is down is no task that runs, and is said", () => {
   const down = aNode({ id: "n2", state: "down" });
   const cluster = aState({ nodes: [aNode({ id: "n1" }), down], services: [web], tasks: away });
   const found = whyReport(cluster.view, "web", START_MS);
-  expect(found.summary).toBe("0 of 4 tasks of web run");
+  expect(found.summary).toBe("0 of 4 tasks of web running");
   expect(found.notes).toEqual([
-    "2 tasks are on host-n2, which is down: they are in service again if it returns",
+    "2 tasks are on host-n2, which is down: they are put back in service if the node returns",
   ]);
 });
 
@@ -91,32 +93,32 @@ test("tasks on a host that is not heard do not run, as service ls counts, and th
     const task = aTask(db, { id: "one", nodeId: "n2", serviceLabels: labels });
     const state = aState({ nodes: [aNode({ id: "n1" }), there], services: [db], tasks: [task] });
     const { summary, notes } = whyReport(state.view, "db", START_MS);
-    expect(summary).toBe("0 of 1 tasks of db run");
+    expect(summary).toBe("0 of 1 tasks of db running");
     expect(serviceStatus(db, state.view)).toMatchObject({ RunningTasks: 0, DesiredTasks: 1 });
     expect(whyReport(state.view, "one", START_MS).summary).toContain("db.1.one was running on");
     return notes.join();
   };
   const isDown = "1 task is on host-n2, which is down: ";
   const move =
-    "Start host-n2, or give the slot another home, without its data: shoal slots move db 1";
+    "Start host-n2, or move the slot to another node without its data: shoal slots move db 1";
   const stateful = { "shoal.stateful": "true" };
   expect(of(stateful)).toBe(
-    `${isDown}nobody runs instead (label shoal.stateful). ${move} --node NODE`,
+    `${isDown}stateful tasks are not rescheduled (label shoal.stateful). ${move} --node NODE`,
   );
   expect(of({ ...stateful, "shoal.stateful.replace-after": "10m" })).toStartWith(
-    `${isDown}another host has the slot after 10m (label shoal.stateful.replace-after). ${move}`,
+    `${isDown}the slot moves to another node after 10m (label shoal.stateful.replace-after). ${move}`,
   );
   expect(of({ "shoal.when-silent": "stay" })).toBe(
-    `${isDown}nobody runs instead (label shoal.when-silent=stay). Start host-n2, or if it is gone for good: docker node rm host-n2`,
+    `${isDown}its tasks are not rescheduled (label shoal.when-silent=stay). Start host-n2, or if it is permanently lost, run docker node rm host-n2`,
   );
   expect(of({ "shoal.when-silent": "stop:1m" })).toBe(
-    `${isDown}others run instead once it must have stopped its own (label shoal.when-silent=stop:1m)`,
+    `${isDown}replacements start once the node has had time to stop its tasks (label shoal.when-silent=stop:1m)`,
   );
   expect(of({}, {}, { Condition: "none" })).toBe(
-    `${isDown}nobody runs instead (restart condition none). Start host-n2`,
+    `${isDown}its tasks are not rescheduled (restart condition none). Start host-n2`,
   );
   expect(of({}, { state: "disconnected", labels: { "shoal.down-after": "5m" } })).toBe(
-    "1 task is on host-n2, which is silent: no requests go there until it answers, and it is given up after 5m (its label shoal.down-after)",
+    "1 task is on host-n2, which is unreachable: the node gets no traffic until it reconnects, and is marked down after 5m (node label shoal.down-after)",
   );
 });
 
@@ -133,7 +135,7 @@ test("a task that waits since its host before may run it still says so", () => {
     ],
   });
   expect(whyReport(state.view, "api", START_MS).notes[0]).toBe(
-    "api.1.next starts in 75 s: until then its host before may run it (label shoal.when-silent=stop:1m)",
+    "api.1.next starts in 75 s: its previous node may still be running the old task until then (label shoal.when-silent=stop:1m)",
   );
 });
 
@@ -143,7 +145,7 @@ test("a stateful service's report tells for which slot the next one waits", () =
   const first = aTask(db, { id: "one", slot: 1, nodeId: "n1", state: "preparing" });
   const state = aState({ nodes, services: [db], tasks: [first] });
   expect(whyReport(state.view, "db", START_MS).notes).toEqual([
-    "Slot 2 is made when all slots below it run: label shoal.stateful.order=parallel makes them at once",
+    "Slot 2 starts once all lower slots are running. Set the label shoal.stateful.order=parallel to start them together",
   ]);
 });
 
@@ -169,13 +171,13 @@ test("a task's report is of its slot, and names what has its place now", () => {
   const found = report("web.2.old");
   expect(found).toMatchObject({ kind: "task", id: "old", name: "web.2.old" });
   expect(found.summary).toContain(
-    "has failed on host-n1: task: non-zero exit (3). Its place has web.2.next",
+    "has failed on host-n1: task: non-zero exit (3). It was replaced by web.2.next",
   );
   expect(found.failures).toHaveLength(2);
   expect(found.pending).toEqual([]);
   // By the name that the console and refusals have for it: what has the place now.
   expect(report("web.2")).toMatchObject({ kind: "task", id: "next", name: "web.2.next" });
-  expect(() => report("web.9")).toThrow('There is no service and no task "web.9"');
+  expect(() => report("web.9")).toThrow('No such service or task "web.9"');
   expect(report("wait1").pending[0]?.tasks).toEqual(["web.3.wait1"]);
 });
 
@@ -188,14 +190,16 @@ test("of a global service it says which nodes get no task, and why", () => {
     tasks: [aTask(all, { id: "here", slot: 0, nodeId: "n1" })],
   });
   const found = whyReport(state.view, "all", START_MS);
-  expect(found.summary).toBe("1 of 1 tasks of all run");
+  expect(found.summary).toBe("1 of 1 tasks of all running");
   expect(found.pending[0]?.nodes.map((node) => node.hostname)).toEqual(["host-n2"]);
-  expect(renderWhy(found, START_MS)).toContain("all: 1 node has no task of it");
+  expect(renderWhy(found, START_MS)).toContain("all: 1 node is not eligible to run this service");
 });
 
 test("no replicas and unknown names are said", () => {
-  expect(report("none").notes).toEqual(["0 replicas are wanted: docker service scale none=1"]);
-  expect(() => report("nobody")).toThrow('There is no service and no task "nobody"');
+  expect(report("none").notes).toEqual([
+    "The service is scaled to 0 replicas. To start it, run docker service scale none=1",
+  ]);
+  expect(() => report("nobody")).toThrow('No such service or task "nobody"');
 });
 
 test("the text has the tables and the nearest fix", () => {

@@ -125,7 +125,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(await page.getByText("state ready → down").count()).toBe(0);
       await page.getByLabel("Since").fill("soon");
       await page.keyboard.press("Enter");
-      await page.getByText('Cannot read since "soon"').waitFor();
+      await page.getByText('Invalid value "soon" for since').waitFor();
       await page.keyboard.press("Escape");
       await page.keyboard.press("4");
       await page.getByText("One of them may fail now.").waitFor();

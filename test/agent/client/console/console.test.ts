@@ -216,7 +216,7 @@ test("over TLS the console shows the certificate that docker would, and its stre
   const { origin } = new URL(entry.base);
   const act = async (body: unknown) => (await post(entry, body, { origin })).text();
   expect(await act({ do: "restart", service: "web" })).toBe("{}");
-  expect(await act({ do: "image", service: "web", image: "x:1" })).toContain("--access steer");
+  expect(await act({ do: "image", service: "web", image: "x:1" })).toContain("--role deployer");
   await limited.stop();
   await front.close();
   exec.server.close();

@@ -96,7 +96,7 @@ test("what a node refuses is told apart from a way that is broken", async () => 
     tooOld: undefined,
   });
   expect(await failure("worker1", { ...wish, id: "../x" })).toMatchObject({
-    message: expect.stringContaining("it is no SHA-256"),
+    message: expect.stringContaining("expected a SHA-256 digest"),
   });
   expect(await failure("worker2", wish)).toBeInstanceOf(ClusterError);
   expect(manager.ports.noted[0]).toMatchObject({
