@@ -1,6 +1,6 @@
 /**
- * A lab: hosts with engines (and agents) on one Linux machine, made for a test or by hand, and
- * removed without a trace. See DESIGN.md.
+ * A lab is a set of simulated hosts with engines, and optionally agents, on one Linux machine. Removing it leaves
+ * nothing behind. See DESIGN.md.
  */
 import {
   appendFileSync,
@@ -9,6 +9,7 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
+  rmdirSync,
   rmSync,
   writeFileSync,
 } from "node:fs";
@@ -36,20 +37,23 @@ import {
 } from "./processes.ts";
 
 export type LabOptions = {
-  /** 1 to 20. @default 3 */
+  /** The number of hosts, from 1 to 20. @default 3 */
   hosts?: number;
   /** Start the agent on every host. @default false */
   agents?: boolean;
-  /** Short, [a-z0-9]; prefix of all names. @default made from the caller's pid, and then ephemeral */
+  /**
+   * Up to 16 characters of [a-z0-9], used as the prefix of all resource names. Without a name, the lab is temporary and
+   * belongs to the calling process.
+   */
   name?: string;
   /** The compiled agent. @default dist/shoal of this checkout */
   binary?: string;
   /**
-   * Folder of another release's engine (scripts/engine.sh), for all hosts.
-   * @default SHOAL_LAB_ENGINE, or else the machine's own
+   * The directory of another engine release (scripts/engine.sh) for all hosts.
+   * @default SHOAL_LAB_ENGINE, or else the machine's own engine
    */
   engine?: string;
-  /** Progress, one line each. @default silent */
+  /** Receives one line per setup step. */
   onProgress?: (line: string) => void;
 };
 
@@ -58,7 +62,7 @@ export type Client = {
   enter(command: readonly string[]): string[];
   run(command: readonly string[], options?: CommandOptions): Promise<string>;
   tryRun(command: readonly string[], options?: CommandOptions): Promise<CommandResult>;
-  /** Body of the answer, trimmed. @throws {CommandError} also for a status of 400 and above. */
+  /** Returns the trimmed response body. @throws {CommandError} on a connection failure or a status of 400 or above. */
   curl(url: string, ...flags: string[]): Promise<string>;
 };
 
@@ -66,61 +70,60 @@ export type Lab = {
   name: string;
   dir: string;
   hosts: Host[];
-  /** Counted from 1, as the hosts' names. */
+  /** Returns a host by its number, counting from 1. */
   host(index: number): Host;
   client: Client;
-  /** Makes a router that translates addresses; hosts move behind it one by one. */
+  /** Creates a NAT router. `Host.moveBehindNat` moves hosts behind it. */
   startNat(): Promise<void>;
   setNatLink(state: "up" | "down"): Promise<void>;
-  /** Its port is from now on that of a host behind it. */
+  /** Forwards a TCP port of the NAT router to a host behind it. */
   letThroughNat(port: number, address: string): Promise<void>;
-  /** @throws {Error} naming what could not be removed. */
+  /** Removes the lab. @throws {Error} listing the resources that could not be removed. */
   down(): Promise<void>;
 };
 
-/** What is kept in the lab's directory, so that another process can use or remove it. */
+/** Stored in the lab's directory, so that another process can use or remove the lab. */
 type LabState = {
   name: string;
   hostCount: number;
-  /** A lab of a test goes with the process that made it; see {@link removeStaleLabs}. */
+  /** The process that owns a temporary lab; see {@link removeStaleLabs}. */
   owner?: ProcessId;
-  /** The last step of making it was done. */
+  /** True once the lab's setup has finished. */
   isComplete: boolean;
 };
 
 const HOST_COUNT_MAX = 20;
-/** A connection is there at once or not at all; whoever answers it may be slow. */
+/** A connection in the lab succeeds at once or never, but the server may be slow to respond. */
 const CURL_FLAGS = ["-sSf", "--connect-timeout", "3", "--max-time", "30"];
-/** Not under /run, which is memory on most machines: engines put their images there. */
+/** The engines store their images here, so it is not under /run, which is usually a tmpfs. */
 export const LABS_DIR = process.env["SHOAL_LAB_DIR"] ?? "/var/tmp/shoal-lab";
-/** SHOAL_LAB_BINARY: another build, while dist/shoal is being made. */
+/** SHOAL_LAB_BINARY selects another binary, for example while dist/shoal is being rebuilt. */
 export const DEFAULT_BINARY =
   process.env["SHOAL_LAB_BINARY"] ?? join(import.meta.dir, "../../dist/shoal");
 
 let createdCount = 0;
 
 /**
- * Makes a lab. A test's lab has no name given: it belongs to this process and is removed by the next
- * maker of a lab if this process dies before it could.
- * @throws {Error} when a lab of that name exists, or a step fails; what was made is removed then.
+ * Creates a lab. A lab without a name belongs to this process; if the process dies without removing it, the next
+ * `createLab` does.
+ * @throws {Error} when the name is taken or a step fails. A partly created lab is removed.
  */
 export async function createLab(options: LabOptions = {}): Promise<Lab> {
   const hostCount = options.hosts ?? 3;
   if (!Number.isInteger(hostCount) || hostCount < 1 || hostCount > HOST_COUNT_MAX) {
-    throw new Error(`Cannot make ${hostCount} hosts: 1 to ${HOST_COUNT_MAX} are possible`);
+    throw new Error(`Cannot create a lab of ${hostCount} hosts: use 1 to ${HOST_COUNT_MAX}`);
   }
-  if (process.getuid?.() !== 0) throw new Error("Cannot make a lab: run as root");
+  if (process.getuid?.() !== 0) throw new Error("Cannot create a lab: run as root");
   await removeStaleLabs();
   const progress = options.onProgress ?? (() => {});
   createdCount += 1;
   const name = options.name ?? `t${process.pid.toString(36)}x${createdCount}`;
-  if (!/^[a-z0-9]{1,16}$/.test(name)) throw new Error(`Cannot name a lab "${name}": use [a-z0-9]`);
+  if (!/^[a-z0-9]{1,16}$/.test(name))
+    throw new Error(`Invalid lab name "${name}": use up to 16 characters of [a-z0-9]`);
   const dir = join(LABS_DIR, name);
-  mkdirSync(LABS_DIR, { recursive: true });
-  try {
-    mkdirSync(dir);
-  } catch (error) {
-    throw new Error(`Cannot make lab "${name}": ${dir} exists`, { cause: error });
+  // One call also creates LABS_DIR, which the removal of another lab may delete at any moment.
+  if (mkdirSync(dir, { recursive: true }) === undefined) {
+    throw new Error(`Cannot create lab "${name}": ${dir} exists`);
   }
   const state: LabState = {
     name,
@@ -156,7 +159,7 @@ export async function createLab(options: LabOptions = {}): Promise<Lab> {
   }
 }
 
-/** The lab of that name, whoever made it; undefined when there is none. */
+/** Opens an existing lab, which another process may have created. Returns undefined if there is none. */
 export function openLab(name: string): (Lab & { isComplete: boolean }) | undefined {
   const state = readState(join(LABS_DIR, name));
   if (!state) return undefined;
@@ -164,13 +167,13 @@ export function openLab(name: string): (Lab & { isComplete: boolean }) | undefin
 }
 
 export function labNames(): string[] {
-  return existsSync(LABS_DIR) ? readdirSync(LABS_DIR).toSorted() : [];
+  return unlessMissing(() => readdirSync(LABS_DIR).toSorted()) ?? [];
 }
 
 /**
- * Ends and removes everything of the lab, in whatever state it is; also when its directory is gone.
- * Nothing is asked of the engines: all that they made is in the lab's control group and in its
- * namespaces. Returns what could not be removed.
+ * Kills the lab's processes and removes its resources, in any state and even if its directory is gone. The engines are
+ * not involved, because everything they create is in the lab's cgroup and namespaces. Returns the resources that could
+ * not be removed.
  */
 export async function removeLab(name: string): Promise<string[]> {
   const group = `${name}-lab`;
@@ -186,14 +189,14 @@ export async function removeLab(name: string): Promise<string[]> {
     left.push(`${dir}: ${String(error)}`);
   }
   try {
-    if (readdirSync(LABS_DIR).length === 0) rmSync(LABS_DIR, { recursive: true });
+    rmdirSync(LABS_DIR);
   } catch {
-    // another maker was faster
+    // Other labs are still using the directory, or it is already gone.
   }
   return left;
 }
 
-/** What of the lab is there: for the check that nothing is left. */
+/** Lists the lab's resources that still exist, to verify a removal. */
 export async function findTraces(name: string): Promise<string[]> {
   const namespaces = await listNamespaces(name);
   const dir = join(LABS_DIR, name);
@@ -204,7 +207,7 @@ export async function findTraces(name: string): Promise<string[]> {
   ];
 }
 
-/** Removes the labs of tests whose process has ended without doing so. */
+/** Removes the temporary labs whose owner process has exited. */
 export async function removeStaleLabs(): Promise<void> {
   for (const name of labNames()) {
     const state = readState(join(LABS_DIR, name));
@@ -245,7 +248,7 @@ function labAt(dir: string, state: LabState): Lab {
     down: async () => {
       const left = await removeLab(name);
       if (left.length > 0)
-        throw new Error(`Cannot remove all of lab "${name}": ${left.join(", ")}`);
+        throw new Error(`Failed to remove these parts of lab "${name}": ${left.join(", ")}`);
     },
   };
 }
@@ -268,7 +271,17 @@ function writeState(dir: string, state: LabState): void {
 }
 
 function readState(dir: string): LabState | undefined {
-  if (!existsSync(statePath(dir))) return undefined;
-  // Only writeState writes it, and whole.
-  return JSON.parse(readFileSync(statePath(dir), "utf8")) as LabState;
+  // The cast is safe because only writeState writes the file, atomically.
+  return unlessMissing(() => JSON.parse(readFileSync(statePath(dir), "utf8")) as LabState);
+}
+
+/** Returns undefined if the path does not exist. Checking first would race with other processes removing their labs. */
+function unlessMissing<T>(read: () => T): T | undefined {
+  try {
+    return read();
+  } catch (error) {
+    const { code } = error as NodeJS.ErrnoException;
+    if (code === "ENOENT" || code === "ENOTDIR") return undefined;
+    throw error;
+  }
 }
