@@ -70,7 +70,7 @@ const having = (outcome: TestResult["outcome"]) => results.filter((one) => one.o
 for (const { title } of having("skipped")) console.log(`skipped: ${title}`);
 for (const { title } of having("failed")) console.log(`failed: ${title}`);
 const passed = having("passed").length;
-// A crash or a failed image build names no test.
+// A crash or a failed image build produces no failed test in the report.
 const failed = Math.max(having("failed").length, code === 0 ? 0 : 1);
 console.log(`${passed} passed, ${failed} failed, ${having("skipped").length} skipped`);
 process.exitCode = failed === 0 && passed > 0 ? 0 : 1;

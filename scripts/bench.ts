@@ -1,6 +1,6 @@
 /**
- * Benchmarks by name: `bun scripts/bench.ts NAME [--json]`. Speed and memory live here, not in
- * tests. With --json one object `{ bench, machine, rows }` is printed; else a table.
+ * Runs a benchmark: `bun scripts/bench.ts NAME [--json]`. Speed and memory are measured here rather than in tests.
+ * Prints a table, or with --json one object `{ bench, machine, rows }`.
  */
 import { cpus, totalmem } from "node:os";
 import { measureConsole } from "./bench/console.ts";

@@ -1,6 +1,6 @@
 /**
- * The agent as another commit builds it, for tests of versions side by side. Its source is taken from git, built by
- * its own scripts in a temporary folder, and the binary is kept under `.tools/built/<commit>`.
+ * Builds the agent of another commit, for mixed-version tests. The commit is checked out into a temporary directory and
+ * built with its own scripts. The binary is cached under `.tools/built/<commit>`.
  */
 import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -8,20 +8,20 @@ import { join } from "node:path";
 import { LONG_HANG_MS, run, tryRun } from "./lab/command.ts";
 
 const ROOT = join(import.meta.dir, "..");
-/** The first release: what every later version has to work beside, and whose files it has to open. */
+/** Version 0.1.0, the first release. Every later version must interoperate with it and open its data. */
 export const RELEASED_COMMIT = "d031ec8";
 /** Version 0.2.0. */
 export const LATEST_RELEASED_COMMIT = "d8459dd";
 
 const COMMIT_DIGITS = 12;
 
-/** Why that commit cannot be built here; undefined when it can, or was. */
+/** Returns why the commit is unavailable in this clone, or undefined if it can be built. */
 export async function commitObstacle(commit: string): Promise<string | undefined> {
   const found = await findCommit(commit);
   return "problem" in found ? found.problem : undefined;
 }
 
-/** The full name, or why there is none, with what to do. */
+/** Resolves the commit to its full hash, or returns the problem and its remedy. */
 async function findCommit(commit: string): Promise<{ name: string } | { problem: string }> {
   const git = (...args: string[]) => tryRun(["git", "-C", ROOT, ...args]);
   if (Bun.which("git") === null) return { problem: `commit ${commit} is needed: install git` };
@@ -29,30 +29,32 @@ async function findCommit(commit: string): Promise<{ name: string } | { problem:
   if (found.code === 0) return { name: found.stdout.trim() };
   const shallow = await git("rev-parse", "--is-shallow-repository");
   if (shallow.code !== 0) {
-    return { problem: `commit ${commit} is needed, and these files are no git clone: make one` };
+    return {
+      problem: `commit ${commit} is needed, but this directory is not a git repository: use git clone`,
+    };
   }
   const isShallow = shallow.stdout.trim() === "true";
   const cure = isShallow
-    ? "it is shallow: git fetch --unshallow"
-    : "name one of: git log --oneline";
+    ? "the clone is shallow: run git fetch --unshallow"
+    : "choose a commit from git log --oneline";
   return { problem: `commit ${commit} is not in this clone; ${cure}` };
 }
 
 /**
- * Puts the files of that commit into `dir`, which is made.
- * @throws {Error} naming the commit when this clone does not have it.
+ * Checks the commit out into the new directory `dir`.
+ * @throws {Error} when this clone lacks the commit.
  */
 export async function checkOut(commit: string, dir: string): Promise<void> {
   const found = await findCommit(commit);
   if ("problem" in found) throw new Error(`Cannot check out another commit: ${found.problem}`);
-  // A clone, so that its programs know their commit; the objects stay where they are.
+  // A clone rather than an export, because the build embeds the commit hash. --shared avoids copying the objects.
   await run(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, dir]);
   await run(["git", "-C", dir, "checkout", "--quiet", "--detach", found.name]);
 }
 
 /**
- * The path of the binary, built when it is not there yet.
- * @throws {Error} naming the commit when this clone does not have it, or when it does not build.
+ * Returns the path of the commit's binary, building it unless it is cached.
+ * @throws {Error} when this clone lacks the commit or the build fails.
  */
 export async function buildCommit(
   commit: string,
@@ -69,7 +71,7 @@ export async function buildCommit(
   try {
     const source = join(workDir, "source");
     await checkOut(found.name, source);
-    // setup.sh takes these packages where that commit has the same, and installs its own where not.
+    // setup.sh reuses these packages if the commit has the same lock file, and installs others if not.
     symlinkSync(join(ROOT, "node_modules"), join(source, "node_modules"));
     writeFileSync(join(source, ".git/info/exclude"), "/node_modules\n");
     await run([join(source, "scripts/setup.sh"), "--build-only"], { timeoutMs: LONG_HANG_MS });

@@ -1,11 +1,12 @@
 /**
- * Compiles the agent into one file: `bun scripts/build.ts [--arm64] [--outfile PATH]`, by default
- * `dist/shoal` (`dist/shoal-arm64`). `--level N` builds one that claims another feature level (core/store/levels.ts).
+ * Compiles the agent into one file: `bun scripts/build.ts [--arm64] [--outfile PATH]`. The default output is
+ * `dist/shoal` or `dist/shoal-arm64`. `--level N` builds a binary that reports another feature level
+ * (core/store/levels.ts).
  *
- * Native add-ons and the parts of packages that shoal never calls are replaced by stubs. They take memory in each
- * thread; and with an add-on the binary would open the builder's node_modules by absolute path, and unpack libraries
- * into the temp directory and load them: a way in for others on the host. A .env or bunfig.toml in the working
- * directory is not read, for the same reason.
+ * Native add-ons and unused dependencies are replaced by stubs, because they cost memory in every thread. An add-on
+ * would also make the binary open the build machine's node_modules by absolute path and load libraries that it unpacks
+ * into the temporary directory, which other users of the host could exploit. For the same reason the binary ignores
+ * .env and bunfig.toml in its working directory.
  */
 import { $ } from "bun";
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
@@ -15,7 +16,7 @@ import { bundlePage } from "../agent/client/console/bundle.ts";
 
 const ROOT = join(import.meta.dir, "..");
 
-/** main.ts and each thread's entry: a worker file that is not listed cannot be started in the binary. */
+/** main.ts and the entry file of each worker thread. The binary cannot start a worker that is not listed here. */
 export const ENTRY_POINTS = [
   "agent/main.ts",
   "agent/consensus-worker.ts",
@@ -27,17 +28,17 @@ export const ENTRY_POINTS = [
   "agent/nat-tunnel-worker.ts",
 ];
 
-/** What takes the place of packages that only parts need which shoal never calls, or which Bun has itself. */
+/** Replacements for packages that shoal never calls or that Bun provides itself. */
 const STUBS: Record<string, string> = {
   // msgpackr falls back to JavaScript only when its add-on throws.
   "msgpackr-extract": `throw new Error("The native add-on of msgpackr is not used");`,
-  // dockerode's: connections by ssh, folders that images are built from, its log.
+  // dockerode uses these for SSH connections, image build contexts and debug logging.
   ssh2: "module.exports = {};",
   "tar-fs": "module.exports = {};",
   "@balena/dockerignore": "module.exports = {};",
   debug: "module.exports = () => () => {};",
   "readable-stream": `module.exports = require("node:stream");`,
-  // pino's: logs that are written by a thread.
+  // pino uses this to write logs from a worker thread.
   "thread-stream": "module.exports = {};",
 };
 
@@ -58,15 +59,15 @@ const stubPlugin: Bun.BunPlugin = {
 
 export type BuildOptions = {
   outfile: string;
-  /** Absent: the machine's own. */
+  /** Defaults to the architecture of this machine. */
   target?: "bun-linux-x64" | "bun-linux-arm64";
-  /** Absent: {@link ENTRY_POINTS}. The first is main. */
+  /** Defaults to {@link ENTRY_POINTS}. The first entry is the main module. */
   entryPoints?: string[];
-  /** A feature level other than core/store/levels.ts says: a program of the future, for tests of upgrades. */
+  /** Overrides the feature level of core/store/levels.ts, so that upgrade tests can simulate a future version. */
   level?: number;
 };
 
-/** The commit the work tree stands on, with `-dirty` when it differs; "unknown" outside of git. */
+/** Returns the abbreviated HEAD commit, with `-dirty` if there are uncommitted changes, or "unknown" outside git. */
 async function gitCommit(): Promise<string> {
   const commit = await $`git -C ${ROOT} rev-parse --short=12 HEAD`.quiet().nothrow();
   if (commit.exitCode !== 0) return "unknown";
@@ -74,14 +75,14 @@ async function gitCommit(): Promise<string> {
   return commit.text().trim() + (changes.text().trim() === "" ? "" : "-dirty");
 }
 
-/** Compiles; throws with the compiler's messages. The old file stays whole until the new one is. */
+/** Compiles the agent and replaces the output file atomically. Throws with the compiler's messages on failure. */
 export async function build(options: BuildOptions): Promise<{ sizeBytes: number }> {
-  // package.json is ours; the version is what it is there for.
+  // The cast is safe because this is the project's own package.json.
   const version = (
     JSON.parse(readFileSync(join(ROOT, "package.json"), "utf8")) as { version: string }
   ).version;
   const outfile = resolve(options.outfile);
-  // A directory of its own, since maps are written beside the binary (which holds a copy of them).
+  // Build in a separate directory, because Bun writes source maps next to the binary, which also embeds them.
   const workDir = join(dirname(outfile), `.build-${process.pid}`);
   const temporary = join(workDir, basename(outfile));
   mkdirSync(workDir, { recursive: true });
@@ -95,7 +96,7 @@ export async function build(options: BuildOptions): Promise<{ sizeBytes: number 
     },
     plugins: [stubPlugin],
     minify: true,
-    // What several threads or verbs share is there once, and what is imported when it is needed is not read before.
+    // Splitting stores code shared by threads and commands once, and loads dynamic imports only on demand.
     splitting: true,
     bytecode: true,
     format: "esm",

@@ -1,12 +1,12 @@
 /**
- * The network under faults: hosts, engines, agents, containers and kernels are broken at random under
- * traffic, and services changed; see test/lab/chaos/run.ts for what must hold.
+ * Chaos test of the network. Under traffic, it breaks hosts, engines, agents, containers and kernel state at random and
+ * changes services. test/lab/chaos/run.ts lists the invariants.
  *
- *     bun scripts/chaos.ts [--seconds 600] [--seed N] [--rest 120] [--faults container,agent,…]
- *         [--mesh-backend iptables] [--binary dist/shoal] [--keep]
+ * Usage: bun scripts/chaos.ts [--seconds 600] [--seed N] [--rest 120] [--faults container,agent,…] [--mesh-backend
+ * iptables] [--binary dist/shoal] [--keep]
  *
- * A line per fault, then the report. The exit code is 1 when something was violated. The lab is removed,
- * but with --keep.
+ * Prints one line per fault and then a report. Exits with 1 if an invariant was violated. The lab is removed unless
+ * --keep is given.
  */
 import { parseArgs } from "node:util";
 import { describeReport, FAULT_NAMES, runChaos } from "../test/lab/chaos/run.ts";
@@ -28,7 +28,7 @@ const { values: flags } = parseArgs({
 const faults = flags.faults.split(",").filter((name) => name !== "");
 for (const name of faults) {
   if (FAULT_NAMES.includes(name)) continue;
-  console.error(`Cannot inject "${name}": known are ${FAULT_NAMES.join(", ")}`);
+  console.error(`Unknown fault "${name}": choose from ${FAULT_NAMES.join(", ")}`);
   process.exit(2);
 }
 const backend = flags["mesh-backend"];

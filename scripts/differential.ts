@@ -1,13 +1,13 @@
 /**
- * `bun scripts/differential.ts [--only pattern] [--list] [--quiet] [--binary path]`: the same docker
- * commands and API calls against stock swarm and against shoal, on two small labs of its own.
- * Needs root and dist/shoal. See test/differential/DESIGN.md.
+ * Runs the same docker commands and API calls against Docker Swarm and shoal, each in its own lab, and compares the
+ * responses. Needs root and dist/shoal. See test/differential/DESIGN.md.
  *
- *   --only pattern   cases whose name matches the regular expression
- *   --list           names of the cases, and the accepted differences with their reasons
- *   --quiet          only what fails, and the summary
+ * Usage: bun scripts/differential.ts [--only PATTERN] [--list] [--quiet] [--binary PATH]
+ * --only: run the cases whose name matches the regular expression
+ * --list: print the case names, and the accepted differences with their reasons
+ * --quiet: print only failures and the summary
  *
- * The last line is `N passed, N failed, N skipped`; the exit code is 1 on an unexplained difference.
+ * The last line is `N passed, N failed, N skipped`. Exits with 1 on a difference that is not accepted.
  */
 import { parseArgs } from "node:util";
 import { ACCEPTED } from "../test/differential/accepted.ts";

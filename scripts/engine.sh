@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Unpacks the Docker Engine of another Debian release into a folder, for hosts of the lab; nothing is installed.
-# Needs Debian's apt, about 100 MB to load and 300 MB of disk. A folder that is complete is left as it is.
-#   scripts/engine.sh DIR [SUITE]            SUITE is sid when not given: the newest engine that Debian has
+# Unpacks the Docker Engine of another Debian release into a directory for lab hosts, without installing it.
+# Needs Debian's apt, a download of about 100 MB and 300 MB of disk. Does nothing if the directory is complete.
+#   scripts/engine.sh DIR [SUITE]            SUITE defaults to sid, which has Debian's newest engine
 #   bun scripts/lab.ts up --engine DIR
 set -euo pipefail
 if [ $# -lt 1 ] || [ $# -gt 2 ] || [ "${1#-}" != "$1" ]; then
@@ -11,24 +11,24 @@ fi
 suite=${2:-sid}
 for tool in apt-get dpkg-deb; do
   if ! command -v $tool >/dev/null 2>&1; then
-    echo "engine: $tool not found: the packages of Debian are loaded with it" >&2
+    echo "engine: $tool not found: it is needed to download the Debian packages" >&2
     exit 1
   fi
 done
 
-# Whole, as apt takes relative paths from elsewhere.
+# apt resolves relative paths against its own directories, so use an absolute one.
 dir=$(realpath -m -- "$1")
 mkdir -p "$(dirname "$dir")"
-# Two at once load it once.
+# The lock makes concurrent callers share one download.
 exec 9<"$(dirname "$dir")"
 flock 9
 if [ -x "$dir/usr/sbin/dockerd" ]; then exit 0; fi
-# Beside its place and then moved there: a download that was cut off leaves nothing that looks complete.
+# Unpack into a temporary directory and then move it, so that an interrupted download does not look complete.
 place=$(mktemp -d "$dir.XXXXXX")
 trap 'rm -rf "$place"' EXIT
 mkdir -p "$place"/apt/{lists/partial,cache/archives/partial,parts} "$place/root"
 
-# Where this machine has its packages from, whatever form its list of sources has.
+# Use this machine's Debian mirror, whichever format its sources list has.
 # shellcheck disable=SC2016 # apt expands $(REPO_URI).
 uri=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Component: main' | head -n 1)
 if [ -z "$uri" ]; then
@@ -50,9 +50,9 @@ apt=(
   -o Acquire::Retries=3
 )
 apt-get "${apt[@]}" -o APT::Update::Error-Mode=any update
-# The programs, and those libraries that are older on a machine of the release before.
+# The binaries, and the libraries that are too old for them on the previous Debian release.
 packages=(docker.io containerd runc tini libc6 libsystemd0 libseccomp2 libcap2)
-# Parts of docker.io and tini in older releases.
+# Older releases include these in docker.io and tini.
 for package in docker-cli tini-static; do
   if [ -n "$(apt-cache "${apt[@]}" madison $package)" ]; then packages+=("$package"); fi
 done

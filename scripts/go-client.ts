@@ -1,8 +1,9 @@
 /**
- * `bun scripts/go-client.ts [--binary path]`: Docker's Go client, unchanged, against shoal on a lab of its
- * own (test/lab/clients/go); beside test/lab/clients.test.ts, for a compiler is too large for every run.
- * Needs root and dist/shoal. Debian's Go and the client's sources (94 MB to fetch, 720 MB on disk) are unpacked below
- * SHOAL_GO_DIR (/var/tmp/shoal-go), not installed, and stay for the next time; with them it takes 40 s.
+ * Runs Docker's unmodified Go client (test/lab/clients/go) against shoal in a lab: `bun scripts/go-client.ts [--binary
+ * PATH]`. It is separate from test/lab/clients.test.ts because the Go toolchain is too large for every test run.
+ *
+ * Needs root and dist/shoal. Debian's Go and the client's sources (94 MB download, 720 MB on disk) are unpacked, not
+ * installed, under SHOAL_GO_DIR (default /var/tmp/shoal-go) and cached there. With the cache a run takes 40 s.
  */
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
@@ -47,7 +48,7 @@ function mustRun(command: string[], cwd: string, env: Record<string, string> = {
     stderr: "inherit",
   });
   if (exitCode !== 0) {
-    console.error(`go-client: "${command.join(" ")}" ended with code ${exitCode}`);
+    console.error(`go-client: "${command.join(" ")}" exited with code ${exitCode}`);
     process.exit(1);
   }
 }
@@ -62,7 +63,7 @@ if (!existsSync(tree)) {
   mustRun(["apt-get", "download", "-q", ...PACKAGES], fetched);
   for (const name of readdirSync(fetched)) mustRun(["dpkg", "-x", name, unpacked], fetched);
   rmSync(fetched, { recursive: true });
-  // Last of all: what is there is whole.
+  // Rename last, so that an interrupted download does not look complete.
   renameSync(unpacked, tree);
 }
 
@@ -88,7 +89,7 @@ try {
     env: { DOCKER_HOST: `unix://${lab.host(1).agentSocket()}`, HOME: "/nonexistent" },
     timeoutMs: 90_000,
   });
-  // The program's own answer: what it looked at, and whether it was as in stock.
+  // The Go client prints the name of each check and whether the result matched Docker Swarm's behaviour.
   const seen = JSON.parse(printed) as Record<string, boolean | string>;
   const failed = Object.entries(seen).filter(([, value]) => value !== true && value !== "active");
   for (const [name, value] of Object.entries(seen)) console.log(`${name}: ${String(value)}`);

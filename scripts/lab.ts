@@ -1,6 +1,6 @@
 /**
- * A cluster's worth of hosts on this machine: `bun scripts/lab.ts help`. Needs root, and what
- * scripts/setup.sh installs. How it is made: scripts/lab/DESIGN.md.
+ * Manages a lab of simulated hosts on this machine; see `bun scripts/lab.ts help`. Needs root and the packages of
+ * `scripts/setup.sh --lab-only`. scripts/lab/DESIGN.md describes the implementation.
  */
 import { existsSync } from "node:fs";
 import { parseArgs } from "node:util";
@@ -18,19 +18,18 @@ import { namespacePath } from "./lab/fabric.ts";
 const HELP = `Usage: bun scripts/lab.ts COMMAND [--name NAME]
 
   up [--hosts N] [--agents|--no-agents] [--engine DIR]
-                                          make the lab (3 hosts; agents when dist/shoal exists)
-  down [--all]                            remove it (--all: every lab of this machine)
-  status [--json]                         hosts, their engines and agents
-  exec HOST [--engine] [--] COMMAND…      run in h1 … hN, client, router or fabric; docker talks to
-                                          the agent, or with --engine to the engine itself
-  start HOST [agent|engine]               start it (agent) when it is not running
-  stop HOST [agent|engine] [--kill]       SIGTERM, or SIGKILL; containers live on
-  logs HOST [agent|engine]
-  engine HOST DIR|own                     exchange the host's engine in place; its data stay, and
-                                          containers live on
+                                          create the lab (3 hosts; with agents if dist/shoal exists)
+  down [--all]                            remove the lab, or every lab on this machine
+  status [--json]                         list the hosts with their engines and agents
+  exec HOST [--engine] [--] COMMAND…      run a command on h1 … hN, client, router or fabric; docker
+                                          connects to the agent, or with --engine to the engine
+  start HOST [agent|engine]               start the agent (default) or the engine
+  stop HOST [agent|engine] [--kill]       send SIGTERM or SIGKILL; containers keep running
+  logs HOST [agent|engine]                print the log
+  engine HOST DIR|own                     replace the host's engine, keeping its data and containers
 
-NAME is "shoal" when not given. DIR has another release's engine: scripts/engine.sh DIR [SUITE] makes
-it; "own" is the engine of this machine. Example:
+NAME defaults to "shoal". DIR holds another Docker Engine release, unpacked by
+scripts/engine.sh DIR [SUITE]; "own" is this machine's engine. Example:
   bun scripts/lab.ts up && bun scripts/lab.ts exec h1 -- docker swarm init
   bun scripts/lab.ts exec client -- curl -s http://192.168.77.1:8080/
 `;
@@ -39,7 +38,8 @@ class UsageError extends Error {}
 
 function existing(name: string): Lab & { isComplete: boolean } {
   const lab = openLab(name);
-  if (!lab) throw new UsageError(`There is no lab "${name}"; make it with: bun scripts/lab.ts up`);
+  if (!lab)
+    throw new UsageError(`Lab "${name}" does not exist; create it with: bun scripts/lab.ts up`);
   return lab;
 }
 
@@ -59,7 +59,7 @@ async function up(
   const { hosts: hostCount, agents, engine } = options;
   const found = openLab(name);
   if (found?.isComplete && found.hosts.length === hostCount && isStanding(found)) {
-    // Brings back what has died since, and adds agents to a lab made without.
+    // Restart the daemons that have died, and add agents to a lab that was created without them.
     for (const host of found.hosts) {
       if (engine !== undefined) await host.exchangeEngine(engine);
       await host.startDockerd();
@@ -69,7 +69,7 @@ async function up(
     return;
   }
   if (found || (await findTraces(name)).length > 0) {
-    console.log(`Removing what is left of lab "${name}" first.`);
+    console.log(`Removing the remains of lab "${name}" first.`);
     await down(name);
   }
   const startedMs = performance.now();
@@ -90,7 +90,7 @@ async function down(name: string): Promise<void> {
   const left = await removeLab(name);
   for (const what of await findTraces(name)) if (!left.includes(what)) left.push(what);
   if (left.length > 0) {
-    throw new Error(`Cannot remove all of lab "${name}": ${left.join(", ")}`);
+    throw new Error(`Failed to remove these parts of lab "${name}": ${left.join(", ")}`);
   }
 }
 
@@ -133,7 +133,7 @@ async function status(name: string, isJson: boolean): Promise<void> {
   }
 }
 
-/** The caller's terminal goes to the command; its exit code becomes ours. */
+/** Runs a command in the lab, attached to the caller's terminal, and returns its exit code. */
 async function execute(name: string, args: string[]): Promise<number> {
   const [part, ...rest] = args;
   const lab = existing(name);
@@ -151,14 +151,14 @@ async function execute(name: string, args: string[]): Promise<number> {
       ? hostNamed(lab, part).enter(wanted, { engine: useEngine })
       : ["nsenter", `--net=${namespacePath(name, other)}`, ...wanted];
   const child = Bun.spawn(command, { stdio: ["inherit", "inherit", "inherit"] });
-  // ^C reaches the command by the terminal; we only wait for what it makes of it.
+  // The terminal delivers Ctrl-C to the command too. Ignore it here and wait for the command to exit.
   process.on("SIGINT", () => {});
   return child.exited;
 }
 
 async function main(): Promise<number> {
   const argv = process.argv.slice(2);
-  // exec's command may have options of its own, so it is not parsed with ours.
+  // The command after `exec` may have its own options, so it bypasses parseArgs.
   if (argv[0] === "exec") {
     const at = argv[1] === "--name" ? 2 : -1;
     const name = at === -1 ? "shoal" : (argv[at] ?? "");
@@ -195,7 +195,7 @@ async function main(): Promise<number> {
     case "down":
       for (const each of values.all ? labNames() : [name]) {
         await down(each);
-        console.log(`Lab "${each}" is removed; nothing of it is left.`);
+        console.log(`Removed lab "${each}".`);
       }
       return 0;
     case "status":

@@ -1,19 +1,18 @@
 /**
- * Tidies package-lock.json after a change of dependencies:
- * `rm -r node_modules package-lock.json; npm install; bun scripts/lock.ts`. (Of what is installed already npm writes no
- * hash into a new lock.)
+ * Normalizes package-lock.json after a dependency change. Run `rm -r node_modules package-lock.json; npm install; bun
+ * scripts/lock.ts`. (npm omits the hashes of packages that are already installed.)
  *
- * 1. No address of a registry is kept (nor does npm write one, by .npmrc); the hashes stay, so the bytes are pinned.
- * 2. Native add-ons are left out, with what only they need, and so are the scripts that compile them: shoal uses none
- *    (scripts/build.ts), and compiling one takes a compiler and a network.
- * 3. What versions of Node.js a package wants is dropped: Bun runs them here, and npm would silently leave out an
- *    optional package (oxlint's binary) under an older Node.js.
+ * 1. Registry URLs are removed; .npmrc also keeps npm from writing them. The hashes stay, so the contents are pinned.
+ * 2. Native add-ons are removed, with their exclusive dependencies and their build scripts. shoal uses none
+ *    (scripts/build.ts), and building one needs a compiler and network access.
+ * 3. Node.js version requirements are removed. Bun runs the packages here, and under an older Node.js npm would
+ *    silently omit optional packages such as oxlint's binary.
  */
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 
 const NATIVE = ["cpu-features", "nan", "msgpackr-extract"];
-/** Whose binary a script puts in its place. */
+/** The only package that keeps its install script, which puts the Bun binary in place. */
 const WITH_SCRIPT = "node_modules/bun";
 
 type Dependencies = Record<string, string>;
@@ -41,11 +40,11 @@ for (const [place, entry] of Object.entries(lock.packages)) {
   const { optionalDependencies } = entry;
   if (!optionalDependencies) continue;
   for (const name of NATIVE) delete optionalDependencies[name];
-  // As npm writes it.
+  // npm omits the key when it is empty.
   if (Object.keys(optionalDependencies).length === 0) delete entry.optionalDependencies;
 }
 
-/** Node's lookup: where the package `name` lies, as seen from the package at `from`. */
+/** Resolves the package `name` from the package at `from` by Node's lookup rules, and returns its lock file key. */
 function placeOf(from: string, name: string): string | undefined {
   for (let base = from; ; ) {
     const place = base === "" ? `node_modules/${name}` : `${base}/node_modules/${name}`;
@@ -57,7 +56,7 @@ function placeOf(from: string, name: string): string | undefined {
 }
 
 const needed = new Set([""]);
-// What is added while it is gone through is gone through, too.
+// Iterating a Set also visits the entries added during the loop.
 for (const place of needed) {
   const { dependencies, devDependencies, optionalDependencies } = lock.packages[place] ?? {};
   const names = Object.keys({ ...dependencies, ...devDependencies, ...optionalDependencies });
@@ -73,11 +72,11 @@ const unpinned = Object.entries(lock.packages).flatMap(([place, { integrity }]) 
 );
 if (unpinned.length > 0) {
   throw new Error(
-    `Cannot tidy package-lock.json: it has no hash of ${unpinned.join(", ")}; make it without node_modules`,
+    `Cannot normalize package-lock.json: hashes are missing for ${unpinned.join(", ")}; remove node_modules and regenerate it`,
   );
 }
 const text = `${JSON.stringify(lock, null, 2)}\n`;
 if (/https?:/.test(text)) {
-  throw new Error("Cannot tidy package-lock.json: an address is left in it");
+  throw new Error("Cannot normalize package-lock.json: it still contains a URL");
 }
 writeFileSync(path, text);

@@ -1,14 +1,14 @@
-/** Deliberate bugs, each with the text that it replaces, for mutations.ts to put into a copy of the tree. */
+/** Deliberate bugs, each a text replacement that mutations.ts applies to a copy of the source tree. */
 import type { ProfileName } from "../test/sim/cluster/faults.ts";
 
 export type Mutation = {
   name: string;
-  /** Which simulator is to see it. */
+  /** The simulator that must detect the bug. */
   simulator: "raft" | "cluster";
-  /** Seeds of this profile only (test/sim/cluster/faults.ts). */
+  /** Restricts the seeds to one fault profile (test/sim/cluster/faults.ts). */
   profile?: ProfileName;
   file: string;
-  /** Occurs exactly once in the file. */
+  /** The text to replace. It must occur exactly once in the file. */
   find: string;
   replace: string;
 };
@@ -88,9 +88,9 @@ export const MUTATIONS: readonly Mutation[] = [
     find: "  if (termAt(log, previous.index) !== previous.term) return undefined;",
     replace: "  if (termAt(log, previous.index) === undefined) return undefined;",
   },
-  // "Follower commits up to its last entry, not only up to what matches" is not here: it changes nothing.
-  // The leader looks for the place where the logs part from above (hints are never below it), so the first
-  // append that is taken replaces all that may differ.
+  // "Follower commits up to its last entry, not only up to the matching prefix" is omitted because it has no effect.
+  // The leader searches for the divergence point from above, and hints are never below it, so the first accepted
+  // append replaces every entry that may differ.
   {
     name: "the commit index of an append that is refused counts",
     simulator: "raft",

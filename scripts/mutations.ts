@@ -1,13 +1,15 @@
 /**
- * Shows that the simulators catch what they are there for: a list of deliberate bugs, each put into a copy
- * of the tree, and seeds run until one sees it.
+ * Mutation testing for the simulators. Each deliberate bug of mutation-list.ts is applied to a copy of the source tree,
+ * and seeds are run until one detects it.
  *
- *     bun scripts/mutations.ts [--only WORD] [--simulator raft|cluster] [--seeds 2000] [--seconds 240] [--count]
+ * Usage: bun scripts/mutations.ts [--only WORD] [--simulator raft|cluster] [--seeds 2000] [--seconds 240] [--count]
+ * --only: run the mutations whose name contains the word
+ * --seconds: the time limit per mutation
+ * --count: report how many seeds detect each mutation (at most 20 per simulator process), which shows how reliable the
+ * detection is
  *
- * Prints per bug `caught by seed N (checker)` or `NOT CAUGHT`, and at last `N mutations, N caught`; the exit
- * code is 1 unless all were. `--only`: those whose name has the word in it. `--seconds`: time for one bug.
- * `--count` tells how many of the seeds see it instead, up to 20 of a simulator's process: how sure a catch
- * is, for whoever changes a simulator. The tree itself is never touched.
+ * Prints `caught by seed N (checker)` or `NOT CAUGHT` per mutation, then `N mutations, N caught`. Exits with 1 unless
+ * all were caught.
  */
 import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -26,11 +28,11 @@ const { values } = parseArgs({
 });
 const SEEDS_MAX = Number(values.seeds);
 const SECONDS_MAX = Number(values.seconds);
-/** Seeds of the first run; each next run has twice as many, up to the bound. */
+/** The number of seeds in the first batch. Each later batch doubles, up to SEEDS_STEP_MAX. */
 const SEEDS_FIRST = 20;
 const SEEDS_STEP_MAX = 320;
 
-/** Whether a seed is passed by the code as it is. */
+/** Caches whether the unmodified code passes a seed. */
 const cleanSeeds = new Map<string, boolean>();
 const root = join(import.meta.dir, "..");
 const copy = mkdtempSync(join(tmpdir(), "shoal-mutations-"));
@@ -82,7 +84,7 @@ async function hunt(mutation: Mutation): Promise<{ isCaught: boolean; text: stri
         return { isCaught: seeds.size > 0, text: `seen by ${seeds.size} of ${to} seeds` };
       }
       for (const [, seed = "", checker = ""] of caught) {
-        // A seed that the code as it is does not pass either shows nothing.
+        // A seed that also fails without the mutation proves nothing.
         if (await isClean(mutation, seed)) {
           return { isCaught: true, text: `caught by seed ${seed} (${checker})` };
         }
@@ -106,7 +108,7 @@ async function isClean(mutation: Mutation, seed: string): Promise<boolean> {
   return clean;
 }
 
-/** What the script printed; when it takes longer than it may, it is ended. */
+/** Runs the simulator and returns its output. Kills it on timeout. */
 async function runScript(
   { simulator, profile }: Mutation,
   seeds: string,
@@ -118,7 +120,7 @@ async function runScript(
     cwd: copy,
     stdout: "pipe",
     stderr: "ignore",
-    // A group of its own, so that its children can be ended with it.
+    // Start a new process group, so that a timeout kills the simulator's children too.
     detached: true,
   });
   const timer = setTimeout(() => process.kill(-child.pid, "SIGKILL"), timeoutMs);

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# A cluster of three hosts on this machine, from nothing to an answered request, and away again.
+# Creates a cluster of three simulated hosts on this machine, sends requests to a service, and removes the cluster.
 # Needs Debian or Ubuntu, and root. Everything runs in network namespaces of its own.
-#   scripts/quickstart.sh           show it and remove it
-#   scripts/quickstart.sh --keep    leave it up, to play with
-#   scripts/quickstart.sh --down    remove what --keep left
+#   scripts/quickstart.sh           run the demonstration
+#   scripts/quickstart.sh --keep    leave the cluster running afterwards
+#   scripts/quickstart.sh --down    remove the cluster that --keep left
 set -euo pipefail
 cd "$(dirname "$0")/.."
 unset BUN_OPTIONS BUN_BE_BUN BUN_INSPECT || true

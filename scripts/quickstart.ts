@@ -1,8 +1,7 @@
 /**
- * The demonstration behind scripts/quickstart.sh: builds the agent, makes a lab, forms a cluster with
- * the stock docker CLI, starts a service and asks for it through every host, one without a task among
- * them. Each step has a bound; at the end, and on any failure or ^C, the lab is removed (not with
- * --keep).
+ * The demonstration that scripts/quickstart.sh runs. It builds the agent, creates a lab, forms a cluster with the
+ * docker CLI, starts a service and sends requests through every host, including one without a task. Every step has a
+ * timeout. Unless --keep is given, the lab is removed at the end and after a failure; Ctrl-C always removes it.
  */
 import { parseArgs } from "node:util";
 import { build } from "./build.ts";
@@ -28,7 +27,7 @@ function step(line: string): void {
 
 type Answer = { task: string; client: string };
 
-/** One request of the client; undefined when nobody answered. */
+/** Sends one request from the lab's client. Returns undefined if it fails. */
 async function ask(lab: Lab, address: string): Promise<Answer | undefined> {
   const url = `http://${address}:${PORT}/`;
   const result = await lab.client.tryRun(["curl", "-sf", "--max-time", "2", url]);
@@ -36,14 +35,14 @@ async function ask(lab: Lab, address: string): Promise<Answer | undefined> {
   return result.code === 0 && match ? { client: match[1] ?? "", task: match[2] ?? "" } : undefined;
 }
 
-/** Asks through each host until `taskCount` different tasks have answered there, and prints them. */
+/** Sends requests through each host until `taskCount` different tasks have responded, and prints their names. */
 async function untilAllAnswer(lab: Lab, taskCount: number): Promise<void> {
   for (const host of lab.hosts) {
     const tasks = new Set<string>();
     const clients = new Set<string>();
     let requests = 0;
     await waitFor(
-      `answers of ${taskCount} tasks through ${host.name}`,
+      `responses from ${taskCount} tasks through ${host.name}`,
       async () => {
         requests += 1;
         const answer = await ask(lab, host.address);
@@ -57,7 +56,7 @@ async function untilAllAnswer(lab: Lab, taskCount: number): Promise<void> {
     const names = [...tasks].map((task) => task.split(".").slice(0, 2).join(".")).toSorted();
     const seen = [...clients].join(", ");
     step(
-      `  http://${host.address}:${PORT}/  →  ${names.join(", ")}  (${requests} requests; the tasks see ${seen})`,
+      `  http://${host.address}:${PORT}/  →  ${names.join(", ")}  (${requests} requests; client address ${seen})`,
     );
   }
 }
@@ -85,19 +84,19 @@ async function demonstrate(lab: Lab): Promise<void> {
   step("docker service create --name web --replicas 3 --network net1 -p 8080:80 lab:latest");
   const createdMs = performance.now();
   const service = ["--name", "web", "--replicas", "3", "--network", "net1", "-p", `${PORT}:80`];
-  // Templates are filled in per task; the image's web server shows it in its answer.
+  // The template is expanded per task, and the image's web server includes the value in its response.
   const environment = ["-e", "TASK={{.Task.Name}}"];
   await first.docker("service", "create", "-d", ...service, ...environment, "lab:latest");
-  await waitFor("the first answer", async () => (await ask(lab, first.address)) !== undefined, {
+  await waitFor("the first response", async () => (await ask(lab, first.address)) !== undefined, {
     intervalMs: 20,
   });
-  step(`first answer ${since(createdMs)} s after the service was asked for`);
+  step(`first response ${since(createdMs)} s after the service was created`);
   await untilAllAnswer(lab, 3);
   step(
-    `all 3 tasks answer through every host, ${since(createdMs)} s after the service was asked for`,
+    `all 3 tasks respond through every host, ${since(createdMs)} s after the service was created`,
   );
 
-  step("docker service scale web=2: one host has no task now, and answers all the same");
+  step("docker service scale web=2: one host now has no task, and still serves the port");
   await first.docker("service", "scale", "web=2");
   await untilAllAnswer(lab, 2);
   console.log(
@@ -105,12 +104,12 @@ async function demonstrate(lab: Lab): Promise<void> {
   );
 }
 
-/** What a reader of the failure needs. */
+/** Prints the agents' logs and the cluster's state after a failure. */
 async function showState(lab: Lab): Promise<void> {
   for (const host of lab.hosts) {
     const tail = host.agentLog().trimEnd().split("\n").slice(-30).join("\n");
     console.error(
-      `\n── agent's log of ${host.name}${host.isAgentAlive() ? "" : " (not running)"}\n${tail}`,
+      `\n── agent log of ${host.name}${host.isAgentAlive() ? "" : " (not running)"}\n${tail}`,
     );
   }
   for (const command of [
@@ -125,13 +124,14 @@ async function showState(lab: Lab): Promise<void> {
 async function remove(): Promise<void> {
   const left = await removeLab(flags.name);
   left.push(...(await findTraces(flags.name)));
-  if (left.length > 0) throw new Error(`Cannot remove all: ${left.join(", ")}`);
+  if (left.length > 0)
+    throw new Error(`Failed to remove these parts of the lab: ${left.join(", ")}`);
 }
 
 async function main(): Promise<void> {
   if (flags.down) {
     await remove();
-    console.log("The lab is removed; nothing of it is left.");
+    console.log("Removed the lab.");
     return;
   }
   let wasStopped = false;
@@ -147,24 +147,24 @@ async function main(): Promise<void> {
   try {
     const { sizeBytes } = await build({ outfile: DEFAULT_BINARY });
     step(`built dist/shoal (${(sizeBytes / 1e6).toFixed(0)} MB)`);
-    await remove(); // of an earlier run
+    await remove(); // An earlier run may have left a lab.
     const host = await tryRun(["docker", "--version"]);
-    step(`making 3 hosts, each with an engine and an agent; ${host.stdout.trim()}`);
+    step(`creating 3 hosts, each with a Docker Engine and an agent; ${host.stdout.trim()}`);
     lab = await createLab({ name: flags.name, hosts: 3, agents: true });
     step("hosts are up");
     await demonstrate(lab);
     step("done");
   } catch (error) {
-    if (wasStopped) return; // the signal's handler is at work
+    if (wasStopped) return; // The signal handler is removing the lab.
     if (lab) await showState(lab).catch(() => {});
-    if (flags.keep) console.error(`\nThe lab is left as it is; remove it with --down`);
+    if (flags.keep) console.error("\nThe lab is still running; remove it with --down");
     else await remove();
     throw error;
   }
   if (flags.keep) console.log(usage());
   else {
     await remove();
-    step("the lab is removed; nothing of it is left");
+    step("removed the lab");
   }
 }
 

@@ -15,7 +15,7 @@ case "${1:-}" in
   *) echo "setup: unknown option $1 (known: --build-only, --lab-only)" >&2; exit 2 ;;
 esac
 
-# ---- Debian packages: command (or file) that shows the package is there, package ----------------
+# ---- Debian packages ----------------------------------------------------------------------------
 missing=()
 need() { # need PACKAGE COMMAND-OR-FILE…
   local package=$1 it; shift
@@ -52,12 +52,12 @@ if [ "$scope" = tests ]; then
   need docker-registry docker-registry
   need golang-cfssl cfssl
   need prometheus prometheus
-  # What consensus is measured beside.
+  # The reference for the Raft benchmark.
   need etcd-server etcd
   need etcd-client etcdctl
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
-  # Programs with another libc than this machine's, for the test of resolvers: only where there is a compiler.
+  # The resolver test builds a musl program, but only if a compiler is already installed.
   if command -v gcc >/dev/null 2>&1; then need musl-tools musl-gcc; fi
   # A kernel with IPVS for the tests that need one; Debian builds it for this architecture only.
   if [ "$(uname -m)" = x86_64 ]; then
@@ -72,8 +72,8 @@ if [ ${#missing[@]} -gt 0 ]; then
     echo "setup: cannot install packages as $(id -un): run as root: apt-get install ${missing[*]}" >&2
     exit 1
   fi
-  # A dockerd of the package's own service would change the firewall of this machine's own network
-  # namespace; the lab's engines live in namespaces of their own. A policy that is there is kept.
+  # Keep the packages from starting their services: dockerd would change this machine's firewall, whereas the lab's
+  # engines run in their own namespaces. An existing policy-rc.d is kept.
   policy=/usr/sbin/policy-rc.d
   ownPolicy=0
   if [ ! -e $policy ]; then
@@ -103,7 +103,7 @@ if [ ${#missing[@]} -gt 0 ]; then
 fi
 
 # ---- node packages ------------------------------------------------------------------------------
-# Installed beside and then moved here: an install that was cut off leaves what was there before.
+# Install into a temporary directory and then move it, so that an interrupted install keeps the old packages.
 stamp=node_modules/.shoal-stamp
 wanted=$(cat package.json package-lock.json | sha256sum | cut -d' ' -f1)
 if [ "$(cat $stamp 2>/dev/null || true)" != "$wanted" ]; then
@@ -113,14 +113,14 @@ if [ "$(cat $stamp 2>/dev/null || true)" != "$wanted" ]; then
   mkdir -p $place
   cp package.json package-lock.json $place/
   log=$(mktemp)
-  # A registry may fail for a moment; a refusal that stays is shown.
+  # Retry transient registry failures.
   for try in 1 2 3; do
     if (cd $place && npm ci --no-audit --no-fund --loglevel=error </dev/null >"$log" 2>&1); then break; fi
     if [ $try = 3 ]; then echo "setup: npm ci failed:" >&2; tail -n 30 "$log" >&2; exit 1; fi
     sleep $((try * 3))
   done
   rm -f "$log"
-  # Where scripts of packages are off (npm 12, --ignore-scripts), bun's binary is not in its place yet.
+  # If install scripts are disabled (npm 12, --ignore-scripts), Bun's binary is not in place yet.
   bun=$place/node_modules/.bin/bun
   if ! $bun --version >/dev/null 2>&1; then
     (cd $place/node_modules/bun && node install.js)

@@ -1,12 +1,13 @@
 /**
- * Simulates the whole control plane (test/sim/cluster) over many seeds.
+ * Runs the control plane simulation (test/sim/cluster) over a range of seeds.
  *
- *     bun scripts/sim-cluster.ts --seeds 1..1000 [--profile NAME] [--verbose]
- *     bun scripts/sim-cluster.ts --seed 77 [--verbose]      replays one seed; with a line per transition
+ * Usage: bun scripts/sim-cluster.ts --seeds 1..1000 [--profile NAME] [--first] [--processes N] [--verbose]
+ * --seed N: replay one seed; with --verbose, print every transition
+ * --profile: inject only one kind of fault, such as `silences` (test/sim/cluster/faults.ts)
+ * --first: stop at the first violation
+ * --processes: the number of processes that share the seeds (default 2)
  *
- * Ends with `N seeds, N violations, Ns`; the exit code is 1 when there are violations. `--first` ends at the
- * first violation, `--processes N` shares the seeds out (default 2). `--profile`: faults of one kind only, such as
- * `silences` (test/sim/cluster/faults.ts).
+ * The last line is `N seeds, N violations, Ns`. Exits with 1 if there are violations.
  */
 import { parseArgs } from "node:util";
 import type {
@@ -14,12 +15,12 @@ import type {
   ClusterSimulationStats,
 } from "../test/sim/cluster/simulate.ts";
 
-// The X.509 library under agent/ wants it first.
+// The X.509 library that agent/ imports needs this polyfill to be loaded first.
 await import("reflect-metadata");
 const { simulateCluster } = await import("../test/sim/cluster/simulate.ts");
 const { PROFILE_NAMES } = await import("../test/sim/cluster/faults.ts");
 
-/** Violating seeds that are printed in full. */
+/** The maximum number of failing seeds that each process reports. */
 const SHOWN_MAX = 20;
 
 type Share = { seeds: number; bad: ClusterSimulationResult[]; totals: Record<string, number> };
@@ -32,14 +33,14 @@ const { values } = parseArgs({
     first: { type: "boolean", default: false },
     profile: { type: "string" },
     processes: { type: "string", default: "2" },
-    /** Internal: do every n-th seed from an offset, print a Share. */
+    /** Internal. `N/OFFSET` runs every Nth seed from the offset and prints a Share as JSON. */
     share: { type: "string" },
   },
 });
 
 const profile = PROFILE_NAMES.find((name) => name === values.profile);
 if (values.profile !== undefined && !profile) {
-  console.error(`Unknown --profile "${values.profile}": there are ${PROFILE_NAMES.join(", ")}`);
+  console.error(`Unknown --profile "${values.profile}": choose from ${PROFILE_NAMES.join(", ")}`);
   process.exit(2);
 }
 const ofProfile = profile ? { profile } : {};
@@ -47,7 +48,7 @@ const ofProfile = profile ? { profile } : {};
 function parseRange(text: string): { from: number; to: number } {
   const match = /^(\d+)\.\.(\d+)$/.exec(text);
   if (!match) {
-    console.error(`Cannot read --seeds "${text}": write a range such as 1..100`);
+    console.error(`Invalid --seeds "${text}": use a range such as 1..100`);
     process.exit(2);
   }
   return { from: Number(match[1]), to: Number(match[2]) };
@@ -70,7 +71,7 @@ function runShare(range: { from: number; to: number }, step: number, offset: num
   return share;
 }
 
-/** Sums, and the longest time to converge. */
+/** Adds `stats` to the totals. For the convergence time it keeps the maximum. */
 function addStats(
   totals: Record<string, number>,
   stats: ClusterSimulationStats | Record<string, number>,
@@ -93,8 +94,8 @@ async function runAll(range: { from: number; to: number }, processCount: number)
         { stdout: "pipe", stderr: "inherit" },
       );
       const text = await new Response(child.stdout).text();
-      if ((await child.exited) !== 0) throw new Error(`A simulating process ended: ${text}`);
-      return JSON.parse(text) as Share; // printed by the same program
+      if ((await child.exited) !== 0) throw new Error(`A simulation process failed: ${text}`);
+      return JSON.parse(text) as Share; // The child runs this same script.
     }),
   );
   const all: Share = { seeds: 0, bad: [], totals: {} };

@@ -1,17 +1,17 @@
 /**
- * Simulates consensus (test/sim) over many seeds.
+ * Runs the Raft simulation (test/sim) over a range of seeds, in two processes.
  *
- *     bun scripts/sim.ts --seeds 1..10000 [--nodes 3|5] [--verbose]
- *     bun scripts/sim.ts --seed 77 [--nodes 5]      replays one seed, a line per transition
+ * Usage: bun scripts/sim.ts --seeds 1..10000 [--nodes 3|5] [--verbose]
+ * --seed N: replay one seed and print every transition
+ * --nodes: the cluster size; by default 3 for odd seeds and 5 for even ones
  *
- * Without --nodes the seed decides (odd 3, even 5). Ends with `N seeds, N violations, Ns`; the exit
- * code is 1 when there are violations. The seeds are shared out to two processes.
+ * The last line is `N seeds, N violations, Ns`. Exits with 1 if there are violations.
  */
 import { parseArgs } from "node:util";
 import { simulate, type SimulationResult, type SimulationStats } from "../test/sim/simulate.ts";
 
 const PROCESS_COUNT = 2;
-/** Violating seeds that are printed in full. */
+/** The maximum number of failing seeds that each process reports. */
 const SHOWN_MAX = 20;
 
 type Share = { seeds: number; bad: SimulationResult[]; totals: SimulationStats };
@@ -22,7 +22,7 @@ const { values } = parseArgs({
     seeds: { type: "string" },
     nodes: { type: "string" },
     verbose: { type: "boolean", default: false },
-    /** Internal: do every n-th seed from an offset, print a Share. */
+    /** Internal. `N/OFFSET` runs every Nth seed from the offset and prints a Share as JSON. */
     share: { type: "string" },
   },
 });
@@ -34,7 +34,7 @@ function nodeCountOf(seed: number): number {
 function parseRange(text: string): { from: number; to: number } {
   const match = /^(\d+)\.\.(\d+)$/.exec(text);
   if (!match) {
-    console.error(`Cannot read --seeds "${text}": write a range such as 1..100`);
+    console.error(`Invalid --seeds "${text}": use a range such as 1..100`);
     process.exit(2);
   }
   return { from: Number(match[1]), to: Number(match[2]) };
@@ -72,10 +72,10 @@ function noStats(): SimulationStats {
   };
 }
 
-/** Sums, except for the time to converge: the longest. */
+/** Adds `stats` to the totals. For the convergence time it keeps the maximum. */
 function addStats(totals: SimulationStats, stats: SimulationStats): void {
   const convergedMs = Math.max(totals.convergedMs, stats.convergedMs);
-  for (const key of Object.keys(totals) as (keyof SimulationStats)[]) totals[key] += stats[key]; // its own keys
+  for (const key of Object.keys(totals) as (keyof SimulationStats)[]) totals[key] += stats[key];
   totals.convergedMs = convergedMs;
 }
 
@@ -90,8 +90,8 @@ async function runAll(range: { from: number; to: number }): Promise<Share> {
         { stdout: "pipe", stderr: "inherit" },
       );
       const text = await new Response(child.stdout).text();
-      if ((await child.exited) !== 0) throw new Error(`A simulating process ended: ${text}`);
-      return JSON.parse(text) as Share; // printed by the same program
+      if ((await child.exited) !== 0) throw new Error(`A simulation process failed: ${text}`);
+      return JSON.parse(text) as Share; // The child runs this same script.
     }),
   );
   const all: Share = { seeds: 0, bad: [], totals: noStats() };

@@ -1,13 +1,13 @@
 /**
- * Real faults for a long time: a cluster of three managers in a lab, write load through every host,
- * one fault after the other; after each round the history and the states are checked (test/lab/faults).
+ * Soak test: injects one fault after another into a lab of three managers under write load through every host. After
+ * each round it checks the operation history and the managers' states (test/lab/faults).
  *
- *     bun scripts/soak.ts [--kills 100] [--seconds 600] [--faults kill,kill-two,partition,deaf,mute,
- *         flapping,freeze,full-disk,slow-disk,rot] [--hold 30] [--seed N] [--binary dist/shoal]
+ * Usage: bun scripts/soak.ts [--kills 100] [--seconds 600] [--faults LIST] [--hold 30] [--seed N] [--binary dist/shoal]
+ * Faults: kill, kill-two, partition, deaf, mute, flapping, freeze, full-disk, slow-disk, rot
  *
- * Kills come between the other kinds, which take turns, until `--seconds` are over and (with `kill`)
- * `--kills` are done: whichever comes last, but never longer than three times `--seconds`. A line per
- * fault; the last is `N faults, N violations`. The exit code is 1 when there are violations. The lab is removed.
+ * Kills are interleaved with the other faults, which take turns. The run ends when both `--seconds` and `--kills` are
+ * reached, or after three times `--seconds`. Prints one line per fault and then `N faults, N violations`. Exits with 1
+ * if there are violations. The lab is always removed.
  */
 import { parseArgs } from "node:util";
 import { reasonOf } from "../core/errors.ts";
@@ -50,7 +50,7 @@ const KINDS: Record<string, Kind> = {
   "slow-disk": slowDisk,
   rot: (options) => flipBytes(options, options.random() < 0.5 ? "raft.db" : "raft.db-wal"),
 };
-/** Faults between two checks of the history: more make its search and the last reads long. */
+/** The number of faults between two history checks. More would slow down the checker and the final reads. */
 const FAULTS_PER_ROUND = 10;
 
 const { values: flags } = parseArgs({
@@ -68,7 +68,7 @@ const { values: flags } = parseArgs({
 const names = flags.faults.split(",");
 for (const name of names) {
   if (KINDS[name]) continue;
-  console.error(`Cannot inject "${name}": known are ${Object.keys(KINDS).join(", ")}`);
+  console.error(`Unknown fault "${name}": choose from ${Object.keys(KINDS).join(", ")}`);
   process.exit(2);
 }
 const obstacle = slowDiskObstacle();
@@ -80,14 +80,14 @@ const random = seededRandom(Number(flags.seed));
 
 let faultCount = 0;
 let killCount = 0;
-/** Faults that were no kills: their kinds take turns. */
+/** Counts the faults other than kills, to select their kinds round-robin. */
 let otherCount = 0;
 let operationCount = 0;
 let acknowledgedCount = 0;
 let unknownCount = 0;
 const violations: string[] = [];
 const writableMs = new Map<string, number[]>();
-/** Set anew when the cluster stands. */
+/** Reset once the cluster has formed. */
 let startedMs = performance.now();
 const elapsed = () => (performance.now() - startedMs) / 1_000;
 const isOver = () =>
@@ -115,13 +115,13 @@ async function inject(cluster: Cluster, name: string): Promise<void> {
   for (const text of cluster.incidents.splice(0)) violate(text);
 }
 
-/** What comes next: mostly kills while some are owed, the other kinds in turn between them. */
+/** Chooses the next fault: mostly a kill until enough are done, and otherwise the other kinds round-robin. */
 function nextKind(): string {
   const rest = usable.filter((name) => name !== "kill");
   const isKillDue = killCount < killsWanted && (rest.length === 0 || random() < killShare());
   return isKillDue ? "kill" : (rest[otherCount++ % rest.length] ?? "kill");
 }
-/** Of the time that is left, so that all kills fit. */
+/** Returns the probability of a kill. Once the planned time is over, only the remaining kills run. */
 function killShare(): number {
   return elapsed() > secondsMax ? 1 : 0.75;
 }

@@ -1,13 +1,13 @@
 /**
- * User-Mode Linux: a real Linux kernel as a process, for what this machine's own kernel may lack
- * (IPVS). It boots in seconds on this machine's own file system (`hostfs`), so that every tool and
- * this checkout are there; its `/run` (with TMPDIR in it) and network are its own. Debian package user-mode-linux.
+ * Runs a command in User-Mode Linux, a real Linux kernel in a process, for features such as IPVS that this machine's
+ * kernel may lack. The guest boots in seconds from the machine's file system (`hostfs`), so all tools and this checkout
+ * are available. It has its own network and `/run`, which holds TMPDIR. Needs the Debian package user-mode-linux.
  *
- *   bun scripts/uml.ts COMMAND…    runs it inside, for a look by hand
+ * Usage: bun scripts/uml.ts COMMAND…
  *
- * Traps: the kernel's command line takes no spaces or quotes, so what is to be run goes by a file;
- * modules are in the package's own directory (`uml-init.sh` tells the kernel where); it has one
- * processor, and nf_tables without the families ip and inet: iptables is the legacy variant there.
+ * The kernel command line allows no spaces or quotes, so the command is passed in a file. Modules are in the package's
+ * own directory, which `uml-init.sh` configures. The guest has one CPU, and its nf_tables lacks the ip and inet
+ * families, so it uses iptables-legacy.
  */
 import {
   existsSync,
@@ -23,9 +23,9 @@ import { LONG_HANG_MS } from "./lab/command.ts";
 
 const KERNEL = "linux.uml";
 const MODULES = "/usr/lib/uml/modules";
-/** Memory of the guest; a file of this size, mostly empty, in TMPDIR. */
+/** The guest's memory size. It is backed by a sparse file in TMPDIR. */
 const MEMORY = "1500M";
-/** Its memory file must be in memory, and executable: not every /tmp is. */
+/** The memory file must be on a tmpfs that allows execution, which /tmp may not be. */
 const MEMORY_DIR = "/dev/shm";
 const DONE = "UML DONE";
 
@@ -38,12 +38,12 @@ export type UmlOptions = {
 export type UmlResult = {
   code: number | undefined;
   output: string;
-  /** What the command left in the directory `$UML_OUT`, by name. */
+  /** Reads a file that the command wrote to the directory `$UML_OUT`. */
   read(name: string): string | undefined;
   remove(): void;
 };
 
-/** Why no User-Mode Linux can run here; undefined when it can. */
+/** Returns why User-Mode Linux cannot run on this machine, or undefined if it can. */
 export function umlObstacle(): string | undefined {
   if (process.getuid?.() !== 0) return "needs root";
   if (!Bun.which(KERNEL) || !existsSync(MODULES))
@@ -52,7 +52,7 @@ export function umlObstacle(): string | undefined {
   return undefined;
 }
 
-/** Boots, runs the command, powers off. The result's `code` is undefined when it did not come to its end. */
+/** Boots the guest, runs the command and powers off. The result's `code` is undefined if the command did not finish. */
 export async function runInUml(options: UmlOptions): Promise<UmlResult> {
   const dir = makeDir("/var/tmp");
   const memoryDir = makeDir(MEMORY_DIR);
@@ -101,7 +101,7 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
   const output = await written;
   rmSync(memoryDir, { recursive: true, force: true });
   const read = (path: string) => (existsSync(path) ? readFileSync(path, "utf8") : undefined);
-  // A kernel that is being killed may see its guest's processes go first, and write down a part of their end.
+  // While the kernel is being killed, the guest may still record the exit code of its killed command.
   const code = isLate ? undefined : read(join(dir, "code"));
   return {
     code: code === undefined ? undefined : Number(code),
@@ -111,7 +111,7 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
   };
 }
 
-/** A new one of this process; those of processes that are gone are removed. */
+/** Creates a temporary directory for this process, and removes those left by processes that have exited. */
 function makeDir(place: string): string {
   for (const name of readdirSync(place)) {
     const owner = /^shoal-uml-(\d+)-/.exec(name)?.[1];
@@ -122,8 +122,8 @@ function makeDir(place: string): string {
 }
 
 /**
- * Kills the kernel and its guest's processes, which are processes here: they outlive a kernel that is killed, and hold
- * its output open. It makes itself the leader of their group.
+ * Kills the kernel's process group, of which it is the leader. Guest processes are host processes in that group; they
+ * would outlive the kernel and keep its output pipe open.
  */
 function endGroup(pid: number): void {
   try {

@@ -1,15 +1,17 @@
 /**
- * Upgrades of real clusters, from the released version to today's: three managers under traffic get the new agent host
- * by host, in each order, led by either version, with a roll-back and power cuts; then what the released version left
- * on disk is opened. After every step all managers list the same, no request was lost, no container was replaced.
+ * Upgrades lab clusters from a release to this checkout. Three managers under traffic are upgraded host by host, in
+ * every order, with either version leading, with rollbacks and with power failures. Other cases open the data that the
+ * release left on disk. After every step all managers must list the same objects, with no request lost and no container
+ * replaced.
  *
- *     bun scripts/upgrade.ts [--from COMMIT] [--only order,roll-back,power,refusals,disk]
- *         [--orders 123,132,213,231,312,321] [--next] [--binary FILE] [--json]
+ * Usage: bun scripts/upgrade.ts [--from COMMIT] [--only order,roll-back,power,refusals,disk] [--orders
+ * 123,132,213,231,312,321] [--next] [--binary FILE] [--json]
+ * --binary: use this binary instead of building the checkout
+ * --next: upgrade from this checkout to a build of it that reports the next feature level (core/store/levels.ts)
+ * --json: print the results as one JSON object
  *
- * A line per step and what was wrong with it, figures at the end; with --json these as one JSON object in place of the
- * lines. The exit code is 1 when something was wrong. Labs are removed; the released binary is kept (.tools/built).
- * `--binary` names today's in place of a build of this checkout. With `--next` the upgrade is from today's version to
- * one of the next feature level (core/store/levels.ts): the same program, which claims it.
+ * Prints one line per step with its problems, then the totals. Exits with 1 if there was a problem. Labs are removed,
+ * and the release's binary is cached in .tools/built.
  */
 import { parseArgs } from "node:util";
 import { OWN_LEVEL } from "../core/store/levels.ts";
@@ -21,7 +23,7 @@ import { buildCommit, commitObstacle, RELEASED_COMMIT } from "./build-commit.ts"
 import { build } from "./build.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 
-/** Of one case: more than the longest needs on a machine that is three times slower than ours. */
+/** The timeout of one case. It allows for a machine three times slower than a two-core CI runner. */
 const CASE_TIMEOUT_MS = 20 * 60_000;
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
@@ -42,17 +44,17 @@ function usage(text: string): never {
   process.exit(2);
 }
 
-/** Those named by --only and --orders, all when neither is given. */
+/** Returns the cases selected by --only and --orders; by default all. */
 function chosenCases(): Case[] {
   const kinds = [...new Set(CASES.map(({ kind }) => kind))];
   const only = flags.only?.split(",") ?? kinds;
   for (const kind of only) {
-    if (!kinds.includes(kind)) usage(`Unknown case "${kind}": known are ${kinds.join(", ")}`);
+    if (!kinds.includes(kind)) usage(`Unknown case "${kind}": choose from ${kinds.join(", ")}`);
   }
   const known = Object.keys(ORDERS);
   const orders = flags.orders?.split(",") ?? known;
   for (const order of orders) {
-    if (!known.includes(order)) usage(`Unknown order "${order}": known are ${known.join(", ")}`);
+    if (!known.includes(order)) usage(`Unknown order "${order}": choose from ${known.join(", ")}`);
   }
   const names = orders.map((order) => `order ${order}`);
   return CASES.filter(
@@ -88,12 +90,12 @@ async function runCase(one: Case, versions: Versions): Promise<StepReport[]> {
     console.error(`"${one.name}" ${why}`);
     void lab.down().finally(() => process.exit(1));
   };
-  // A bound on what has a bound for each wait: the lab goes, and with it whatever hangs.
+  // Each wait has its own timeout. This overall one removes the lab, which also kills any hung process.
   const late = setTimeout(
-    () => giveUp(`did not end in ${CASE_TIMEOUT_MS / 60_000} minutes`),
+    () => giveUp(`did not finish in ${CASE_TIMEOUT_MS / 60_000} minutes`),
     CASE_TIMEOUT_MS,
   );
-  const interrupt = (signal: string) => giveUp(`was ended by ${signal}`);
+  const interrupt = (signal: string) => giveUp(`was interrupted by ${signal}`);
   for (const signal of SIGNALS) process.once(signal, interrupt);
   try {
     return await one.run(lab, versions, (report) => say(describeStep(report)));
@@ -132,6 +134,6 @@ const figures = {
 };
 if (flags.json) console.log(JSON.stringify({ ...figures, results }, undefined, 2));
 say(
-  `\n${figures.cases} cases, ${figures.steps} steps, ${figures.requests} requests: ${figures.lost} lost, ${figures.replaced} containers replaced, ${figures.wrong} things wrong`,
+  `\n${figures.cases} cases, ${figures.steps} steps, ${figures.requests} requests: ${figures.lost} lost, ${figures.replaced} containers replaced, ${figures.wrong} problems`,
 );
 process.exit(figures.wrong > 0 ? 1 : 0);

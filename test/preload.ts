@@ -1,19 +1,19 @@
 /**
- * Before each file of tests: property tests take the same random values in every run, so that a run says
- * something about the change and not about its luck. SHOAL_TEST_SEED=random (or a number) looks elsewhere.
+ * Loaded before every test file. Property tests use a fixed seed, so that results depend on the code and not on
+ * chance. SHOAL_TEST_SEED selects another seed: a number or "random".
  *
- * And no test or hook has a time limit of its own: this one is for what hangs without a word. Waits end
- * before it, and say what they waited for (scripts/lab/command.ts).
+ * All tests and hooks share one timeout, which only catches silent hangs. Waits time out earlier and name their
+ * condition (scripts/lab/command.ts).
  */
 import { setDefaultTimeout } from "bun:test";
 import { configureGlobal } from "fast-check";
 import { describeWaits, LONG_HANG_MS } from "../scripts/lab/command.ts";
 
 setDefaultTimeout(LONG_HANG_MS);
-// The gate ends a process whose time is over (scripts/check.ts).
+// The gate sends SIGTERM to a test process that exceeds its timeout (scripts/gate/runner.ts).
 process.on("SIGTERM", () => {
-  for (const wait of describeWaits()) console.error(`Ended while it waited ${wait}`);
-  // After what others do at this signal.
+  for (const wait of describeWaits()) console.error(`Terminated while waiting ${wait}`);
+  // Let the other SIGTERM handlers run first.
   setImmediate(() => process.exit(143));
 });
 

@@ -1,7 +1,7 @@
 /**
- * The console over a cluster of 1,000 hosts and 10,000 tasks, made of objects: processor time of the browser's main
- * thread for each page, and what following 200 changes a second costs page, console and a manager's API.
- * `--seconds N` says for how long (60).
+ * Benchmarks the console with a fake cluster of 1,000 hosts and 10,000 tasks. It measures the browser's main-thread CPU
+ * time for each page, and the cost of 200 changes per second to the page, the console server and a manager's API.
+ * `--seconds N` sets how long the changes run (default 60).
  */
 import type { CDPSession, Page } from "playwright-core";
 import { createClusterApi } from "../../agent/client/api-client.ts";
@@ -20,7 +20,7 @@ const SERVICES = 200;
 const TASKS_EACH = 50;
 const CHANGES_A_SECOND = 200;
 const TURN_MS = 200;
-/** Until a page has drawn what it shows. */
+/** The time allowed for a page to render. */
 const SETTLE_MS = 2_000;
 
 export async function measureConsole(flags: readonly string[]): Promise<BenchRow[]> {
@@ -52,8 +52,8 @@ export async function measureConsole(flags: readonly string[]): Promise<BenchRow
   }
   const { user, system } = process.cpuUsage(own);
   rows.push(
-    row("a second of changes, page", "ms CPU", ((await busyMs(session)) - beforeMs) / seconds),
-    row("a second of changes, console and API", "ms CPU", (user + system) / 1_000 / seconds),
+    row("per second of changes, page", "ms CPU", ((await busyMs(session)) - beforeMs) / seconds),
+    row("per second of changes, console and API", "ms CPU", (user + system) / 1_000 / seconds),
     row("page's memory before", "MB", early),
     row("page's memory after", "MB", await heapMb(session, page)),
   );
@@ -89,7 +89,7 @@ async function fill(cluster: FakeCluster): Promise<void> {
 
 const taskId = (service: number, slot: number) => `task${service}x${slot}`;
 
-/** Tasks that say something new, of other services each time. */
+/** Updates the status of a batch of tasks, choosing different services on each tick. */
 async function change({ ports }: FakeCluster, turn: number): Promise<void> {
   const count = (CHANGES_A_SECOND * TURN_MS) / 1_000;
   const actions = Array.from({ length: count }, (_, index): StoreAction => {
@@ -103,7 +103,7 @@ async function change({ ports }: FakeCluster, turn: number): Promise<void> {
   ports.proposed.length = 0;
 }
 
-/** Of the page's main thread since its beginning; other work of the machine does not count. */
+/** Returns the busy time of the page's main thread since it started. It excludes the machine's other work. */
 async function busyMs(session: CDPSession): Promise<number> {
   const { metrics } = await session.send("Performance.getMetrics");
   return (metrics.find(({ name }) => name === "TaskDuration")?.value ?? 0) * 1_000;

@@ -1,8 +1,8 @@
 /**
- * One node's names for `bench.ts dns`: the DNS thread, and the mesh thread that tells it what changes,
- * as in the agent. Arguments: directory with the table, changes a second, and who makes them: `none`,
- * `names` (told to the DNS thread as the mesh would, without one) or `mesh`.
- * Prints a line once it serves, ends with its input, then prints what it did as JSON.
+ * The server process of `bench.ts dns`: one node's DNS thread and the mesh thread that feeds it, wired as in the agent.
+ * Arguments: the directory of the endpoint table, the changes per second, and their source: `none`, `names` (sent
+ * directly to the DNS thread) or `mesh`. Prints a line once it serves. When its input closes, it prints its statistics
+ * as JSON and exits.
  */
 import { MessageChannel, Worker } from "node:worker_threads";
 import { workerClient } from "../../agent/host/worker-client.ts";
@@ -25,7 +25,7 @@ let sent = 0;
 const line = new MessageChannel();
 await dns.request({ type: "link" }, { port: line.port1 });
 
-/** Gives who is told of a change. */
+/** Starts the mesh thread and returns a function that sends it a change. */
 async function startMesh(): Promise<(item: AssignmentItem) => void> {
   const mesh = workerClient<MeshInput, MeshAnswer, MeshOutput>(
     new Worker(new URL("../../agent/mesh-worker.ts", import.meta.url)),
@@ -60,7 +60,7 @@ if (mode !== "none") {
     for (; sent < due; sent += 1) {
       const [key, body] = known[(sent * 7) % known.length] ?? [];
       if (key === undefined || !body) continue;
-      // Every endpoint goes out at one turn and comes back at the next.
+      // Each endpoint becomes unready in one pass over the list and ready in the next.
       const isReady = Math.floor((sent * 7) / known.length) % 2 === 1;
       const item: AssignmentItem = { key, kind: "endpoint", body: { ...body, isReady } };
       tell(item);
@@ -69,7 +69,7 @@ if (mode !== "none") {
 }
 console.log("serves");
 for await (const _ of Bun.stdin.stream()) {
-  // Until its end.
+  // Wait for the end of the input.
 }
 const status = await dns.request({ type: "status" });
 console.log(JSON.stringify({ sent, status }));

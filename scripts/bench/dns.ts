@@ -1,9 +1,10 @@
 /**
- * Answers over UDP beside dnsmasq with the same names, in one network namespace, client and server on
- * a processor each. dnsmasq and not Docker's own resolver: that one cannot be given 10,000 services,
- * and answers inside of containers only. Answers/s with 64 questions under way; p99 at 1,000
- * questions a second, which is what a quiet node sees, and again while the DNS thread is told of 1,000
- * endpoint changes a second, alone and by a mesh that programs nftables as well.
+ * Compares shoal's DNS server with dnsmasq, serving the same names over UDP in one network namespace, with client and
+ * server on one CPU each. Docker's resolver is not the reference because it cannot be given 10,000 services and only
+ * answers inside containers.
+ *
+ * Throughput is measured with 64 queries in flight. The p99 latency is measured at 1,000 queries per second, a quiet
+ * node's load, and again during 1,000 endpoint changes per second, with and without a mesh that also programs nftables.
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -44,7 +45,7 @@ function servicesOf(size: number): Service[] {
   }));
 }
 
-/** The mesh's file, as the agent writes it. */
+/** Returns the contents of the mesh's table file in the agent's format. */
 function tableText(services: Service[]): string {
   const meta = { version: 1, createdAtMs: 0, updatedAtMs: 0 };
   const place = { subnet: "10.0.0.0/12", gateway: GATEWAY };
@@ -115,13 +116,13 @@ function questionsOf(services: Service[]): Record<string, Question> {
     "service address": { type: "A", name: (turn) => some(turn)?.name ?? "" },
     "5 tasks": { type: "A", name: (turn) => `tasks.${some(turn)?.name}` },
     "50 tasks": { type: "A", name: () => "tasks.service0" },
-    // Of those without a dot the host's own resolvers are asked as well, and there are none here.
+    // A name without a dot would also be forwarded to the host's resolvers, and this namespace has none.
     "unknown name": { type: "A", name: (turn) => `tasks.nothing${turn % 1_000}` },
     PTR: { type: "PTR", name: (turn) => `${reversed(some(turn)?.virtualIp)}.in-addr.arpa` },
   };
 }
 
-/** With EDNS, so that fifty addresses fit. */
+/** Encodes a query with EDNS, so that an answer of fifty addresses fits. */
 function encodeQuestion(id: number, { type, name }: Question): Buffer {
   const labels = name(id)
     .split(".")
@@ -138,7 +139,7 @@ function encodeQuestion(id: number, { type, name }: Question): Buffer {
 
 type Load = { answersPerS: number; p99Ms: number; maxMs: number };
 
-/** Keeps so many questions under way, or asks so many a second. */
+/** Keeps a fixed number of queries in flight, or sends `pacePerS` queries per second. */
 async function load(question: Question, pacePerS?: number): Promise<Load> {
   const bytes = Array.from({ length: 1_024 }, (_, id) => encodeQuestion(id, question));
   const sentAtMs = new Float64Array(bytes.length);
@@ -166,7 +167,7 @@ async function load(question: Question, pacePerS?: number): Promise<Load> {
     socket.send(bytes[id] ?? Buffer.alloc(0));
   };
   const startMs = performance.now();
-  // A lost question is made up for, or the window would shrink.
+  // Replace lost queries, or the number in flight would shrink.
   const timer = setInterval(
     () => {
       if (pacePerS === undefined) {
@@ -187,7 +188,7 @@ async function load(question: Question, pacePerS?: number): Promise<Load> {
   const seconds = (performance.now() - fromMs) / 1_000;
   clearInterval(timer);
   socket.close();
-  if (answers === 0) throw new Error(`No answer to questions like ${question.name(0)}`);
+  if (answers === 0) throw new Error(`No answer to queries such as ${question.name(0)}`);
   times.sort((a, b) => a - b);
   const at = (share: number) => times[Math.floor(times.length * share)] ?? Number.NaN;
   return {
@@ -210,7 +211,8 @@ async function startOurs(dir: string, mode: Mode): Promise<Server> {
   });
   const reader = child.stdout.getReader();
   const { value } = await reader.read();
-  if (!new TextDecoder().decode(value).startsWith("serves")) throw new Error("No DNS thread");
+  if (!new TextDecoder().decode(value).startsWith("serves"))
+    throw new Error("The DNS thread failed to start");
   return {
     stop: async () => {
       await child.stdin.end();
@@ -281,7 +283,7 @@ async function measureSize(size: number, dir: string, onEnd: OnEnd): Promise<Ben
   const note = (name: string, figure: number) => {
     figures.set(name, [...(figures.get(name) ?? []), figure]);
   };
-  // In turn, so that what else the machine does meets all alike.
+  // Alternate between the servers, so that background load affects all of them equally.
   for (let round = 0; round < ROUNDS; round += 1) {
     for (const side of ["peer", "none", "names", "mesh"] as const) {
       if (side === "peer" && !hasPeer) continue;
@@ -304,7 +306,7 @@ async function measureSize(size: number, dir: string, onEnd: OnEnd): Promise<Ben
     ),
     ...kinds.flatMap(([name]) => [
       row(`${size} services, ${name}, p99 while changing`, "ms", of(`names ${name} p99`)),
-      row(`${size} services, ${name}, p99 beside the mesh`, "ms", of(`mesh ${name} p99`)),
+      row(`${size} services, ${name}, p99 with the mesh`, "ms", of(`mesh ${name} p99`)),
     ]),
   ];
 }
@@ -313,19 +315,19 @@ function median(figures: number[] | undefined): number | undefined {
   return figures?.toSorted((a, b) => a - b)[figures.length >> 1];
 }
 
-/** `ratio`: how many times better ours is. */
+/** Builds a result row. `ratio` is the factor by which shoal is better. */
 function row(name: string, unit: string, ours = Number.NaN, peer?: number): BenchRow {
   if (peer === undefined || Number.isNaN(peer)) return { name, unit, ours };
   const ratio = unit === "ms" ? peer / ours : ours / peer;
   return { name, unit, ours, peer, ratio: Math.round(ratio * 100) / 100 };
 }
 
-/** Flags: `--sizes=100,10000`; `--inside` is given to itself. */
+/** Flags: `--sizes=100,10000`. `--inside` is internal: the benchmark re-runs itself with it in a network namespace. */
 export async function measureDns(flags: readonly string[]): Promise<BenchRow[]> {
   const given = flags.find((flag) => flag.startsWith("--sizes="))?.slice("--sizes=".length);
   const sizes = given === undefined ? SIZES : given.split(",").map(Number);
   if (flags.includes("--inside")) {
-    // What is measured is when the answer comes, not when a busy machine lets us look at it.
+    // Raise the client's priority, so that its own scheduling delay is not counted as latency.
     preferThisThread(-20);
     return inWorkDir(async (dir, onEnd) => {
       const rows: BenchRow[] = [];
@@ -350,12 +352,12 @@ export async function measureDns(flags: readonly string[]): Promise<BenchRow[]> 
     });
     const text = await new Response(child.stdout).text();
     if ((await child.exited) !== 0) throw new Error("The benchmark inside of the namespace failed");
-    // Printed by this very script.
+    // The child runs this same script.
     return (JSON.parse(text) as { rows: BenchRow[] }).rows;
   });
 }
 
-/** Gives the namespace the network's bridge and its gateway, and a task's address to ask from. */
+/** Sets up the network's bridge and gateway in the namespace, and a task address to send queries from. */
 async function makeNetwork(run: RunCommand): Promise<void> {
   const bridge = bridgeName(NETWORK);
   for (const command of [

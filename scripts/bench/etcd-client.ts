@@ -1,10 +1,9 @@
 /**
- * The lightest fair etcd client: gRPC by hand over one TLS connection, only KV.Put and KV.Range.
- * Everything that does not change (the header block, the frames' heads) is made once; what is queued in
- * one turn goes out in one write. It owns HTTP/2's bookkeeping as far as a unary client needs it:
- * stream ids, the send window, acknowledged settings and pings. Header compression is off in both
- * directions (our table size is 0), so that trailers need no decoding: a call that ends without a
- * message has failed.
+ * A minimal etcd client, so that client overhead does not distort the comparison. It implements gRPC over one TLS
+ * connection, for KV.Put and KV.Range only. Constant parts of the frames are encoded once, and requests queued in one
+ * event-loop tick go out in one write. It handles as much of HTTP/2 as unary calls need: stream IDs, the send window,
+ * and acknowledging settings and pings. Header compression is off in both directions, so trailers need no decoding: a
+ * call that ends without a message has failed.
  * Sources: RFC 9113 (frames), RFC 7541 (static table), etcd 3.4 rpc.proto (field numbers).
  */
 import { connect, type TLSSocket } from "node:tls";
@@ -14,7 +13,7 @@ import type { TlsIdentity } from "../../net/pki/identity.ts";
 
 export type EtcdClient = {
   put(key: string, value: string): Promise<void>;
-  /** A linearizable read. @returns the size of the answer's message. */
+  /** Performs a linearizable read. @returns the size of the response message. */
   range(key: string): Promise<number>;
   close(): void;
   readonly isClosed: boolean;
@@ -47,7 +46,7 @@ export async function connectEtcd(
   const putHeaders = requestHeaders("/etcdserverpb.KV/Put", addr);
   const rangeHeaders = requestHeaders("/etcdserverpb.KV/Range", addr);
   const calls = new Map<number, Call>();
-  /** Whole requests for which the connection's send window has no room. */
+  /** Requests that do not fit into the connection's send window yet. */
   let waiting: { frames: Buffer; dataBytes: number }[] = [];
   let queue: Buffer[] = [];
   let isFlushPlanned = false;
@@ -84,7 +83,7 @@ export async function connectEtcd(
   };
   const sendWaiting = () => {
     while (waiting[0] && waiting[0].dataBytes <= sendWindow) {
-      const [{ frames, dataBytes }] = waiting as [(typeof waiting)[0]]; // looked at above
+      const [{ frames, dataBytes }] = waiting as [(typeof waiting)[0]]; // The loop condition checked this element.
       waiting = waiting.slice(1);
       sendWindow -= dataBytes;
       enqueue(frames);
@@ -119,7 +118,7 @@ export async function connectEtcd(
         sendWaiting();
         break;
       case GOAWAY:
-        close("etcd ends the connection");
+        close("etcd sent GOAWAY");
         break;
       default:
         break;
@@ -186,7 +185,7 @@ export async function connectEtcd(
       await call(putHeaders, Buffer.concat([bytesField(1, key), bytesField(2, value)]));
     },
     range: (key) => call(rangeHeaders, bytesField(1, key)),
-    close: () => close("closed here"),
+    close: () => close("closed by the client"),
     get isClosed() {
       return isClosed;
     },
@@ -207,7 +206,7 @@ function openSocket(addr: string, tls: TlsIdentity, timeoutMs: number): Promise<
       ALPNProtocols: ["h2"],
       checkServerIdentity: () => undefined,
     });
-    const timer = setTimeout(() => socket.destroy(new Error("no answer in time")), timeoutMs);
+    const timer = setTimeout(() => socket.destroy(new Error("connection timed out")), timeoutMs);
     const fail = (cause: Error) => {
       clearTimeout(timer);
       socket.destroy();
@@ -250,7 +249,7 @@ function windowUpdate(bytes: number): Buffer {
   return frame(WINDOW_UPDATE, 0, 0, body);
 }
 
-/** Static-table entries and literals that no table takes up: the same bytes for every call. */
+/** Encodes the request headers without the HPACK dynamic table, so the same bytes serve every call. */
 function requestHeaders(path: string, authority: string): Buffer {
   const text = (value: string) => [Buffer.from([value.length]), Buffer.from(value)];
   return Buffer.concat([

@@ -1,4 +1,6 @@
-/** Three members of Debian's etcd-server on loopback, mutual TLS for clients and peers, default timing. */
+/**
+ * Runs a three-member cluster of Debian's etcd on loopback, with mutual TLS for clients and peers and default timing.
+ */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
@@ -11,7 +13,7 @@ export type EtcdCluster = {
   leader(): Promise<EtcdMember>;
   kill(member: EtcdMember): Promise<void>;
   start(member: EtcdMember): Promise<void>;
-  /** etcd's own load tool, 500 clients: writes/s. Takes a minute. */
+  /** Runs `etcdctl check perf` with 500 clients, which takes a minute, and returns the writes per second. */
   checkPerf(): Promise<number | undefined>;
   residentMiB(member: EtcdMember): number;
   stop(): Promise<void>;
@@ -58,7 +60,7 @@ export async function startEtcd(
     const { cert, key, ca } = files(member.name);
     const child = Bun.spawn(
       [
-        "setpriv", // however the bench ends, etcd ends with it
+        "setpriv", // Kills etcd when the benchmark exits, even abnormally.
         "--pdeathsig=KILL",
         "etcd",
         `--name=${member.name}`,
@@ -79,7 +81,7 @@ export async function startEtcd(
         "--peer-client-cert-auth",
         "--log-level=error",
       ],
-      // etcd refuses nothing but warns much; its data directory keeps what matters.
+      // etcd logs many warnings, so they go to a file instead of the benchmark's output.
       { stdin: "ignore", stdout: "ignore", stderr: Bun.file(join(dir, `${member.name}.log`)) },
     );
     processes.set(member.name, child);
@@ -103,7 +105,7 @@ export async function startEtcd(
   };
   const status = async (member: EtcdMember) => {
     type Status = { Status: { header: { member_id: number }; leader?: number; raftIndex: number } };
-    // etcdctl's own output; one endpoint gives one element. Ids lose low bits, alike on both sides.
+    // One endpoint gives one element. JSON.parse rounds the 64-bit IDs, but equally for both IDs that are compared.
     const [found] = JSON.parse(await ctl(["endpoint", "status", "-w=json"], [member])) as Status[];
     return found?.Status;
   };
@@ -139,7 +141,7 @@ export async function startEtcd(
     },
     start: async (member) => {
       spawn(member);
-      // It takes part again when it knows a leader and has the leader's log.
+      // The member has rejoined once it knows the leader and has caught up with its log.
       await waitFor(
         `${member.name} to catch up`,
         async () => {
@@ -151,7 +153,7 @@ export async function startEtcd(
     },
     checkPerf: async () => {
       const shown = await ctl(["check", "perf", "--load=l"], members, 120_000).catch(
-        // It exits with 1 when etcd fails its bar, having printed the figures.
+        // etcdctl prints the figures and then exits with 1 if etcd misses its threshold.
         (error: unknown) => String(error),
       );
       const found = /Throughput[^:]*?(?:is|low:) (\d+) writes/.exec(shown);

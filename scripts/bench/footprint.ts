@@ -1,6 +1,6 @@
 /**
- * What an idle agent costs: memory and writes on a manager and on a worker, start-up time, size of the binary; beside
- * another binary, such as an earlier release's, where one is given.
+ * Measures an idle agent's memory and disk writes on a manager and a worker, its startup time and its binary size.
+ * Optionally compares them with another binary, such as an earlier release.
  */
 import { existsSync, readFileSync, statSync } from "node:fs";
 import { parseArgs } from "node:util";
@@ -10,25 +10,26 @@ import type { Host } from "../lab/host.ts";
 import { createLab, DEFAULT_BINARY } from "../lab/lab.ts";
 import { processorMs } from "./raft-cluster.ts";
 
-/** Time for the first garbage collections and the last of the joins' work. */
+/** The time allowed for the joins to finish and the first garbage collections to run. */
 const SETTLE_MS = 20_000;
 const START_ROUNDS = 5;
 const DAY_MS = 86_400_000;
 
-/** A cluster of two whose agents are one binary. */
+/** A two-node cluster that runs one binary. */
 type Pair = { binary: string; manager: Host; worker: Host };
 type Start = { apiMs: number; nodeMs: number; usedMs: number };
-/** By the names of their rows. */
+/** Keyed by row name. */
 type Costs = Map<string, { unit: string; value: number }>;
 
-/** Flags: `--binary OTHER` (compared with ours), `--minutes N` (of idleness, default 1). */
+/** Flags: `--binary OTHER` compares with another binary, and `--minutes N` sets the idle time (default 1). */
 export async function measureFootprint(flags: readonly string[]): Promise<BenchRow[]> {
   const { values } = parseArgs({
     args: flags.filter((flag) => flag !== "--json"),
     options: { binary: { type: "string" }, minutes: { type: "string", default: "1" } },
   });
   const idleMs = Number(values.minutes) * 60_000;
-  if (!(idleMs > 0)) throw new Error(`Cannot be idle for "${values.minutes}" minutes`);
+  if (!(idleMs > 0))
+    throw new Error(`Invalid --minutes "${values.minutes}": use a positive number`);
   const binaries = [DEFAULT_BINARY, ...(values.binary === undefined ? [] : [values.binary])];
   for (const path of binaries) if (!existsSync(path)) throw new Error(`Cannot find "${path}"`);
   const lab = await createLab({ hosts: 2 * binaries.length });
@@ -57,7 +58,7 @@ export async function measureFootprint(flags: readonly string[]): Promise<BenchR
         unit: "ms",
         value: median(times.map(({ nodeMs }) => nodeMs)),
       });
-      own.set("processor time of a start, manager", {
+      own.set("CPU time of a start, manager", {
         unit: "ms",
         value: median(times.map(({ usedMs }) => usedMs)),
       });
@@ -86,7 +87,7 @@ async function makeCluster({ binary, manager, worker }: Pair): Promise<void> {
   await worker.docker("swarm", "join", "--token", token, `${manager.address}:2377`);
 }
 
-/** All at the same time, so that they share what else the machine does. */
+/** Measures all clusters at once, so that background load affects them equally. */
 async function measureIdle(pairs: readonly Pair[], idleMs: number): Promise<Costs[]> {
   const agents = pairs.map(({ manager, worker }) => ({
     manager: manager.pid("agent"),
@@ -98,13 +99,13 @@ async function measureIdle(pairs: readonly Pair[], idleMs: number): Promise<Cost
     const costs: Costs = new Map();
     for (const [at, [name, pid]] of Object.entries({ manager, worker }).entries()) {
       costs.set(`resident memory, ${name}`, { unit: "MiB", value: memoryMiB(pid, "VmRSS") });
-      costs.set(`… of which is in no file, ${name}`, {
+      costs.set(`… anonymous part, ${name}`, {
         unit: "MiB",
         value: memoryMiB(pid, "RssAnon"),
       });
       const bytes = written(pid) - (writtenBefore[index]?.[at] ?? 0);
       const perDay = Math.round((bytes * DAY_MS) / idleMs / 1e6);
-      costs.set(`written to disk a day, ${name}`, { unit: "MB", value: perDay });
+      costs.set(`disk writes per day, ${name}`, { unit: "MB", value: perDay });
     }
     return costs;
   });
@@ -115,12 +116,12 @@ function memoryMiB(pid: number | undefined, name: "VmRSS" | "RssAnon"): number {
   return Math.round(Number(line.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1024);
 }
 
-/** Bytes that went, or are to go, to a disk. */
+/** Returns the bytes that the process has written to storage, including those still in the page cache. */
 function written(pid: number | undefined): number {
   return Number(/^write_bytes: (\d+)/m.exec(readFileSync(`/proc/${pid}/io`, "utf8"))?.[1]);
 }
 
-/** From the spawn to the log lines that say it. */
+/** Restarts the agent and measures the time from its spawn to the log lines of each startup stage. */
 async function timeStart(host: Host): Promise<Start> {
   await host.killAgent("SIGTERM");
   const startedAtMs = Date.now();
@@ -137,7 +138,7 @@ async function timeStart(host: Host): Promise<Start> {
       .findLast((l) => l.message === message && l.atMs >= startedAtMs);
   const node = await waitFor("the node to run", () => since("Node started"));
   const pid = host.pid("agent");
-  if (pid === undefined) throw new Error("The agent has ended");
+  if (pid === undefined) throw new Error("The agent has exited");
   return {
     apiMs: (since("Listening")?.atMs ?? 0) - startedAtMs,
     nodeMs: node.atMs - startedAtMs,

@@ -1,8 +1,8 @@
 /**
- * What the mesh costs a request, in a lab with real engines: by a service's address and by a published
- * port, with the task on the same host and on another one, beside the task's own address from the same
- * place (direct), and beside a port that the bare engine publishes (`docker run -p`). All in one run,
- * the ways in turn, medians of the rounds: the machine's other work hits all alike.
+ * Measures the mesh's overhead per request in a lab with real engines. Requests go to a virtual IP or a published port,
+ * with the task on the same host or another. The references are the task's own address and a port published by `docker
+ * run -p`. The paths alternate within one run and each result is the median of the rounds, so that background load
+ * affects all paths equally.
  */
 import { join } from "node:path";
 import type { BenchRow } from "../bench.ts";
@@ -11,7 +11,7 @@ import { waitFor } from "../lab/command.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
 import type { TrafficLoad, TrafficResult } from "./traffic-client.ts";
 
-/** Many short ones: whatever else the machine does hits all ways alike. */
+/** Many short rounds spread background load evenly over the paths. */
 const ROUNDS = 15;
 const USERS = 8;
 const DURATION_MS = 400;
@@ -22,7 +22,7 @@ const THERE_PORT = 8_092;
 
 type Way = {
   name: string;
-  /** The way that it is compared with. */
+  /** The name of the reference path. */
   peer?: string;
   host: string;
   port: number;
@@ -88,7 +88,7 @@ async function prepare(lab: Lab): Promise<Way[]> {
     ...command,
   ];
   const outside = (command: readonly string[]) => lab.client.enter(command);
-  // A connection for each request uses up the local ports otherwise.
+  // With one connection per request, the default settings would exhaust the local ports.
   for (const enter of [container, outside]) {
     const settings = ["net.ipv4.ip_local_port_range=1024 65535", "net.ipv4.tcp_tw_reuse=1"];
     await runChecked(enter(["sysctl", "-qw", ...settings]));
@@ -125,7 +125,7 @@ async function prepare(lab: Lab): Promise<Way[]> {
       port: THERE_PORT,
       enter: outside,
     },
-    // From the same host to the same container: what the port costs beside the address.
+    // Both paths lead from the same host to the same container, which isolates the cost of the published port.
     {
       name: "direct from the host, there",
       host: addressThere,
@@ -147,7 +147,7 @@ async function compare(ways: Way[], rounds: number): Promise<BenchRow[]> {
   for (const isKept of [true, false]) {
     const results = new Map<string, TrafficResult[]>(ways.map(({ name }) => [name, []]));
     for (let round = 0; round < rounds; round++) {
-      // Each round begins with another: what comes first is not always the same.
+      // Rotate the order, so that no path always goes first.
       for (const place of ways.keys()) {
         const way = ways[(place + round) % ways.length];
         if (way) results.get(way.name)?.push(await measure(way, isKept));
@@ -157,7 +157,7 @@ async function compare(ways: Way[], rounds: number): Promise<BenchRow[]> {
       const values = (results.get(name) ?? []).map((result) => result[field]);
       return values.toSorted((a, b) => a - b)[values.length >> 1] ?? 0;
     };
-    const kind = isKept ? "keep-alive" : "connection each";
+    const kind = isKept ? "keep-alive" : "connection per request";
     for (const [name, list] of results) {
       const errors = list.reduce((sum, result) => sum + result.errors, 0);
       if (errors > 0) console.error(`${name}, ${kind}: ${errors} requests failed`);
@@ -175,7 +175,7 @@ async function compare(ways: Way[], rounds: number): Promise<BenchRow[]> {
           unit,
           ours: Math.round(ours * digits) / digits,
           peer: Math.round(theirs * digits) / digits,
-          // How many times better ours is, as in the other benchmarks.
+          // The factor by which shoal is better, as in the other benchmarks.
           ratio: Math.round((field === "p99Ms" ? theirs / ours : ours / theirs) * 100) / 100,
         });
       }

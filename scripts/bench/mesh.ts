@@ -1,11 +1,11 @@
 /**
- * What programming the mesh costs per back-end: everything at once (cold), one endpoint that stops
- * being ready (change), and one reading of all connection counters (counted), at 100, 1,000 and 10,000
- * services of 5 tasks each. In a network namespace of its own; IPVS in User-Mode Linux where this
- * kernel has none (slower by several times: the row says so). Times are of the back-end's `apply`,
- * rendering and comparing included; what is paid before, whatever the back-end, is in the rows `plan`:
- * planning from nothing (cold), one task that leaves or comes back, with the routes compared (change), and
- * the same up to the filter's change as nftables would be told it (to nft).
+ * Measures how long each back-end takes to program the mesh, at 100, 1,000 and 10,000 services of 5 tasks. The rows are
+ * a full load (cold), one endpoint becoming unready (change), and one read of all connection counters (counted). Times
+ * cover the back-end's `apply`, including rendering and comparing. It runs in its own network namespace. If this kernel
+ * lacks IPVS, those rows run in User-Mode Linux, which is several times slower, and are labelled so.
+ *
+ * The `plan` rows measure the work common to all back-ends: planning from scratch (cold), replanning and comparing
+ * routes after one task leaves or returns (change), and the same including the nftables update text (to nft).
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { BenchRow } from "../bench.ts";
@@ -37,7 +37,7 @@ const BASE = parseIpv4("10.0.0.0") ?? 0;
 const META = { version: 1, createdAtMs: 0, updatedAtMs: 0 };
 const NODES = [1, 2, 3];
 
-/** A cluster of three nodes; all services have a service address, one in ten a published port. */
+/** Builds the table of a three-node cluster. Every service has a virtual IP, and one in ten a published port. */
 function benchTable(services: number): MeshTable {
   const table = emptyTable();
   const nodeId = (index: number) => `node${index}`;
@@ -141,7 +141,7 @@ function planOf(table: MeshTable, memory: PlanMemory): MeshPlan {
   return plan;
 }
 
-/** One task of an unpublished service leaves the balance, or comes back. */
+/** Toggles the readiness of one task. */
 function turnTask(table: MeshTable, turn: number): void {
   const place = ((turn >> 1) * 370 + 10) % table.services.size;
   const service = place - (place % 10);
@@ -150,7 +150,7 @@ function turnTask(table: MeshTable, turn: number): void {
   if (endpoint) table.endpoints.set(key, { ...endpoint, isReady: !endpoint.isReady });
 }
 
-/** What every back-end pays before it is asked: the plan, and the routes compared. */
+/** Measures the work that precedes every back-end: planning and comparing routes. */
 function measurePlan(sizes: number[]): BenchRow[] {
   return sizes.flatMap((size) => {
     const table = benchTable(size);
@@ -184,7 +184,7 @@ function median(times: number[]): number {
   return Math.round(middle * 10) / 10;
 }
 
-/** Cold and change of one back-end, programmed by `run` in an empty namespace. */
+/** Measures one back-end, which programs an empty namespace through `run`. */
 async function measureBackend(
   label: string,
   name: BackendName,
@@ -223,13 +223,13 @@ async function timed(act: () => Promise<unknown>): Promise<number> {
   return performance.now() - startMs;
 }
 
-/** The same commands, with this variant of iptables. */
+/** Wraps `run` so that iptables commands use the given variant. */
 const withIptables =
   (variant: "legacy" | "nft", run: RunCommand): RunCommand =>
   ([tool = "", ...rest], stdin) =>
     run([tool.replace(/^iptables/, `iptables-${variant}`), ...rest], stdin);
 
-/** IPVS alone, on this kernel; `bench.ts mesh --ipvs-only` runs it inside of User-Mode Linux. */
+/** Measures only IPVS, on the current kernel. User-Mode Linux runs it through `bench.ts mesh --ipvs-only`. */
 const measureIpvs = (label: string, sizes: number[]) =>
   inNamespace((path, run) =>
     measureBackend(label, "ipvs", withIptables("legacy", run), path, sizes),
@@ -238,7 +238,7 @@ const measureIpvs = (label: string, sizes: number[]) =>
 async function measureIpvsInUml(sizes: number[]): Promise<BenchRow[]> {
   const obstacle = umlObstacle();
   if (obstacle !== undefined) {
-    console.error(`No rows of IPVS: this kernel has none, and User-Mode Linux ${obstacle}`);
+    console.error(`Skipping IPVS: this kernel lacks it, and User-Mode Linux ${obstacle}`);
     return [];
   }
   const uml = await runInUml({
@@ -253,10 +253,10 @@ async function measureIpvsInUml(sizes: number[]): Promise<BenchRow[]> {
   const text = uml.read("rows.json");
   uml.remove();
   if (uml.code !== 0 || text === undefined) {
-    console.error(`No rows of IPVS: ${uml.output.slice(-2_000)}`);
+    console.error(`The IPVS benchmark failed: ${uml.output.slice(-2_000)}`);
     return [];
   }
-  // Printed by this very script.
+  // The guest runs this same script.
   return (JSON.parse(text) as { rows: BenchRow[] }).rows;
 }
 

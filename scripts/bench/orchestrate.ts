@@ -1,8 +1,7 @@
 /**
- * Services beside stock swarm, or beside another binary of shoal, on one machine in one run: two labs of one host,
- * measured in turn. The same API calls, the same image, the same polling; a round of
- * one waits until the other has cleaned up. The bare engine's rate is that of its own API with as many
- * starts under way as there are processors.
+ * Compares service operations with Docker Swarm, or with another shoal binary. Two single-host labs are measured
+ * alternately in one run, with the same API calls, image and polling, and each round waits for the other lab to clean
+ * up. The bare engine is measured through its own API, with one container start in flight per CPU.
  */
 import { cpus } from "node:os";
 import { parseArgs } from "node:util";
@@ -20,9 +19,9 @@ const WAIT = { intervalMs: 20 } as const;
 
 type Side = {
   call<T = unknown>(method: string, path: string, body?: unknown): Promise<T>;
-  /** Milliseconds of `docker …` against this side. */
+  /** Runs the docker CLI against this cluster and returns its duration in milliseconds. */
   timeCli(...args: string[]): Promise<number>;
-  /** Processor time that the agent has taken, in ms; 0 for stock. */
+  /** Returns the agent's CPU time in milliseconds, or 0 for Docker Swarm. */
   usedMs(): number;
 };
 type ApiTask = {
@@ -33,8 +32,8 @@ type ApiTask = {
 type ApiService = { ID: string; Version: { Index: number }; UpdateStatus?: { State: string } };
 
 /**
- * Flags: `--rounds N` (default 3), `--only TEXT` (comparisons with that in their name), `--binary OTHER` (compared
- * with, instead of stock; then with the agents' processor time, which says more where others use the machine too).
+ * Flags: `--rounds N` (default 3); `--only TEXT` selects comparisons by name; `--binary OTHER` compares with that
+ * binary instead of Docker Swarm and adds the agents' CPU time, which is more reliable on a shared machine.
  */
 export async function measureOrchestrate(flags: readonly string[]): Promise<BenchRow[]> {
   const { values } = parseArgs({
@@ -83,7 +82,7 @@ export async function measureOrchestrate(flags: readonly string[]): Promise<Benc
       rows.push(row(name, unit, median(mine.ms), median(theirs.ms)));
       if (values.binary === undefined) return;
       const [used, usedThere] = [median(mine.usedMs), median(theirs.usedMs)];
-      rows.push(row("… processor time of the agent", "ms", used, usedThere));
+      rows.push(row("… CPU time of the agent", "ms", used, usedThere));
     };
     await compare("create 50 replicas to all running", "ms", (side) =>
       withService(side, 50, (_, createMs) => Promise.resolve(createMs)),
@@ -108,7 +107,7 @@ export async function measureOrchestrate(flags: readonly string[]): Promise<Benc
       repeated(() => timed(() => side.call("GET", "/services?status=true"))),
     );
     await compare(`service ls of ${SERVICES}, CLI`, "ms", (side) => side.timeCli("service", "ls"));
-    await compare(`node ls beside ${SERVICES} services, API`, "ms", (side) =>
+    await compare(`node ls with ${SERVICES} services, API`, "ms", (side) =>
       repeated(() => timed(() => side.call("GET", "/nodes"))),
     );
     return rows;
@@ -117,7 +116,7 @@ export async function measureOrchestrate(flags: readonly string[]): Promise<Benc
   }
 }
 
-/** What each round has taken, and of it the agent from the processor. */
+/** The duration of each round, and the agent's CPU time in it. */
 type Taken = { ms: number[]; usedMs: number[] };
 
 async function beginSwarm(lab: Lab, isStock: boolean): Promise<Side> {
@@ -129,7 +128,7 @@ async function beginSwarm(lab: Lab, isStock: boolean): Promise<Side> {
   return sideOf(host.agentSocket(), host.pid("agent"));
 }
 
-/** `ratio`: how many times faster ours is. */
+/** Builds a result row. `ratio` is the factor by which shoal is faster. */
 function row(name: string, unit: string, ours: number, peer: number): BenchRow {
   const round = (value: number) => Math.round(value * 10) / 10;
   return {
@@ -154,7 +153,7 @@ function sideOf(socket: string, agentPid?: number): Side {
       });
       const text = await response.text();
       if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${text}`);
-      // What the Docker API answers there.
+      // The caller names the response type of the Docker API route.
       return (text === "" ? undefined : JSON.parse(text)) as T;
     },
     timeCli: (...args) =>
@@ -192,7 +191,9 @@ async function running(side: Side, name: string, version?: string): Promise<numb
   ).length;
 }
 
-/** Gives what `work` gives; it is told how long it took until all were running. */
+/**
+ * Creates a service, calls `work` with the time until all its tasks ran, removes the service and returns the result.
+ */
 async function withService(
   side: Side,
   replicas: number,
@@ -207,7 +208,7 @@ async function withService(
   await side.call("DELETE", `/services/${name}`);
   // Both sides' engines are idle before the next round begins.
   await waitFor(
-    "the containers to go",
+    "the containers to be removed",
     async () => {
       const filters = encodeURIComponent(
         JSON.stringify({ label: [`com.docker.swarm.service.name=${name}`] }),
@@ -244,7 +245,7 @@ async function updateAll(side: Side, name: string, replicas: number): Promise<vo
   );
 }
 
-/** The engine alone: create and start, as many at once as it has processors. */
+/** Creates and starts containers directly on the engine, one at a time per CPU. */
 async function startBare(engine: Side, count: number): Promise<number> {
   const ids: string[] = [];
   const startMs = await timed(async () => {

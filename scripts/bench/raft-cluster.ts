@@ -1,4 +1,6 @@
-/** The managers of a bench as processes (raft-member.ts), their CA, and the load's certificate. */
+/**
+ * Runs a benchmark's managers as processes (raft-member.ts), and issues their certificates and the load generator's.
+ */
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
@@ -19,19 +21,19 @@ export type ShoalMember = {
   pid: number;
   isUp: boolean;
   status: RaftStatus | undefined;
-  /** Tasks that run as far as it has applied, by their image. */
+  /** The number of running tasks per image, in the state that this member has applied. */
   running: Record<string, number>;
 };
 export type ShoalCluster = {
   members: ShoalMember[];
   clusterId: string;
-  /** Of workers. */
+  /** The worker join token. */
   joinToken: string;
-  /** A manager's certificate of this cluster's CA, valid for 127.0.0.1. */
+  /** Issues a manager certificate from the cluster's CA, valid for 127.0.0.1. */
   issue(name: string): Promise<TlsIdentity>;
   leader(): Promise<ShoalMember>;
   kill(member: ShoalMember): Promise<void>;
-  /** Starts a killed member again; resolves when it has the leader's log. */
+  /** Restarts a killed member and waits until it has caught up with the leader's log. */
   start(member: ShoalMember): Promise<void>;
   residentMiB(member: ShoalMember): number;
   stop(): Promise<void>;
@@ -39,7 +41,7 @@ export type ShoalCluster = {
 
 const HOST = "127.0.0.1";
 
-/** Ports that nobody listens on just now. */
+/** Returns TCP ports that are currently unused. */
 export async function freePorts(count: number): Promise<number[]> {
   const servers = await Promise.all(
     Array.from({ length: count }, async () => {
@@ -63,9 +65,9 @@ export function residentMiB(pid: number): number {
   return Number(line?.[1]) / 1024;
 }
 
-/** Processor time that a process has used, all threads, in ms. */
+/** Returns the CPU time of all threads of a process, in milliseconds. */
 export function processorMs(pid: number): number {
-  // After the command in parentheses, which may hold spaces: state is field 3, utime 14, stime 15.
+  // The command name in parentheses may contain spaces. The state follows it as field 3; utime is 14 and stime 15.
   const [, fields = ""] = readFileSync(`/proc/${pid}/stat`, "utf8").split(") ");
   const [utime = Number.NaN, stime = Number.NaN] = fields.split(" ").slice(11, 13).map(Number);
   return (utime + stime) * CLOCK_TICK_MS;
@@ -167,7 +169,7 @@ export async function startShoal(
         stdin: "ignore",
         stdout: "inherit",
         stderr: "inherit",
-        // Only raft-member.ts writes there.
+        // The messages come only from raft-member.ts.
         ipc: (message: { type: string; status?: RaftStatus; images?: Record<string, number> }) => {
           if (message.status) member.status = message.status;
           if (message.images) member.running = message.images;
@@ -200,7 +202,7 @@ export async function startShoal(
     );
   const stop = async () => {
     for (const child of processes.values()) {
-      // A profile is written at an exit of its own.
+      // Bun writes a CPU profile only on a normal exit.
       if (profileFlags().length > 0) child.disconnect();
       else child.kill("SIGKILL");
     }
@@ -239,7 +241,7 @@ export async function startShoal(
   };
 }
 
-/** For finding out where time goes: SHOAL_BENCH_PROFILE="--cpu-prof-md --cpu-prof-dir=/tmp/profiles". */
+/** Returns extra Bun flags for profiling, such as SHOAL_BENCH_PROFILE="--cpu-prof-md --cpu-prof-dir=/tmp/profiles". */
 function profileFlags(): string[] {
   return (process.env["SHOAL_BENCH_PROFILE"] ?? "").split(" ").filter((flag) => flag !== "");
 }

@@ -1,10 +1,10 @@
 /**
- * The load, a process of its own: closed loops of writers or readers against one member, ours by its
- * RPC (`propose`; see raft-member.ts), etcd by etcd-client.ts. Jobs come by IPC, one at a time.
+ * The load generator process. It runs closed loops of writers or readers against one member: shoal through its
+ * `propose` RPC (see raft-member.ts), and etcd through etcd-client.ts. Jobs arrive by IPC, one at a time.
  *
- * One write sets the 256 characters of one of 1,000 existing objects: for etcd a Put of that value to
- * that key, for ours an update of that config's spec, whose label is the value. Ours carries some 170
- * bytes more (ids, time, names, JSON). One read asks for one of these objects, linearizably.
+ * A write sets a 256-character value on one of 1,000 existing objects. For etcd that is a Put. For shoal it is an
+ * update of a config's label, which carries about 170 more bytes (IDs, time, names, JSON). A read fetches one of these
+ * objects linearizably.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { encodeProposal } from "../../core/store/proposal.ts";
@@ -24,25 +24,25 @@ export type LoadJob =
       operation: "write" | "read";
       workers: number;
       warmupMs: number;
-      /** Whichever comes first. */
+      /** The load stops after this time or after `count` operations, whichever comes first. */
       durationMs: number;
       count?: number;
     }
-  /** Until a write is acknowledged by one of the targets; they are tried in turn. */
+  /** Tries the targets round-robin until one acknowledges a write. */
   | { type: "next-write"; targets: LoadTarget[]; attemptMs: number };
 export type LoadResult = {
   perSecond: number;
   p50Ms: number;
   p99Ms: number;
   count: number;
-  /** With those of the warm-up. */
+  /** The number of operations, including the warm-up. */
   totalCount: number;
   errorCount: number;
 };
 
 const OBJECTS = 1_000;
 const VALUE_BYTES = 256;
-/** Connections that the workers share; one more for each so many workers. */
+/** Workers share connections, this many on each. */
 const WORKERS_PER_CONNECTION = 64;
 const RETRY_MS = 5;
 const PREPARE_WORKERS = 32;
@@ -104,7 +104,7 @@ async function openStore(target: LoadTarget, timeoutMs = 5_000): Promise<Store> 
 }
 
 function missing(n: number): Error {
-  return new Error(`Object ${objectId(n)} is not there`);
+  return new Error(`Object ${objectId(n)} does not exist`);
 }
 
 async function prepare(target: LoadTarget): Promise<LoadResult> {
@@ -160,7 +160,7 @@ async function load(job: Extract<LoadJob, { type: "load" }>): Promise<LoadResult
       const startMs = performance.now();
       if (startMs >= endMs || doneCount >= (job.count ?? Infinity)) return;
       try {
-        // A step that shares no factor with OBJECTS: concurrent workers touch different objects.
+        // 7 is coprime to OBJECTS, so concurrent workers use different objects.
         const n = step++ * 7;
         await (job.operation === "write" ? store.write(n) : store.read(n));
       } catch (error) {
@@ -210,7 +210,7 @@ function summary(
   };
 }
 
-/** Connections to all members are held: a client of a cluster has them before a leader dies. */
+/** Keeps connections to all members open, as a real client would have them before the leader fails. */
 const held = new Map<string, Promise<Store>>();
 
 async function nextWrite(job: Extract<LoadJob, { type: "next-write" }>): Promise<LoadResult> {
@@ -218,7 +218,7 @@ async function nextWrite(job: Extract<LoadJob, { type: "next-write" }>): Promise
   let errorCount = 0;
   for (;;) {
     const target = job.targets[errorCount % job.targets.length];
-    if (!target) throw new Error("A job names targets");
+    if (!target) throw new Error("The job has no targets");
     const key = `${target.kind} ${target.addr}`;
     try {
       let opening = held.get(key);
@@ -243,15 +243,15 @@ async function nextWrite(job: Extract<LoadJob, { type: "next-write" }>): Promise
 
 async function late(timeoutMs: number, forgotten: Promise<void>): Promise<never> {
   await Bun.sleep(timeoutMs);
-  // Whatever becomes of it: the next attempt is on its way.
+  // Ignore the abandoned attempt's result; the caller starts another.
   forgotten.catch(() => undefined);
-  throw new ClusterError("deadline", "No answer in time");
+  throw new ClusterError("deadline", "The attempt timed out");
 }
 
 if (import.meta.main) {
   process.on("disconnect", () => process.exit(0));
   process.on("message", (message) => {
-    // Only the bench writes there.
+    // The messages come only from raft.ts.
     const { id, job } = message as { id: number; job: LoadJob };
     const done =
       job.type === "prepare"

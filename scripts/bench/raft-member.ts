@@ -1,11 +1,11 @@
 /**
- * One manager of the bench, a process of its own: a real startManager (consensus and state workers, raft.db with
- * fsync), RPC server and pool over mutual TLS, wired as agent/node/lifecycle/managing.ts does; no engine, no mesh. It
- * serves sessions to nodes (scale.ts), and tells its parent how many tasks run, by their image.
+ * One manager process of the benchmarks. It runs the real startManager (consensus and state workers, raft.db with
+ * fsync) and the RPC server and pool over mutual TLS, wired as in agent/node/lifecycle/managing.ts, without an engine
+ * or mesh. It serves node sessions (scale.ts) and reports the number of running tasks per image to its parent.
  *
- * What the load calls: `propose` from the load's certificate goes the way of the API (Manager.proposeRaw: answered once
- * applied, with its outcome), which is what etcd's Put promises. `heartbeat`, which the load has no other use for, is a
- * linearizable read of one config (Manager.read). From members and workers both are the real ones.
+ * Two RPCs behave differently for the load generator's certificate. `propose` takes the API's path (Manager.proposeRaw)
+ * and responds once the entry is applied, which matches the guarantee of etcd's Put. `heartbeat` performs a
+ * linearizable read of one config (Manager.read). Members and workers get the real handlers.
  */
 import { readFileSync } from "node:fs";
 import { managerRpc, type ManagerRpc } from "../../agent/manager/manager-handlers.ts";
@@ -30,7 +30,7 @@ export type MemberConfig = {
   host: string;
   port: number;
   tls: TlsIdentity;
-  /** Of the first member: what founds the cluster. */
+  /** The proposal that bootstraps the cluster. Only the first member has it. */
   founding?: Proposal;
   members: { nodeId: string; addr: string }[];
 };
@@ -55,7 +55,7 @@ async function main(config: MemberConfig): Promise<void> {
   } = {};
   const manager = await startManager(
     {
-      // As a real manager: what it stores is sealed.
+      // Encrypt the storage, as a real manager does.
       storageKey: new Uint8Array(32).fill(7),
       nodeId,
       dataDir: config.dataDir,
@@ -69,7 +69,7 @@ async function main(config: MemberConfig): Promise<void> {
         nodeIds: members.map((member) => member.nodeId),
         asOf: Number.MAX_SAFE_INTEGER,
       }),
-      onStranger: (peer) => log.warn({ peer }, "Consensus of a stranger"),
+      onStranger: (peer) => log.warn({ peer }, "Received a Raft message from a non-member"),
       forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
         await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });
       },
@@ -84,7 +84,7 @@ async function main(config: MemberConfig): Promise<void> {
       },
       onRemoved: () => log.warn("Removed from the membership"),
       onCrash: (name, code, error) => {
-        log.fatal({ code, err: error?.stack }, `The ${name} worker ended`);
+        log.fatal({ code, err: error?.stack }, `The ${name} worker exited`);
         process.exit(1);
       },
     },
@@ -139,7 +139,7 @@ async function main(config: MemberConfig): Promise<void> {
     if (message !== "status") return;
     manager.freshStatus().then(
       (status) => process.send?.({ type: "status", status }),
-      (error: unknown) => log.warn({ err: String(error) }, "No status"),
+      (error: unknown) => log.warn({ err: String(error) }, "Failed to read the Raft status"),
     );
   });
   process.send?.({ type: "started" });
@@ -163,7 +163,7 @@ async function main(config: MemberConfig): Promise<void> {
   }
 }
 
-/** Running tasks by their image, told some time after each change. */
+/** Counts running tasks per image and reports the counts shortly after each change. */
 function countRunning(tell: (images: Record<string, number>) => void) {
   const imageOf = new Map<string, string>();
   let timer: Timer | undefined;
@@ -188,7 +188,7 @@ function countRunning(tell: (images: Record<string, number>) => void) {
 }
 
 if (import.meta.main) {
-  // The bench is gone, however it ended.
+  // Exit when the parent process does, even if it was killed.
   process.on("disconnect", () => process.exit(0));
   // Written by raft-cluster.ts.
   await main(JSON.parse(readFileSync(process.argv[2] ?? "", "utf8")) as MemberConfig);

@@ -1,11 +1,11 @@
 /**
- * Consensus against Debian's etcd: three members each, processes of one machine, mutual TLS, an fsync
- * before every acknowledgement; one load process for both (raft-load.ts says what a write is). Rounds
- * alternate between the two, both clusters run all the time, and the medians of the rounds count.
+ * Compares shoal's Raft with Debian's etcd. Each has three member processes on this machine, mutual TLS and an fsync
+ * before every acknowledgement, and one load generator drives both (raft-load.ts defines a write). Both clusters run
+ * throughout, rounds alternate between them, and each result is the median of the rounds.
  *
- * Options: `--quick` (short rounds), `--rounds N`, `--duration MS` (of each measurement in them),
- * `--kills N`, `--writes N` (of the memory run),
- * `--only throughput,memory,failover`, `--workers 1,16,256`, `--operations write,read`, `--no-peer`.
+ * Options: `--quick` (short rounds), `--rounds N`, `--duration MS` (per measurement), `--kills N`, `--writes N` (for
+ * the memory measurement), `--only throughput,memory,failover`, `--workers 1,16,256`, `--operations write,read`,
+ * `--no-peer`.
  */
 import { join } from "node:path";
 import type { BenchRow } from "../bench.ts";
@@ -123,7 +123,7 @@ async function startLoad(): Promise<Load> {
     stdin: "ignore",
     stdout: "inherit",
     stderr: "inherit",
-    // Only raft-load.ts writes there.
+    // The messages come only from raft-load.ts.
     ipc: (message: { id: number; result?: LoadResult; error?: string }) => {
       if (message.id === 0) started.resolve();
       const waiter = waiting.get(message.id);
@@ -132,7 +132,7 @@ async function startLoad(): Promise<Load> {
       else waiter?.reject(new Error(`The load failed: ${message.error}`));
     },
     onExit: (_child, code, signal) => {
-      const error = new Error(`The load process ended (${code ?? signal})`);
+      const error = new Error(`The load process exited (${code ?? signal})`);
       started.reject(error);
       for (const waiter of waiting.values()) waiter.reject(error);
     },
@@ -203,7 +203,7 @@ async function measureThroughput(bench: Bench): Promise<BenchRow[]> {
     for (const [title, field, unit] of [
       ["p50", "p50Ms", "ms"],
       ["p99", "p99Ms", "ms"],
-      ["processor time of the members per", "processorUs", "µs"],
+      ["members' CPU time per", "processorUs", "µs"],
     ] as const) {
       for (const workers of settings.workers) {
         rows.push(
@@ -233,8 +233,8 @@ async function measureThroughput(bench: Bench): Promise<BenchRow[]> {
 // ---- memory -------------------------------------------------------------------------------------
 
 /**
- * The leader's memory over the writes, in ten parts. Growth is from the median of the second to fourth
- * part (code and caches are warm then) to that of the last three: the log kept in memory is a sawtooth.
+ * Samples the leader's memory after each tenth of the writes. Growth is the median of the last three samples minus that
+ * of samples two to four, when code and caches are warm. Medians smooth the sawtooth of the in-memory log.
  */
 async function measureMemory(bench: Bench): Promise<BenchRow[]> {
   const { shoal, settings } = bench;
@@ -286,7 +286,7 @@ type Killable<M extends Member> = {
   start(member: M): Promise<void>;
 };
 
-/** Times from the kill of a leader to the next acknowledged write. */
+/** Kills the leader repeatedly and returns the time from each kill to the next acknowledged write. */
 async function killLeaders<M extends Member>(
   bench: Bench,
   kind: "shoal" | "etcd",
@@ -301,7 +301,7 @@ async function killLeaders<M extends Member>(
       .filter((member) => member !== leader)
       .map(({ addr }): LoadTarget => ({ kind, addr, tls }));
     const job: LoadJob = { type: "next-write", targets, attemptMs: ATTEMPT_MS };
-    await load.run(job); // connections are there before
+    await load.run(job); // Opens the connections before the timing starts.
     const startedMs = performance.now();
     const killed = cluster.kill(leader);
     const result = await load.run(job);
@@ -334,7 +334,7 @@ function median(values: number[]): number {
   return sorted[sorted.length >> 1] ?? Number.NaN;
 }
 
-/** Three figures. */
+/** Rounds to three significant digits, or to an integer from 100 up. */
 function round(value: number): number {
   return Math.abs(value) >= 100 ? Math.round(value) : Number(value.toPrecision(3));
 }

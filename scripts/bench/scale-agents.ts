@@ -1,8 +1,7 @@
 /**
- * Simulated hosts, a process of its own: each joins with the token, keeps the product's own session with the
- * managers over mutual TLS, and says of each task at once that it runs. What it is told of the others it has no use
- * for; SAMPLES_MAX hosts keep it, as a real one's mesh does, so that the bench sees when every host balances over
- * all tasks.
+ * A process of simulated hosts. Each joins with the token, keeps a real session with the managers over mutual TLS, and
+ * reports every task as running at once. Most discard the endpoints of other hosts. SAMPLES_MAX of them keep these, as
+ * a real mesh does, so that the benchmark can tell when hosts balance over all tasks.
  */
 import { startSession } from "../../agent/node/session/session.ts";
 import { systemRandom } from "../../agent/host/random.ts";
@@ -20,22 +19,22 @@ import { connectRpc, fetchRootCa } from "../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 
-/** `isDirect`: they want to speak with the leader itself. */
+/** With `isDirect`, hosts connect to the leader itself rather than through another manager. */
 export type AgentsStart = { addr: string; token: string; count: number; isDirect?: boolean };
 export type AgentsReport = {
   joined: number;
   connected: number;
-  /** Sessions that ended. */
+  /** The number of sessions that have closed. */
   lost: number;
-  /** Received by all hosts together. */
+  /** The total bytes received by all hosts. */
   bytes: number;
-  /** Ready endpoints by service, the least of the sampled hosts. */
+  /** The number of ready endpoints per service: the minimum over the sampled hosts. */
   ready: Record<string, number>;
-  /** Why a join or a session failed, how often; ids left out. */
+  /** Counts the join and session failures by message, with IDs removed. */
   reasons: Record<string, number>;
 };
 
-/** More at once are refused by a manager for want of places. */
+/** A manager rejects joins beyond its concurrency limit. */
 const JOINS_AT_ONCE = 32;
 const JOIN_ATTEMPTS_MAX = 100;
 const JOIN_RETRY_MS = 200;
@@ -97,7 +96,7 @@ async function join(start: AgentsStart, caCertificatePem: string, at: number) {
   }
 }
 
-/** The same steps come to all: a real host reads each once, and so does this process. */
+/** All hosts receive the same shared updates, so this process decodes each only once. */
 const unpacked = new Map<string, SharedUpdate | undefined>();
 const UNPACKED_MAX = 100;
 function unpackOnce(step: Uint8Array): SharedUpdate | undefined {
@@ -140,7 +139,7 @@ function startHost(
     dataPathAddr: host.dataPathAddr,
     onAssignments: (message, applied) => {
       if (table) keep(table, message);
-      // As a real host, which says so only when it is asked.
+      // A real host also acknowledges only on request.
       if (message.isAckWanted) applied();
       const statuses = tasksIn(message).flatMap((item) => statusOf(item, told));
       if (statuses.length > 0) session.reportStatuses(statuses);
@@ -152,7 +151,7 @@ function startHost(
     onState: (state, reason) => {
       if (state === "connected") {
         connected.add(host.at);
-        // After a change of leader: there is nothing that it was not told.
+        // Report that all statuses are sent. A simulated host has none pending, even after a leader change.
         session.reportStatuses([], true);
         return;
       }
@@ -165,7 +164,7 @@ function startHost(
   });
 }
 
-/** What changes for all hosts comes to each as the same list, which one look is enough for. */
+/** Hosts share the array of a shared update, so its tasks are filtered once and cached. */
 const taskLists = new WeakMap<readonly AssignmentItem[], AssignmentItem[]>();
 function tasksIn({ put }: AssignmentsMessage): AssignmentItem[] {
   const tasks = taskLists.get(put) ?? put.filter(({ kind }) => kind === "task");
@@ -175,7 +174,7 @@ function tasksIn({ put }: AssignmentsMessage): AssignmentItem[] {
 
 const connected = new Set<number>();
 
-/** What the node says of a task that it was just told of; `told`: what it has said of each that lives. */
+/** Returns the status report for a newly received task. `told` holds the last reported state of each live task. */
 function statusOf(
   item: AssignmentItem,
   told: Map<string, TaskState>,
@@ -227,7 +226,7 @@ async function main(start: AgentsStart): Promise<void> {
 }
 
 if (import.meta.main) {
-  // The bench is gone, however it ended.
+  // Exit when the parent process does, even if it was killed.
   process.on("disconnect", () => process.exit(0));
   process.on("message", (message) => {
     main(message as AgentsStart).catch((error: unknown) => {

@@ -1,9 +1,10 @@
 /**
- * Many hosts: real managers, a process each, and simulated hosts beside them (scale-agents.ts), by mutual TLS over
- * loopback. One service with a published port on one overlay network has all the tasks (more than one where they are
- * too many for it), so that every host needs to know of each. Flags: `--hosts N`, `--tasks N`, `--managers 1`
- * (default 3), `--heartbeat SECONDS` (default 1, as the product's; stock swarm's is 5), `--timeout SECONDS` for each
- * step.
+ * Scale benchmark: real managers, one process each, and simulated hosts (scale-agents.ts), connected by mutual TLS over
+ * loopback. All tasks belong to one service with a published port on one overlay network, so every host must learn of
+ * every task. More services are used only if the tasks exceed the limit of one.
+ *
+ * Flags: `--hosts N`, `--tasks N`, `--managers N` (default 3), `--heartbeat SECONDS` (default 1, as in shoal; Docker
+ * Swarm uses 5) and `--timeout SECONDS` per step.
  */
 import { join } from "node:path";
 import { parseArgs } from "node:util";
@@ -45,7 +46,7 @@ export async function measureScale(flags: readonly string[]): Promise<BenchRow[]
   const countOf = (name: keyof typeof values) => {
     const count = Number(values[name]);
     if (Number.isInteger(count) && count >= 1) return count;
-    throw new Error(`--${name} takes a number from 1 on, not "${values[name]}"`);
+    throw new Error(`--${name} takes a positive integer, not "${values[name]}"`);
   };
   const sizes = { hosts: countOf("hosts"), tasks: countOf("tasks") };
   const timeoutMs = countOf("timeout") * 1_000;
@@ -77,7 +78,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
     console.error(`${name}: ${ours} ${unit}`);
     rows.push({ name, unit, ours });
   };
-  /** Seconds, elections, processor time of each manager, and bytes, from the start of `run` to its end. */
+  /** Runs one step and records its duration, the elections, each manager's CPU time and the bytes sent. */
   const step = async (name: string, run: () => Promise<void>) => {
     const up = shoal.members.filter(({ isUp }) => isUp);
     const before = up.map(({ pid }) => processorMs(pid));
@@ -92,7 +93,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
       if (!member.isUp) continue;
       const role = member === leader ? "leader" : "follower";
       const usedMs = processorMs(member.pid) - (before[at] ?? 0);
-      add(`… processor time of a ${role}`, "s", usedMs / 1_000);
+      add(`… CPU time of a ${role}`, "s", usedMs / 1_000);
     }
     add("… bytes to each host", "kB", (fleet.report().bytes - bytesBefore) / hosts / 1_000);
   };
@@ -183,7 +184,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
     );
   }
   if (shoal.members.length < 3) return rows;
-  await until("every host to be there", () => fleet.report().connected === hosts);
+  await until("every host to be connected", () => fleet.report().connected === hosts);
   const lostBefore = fleet.report().lost;
   await step("leader killed, until every host has a session again", async () => {
     const startedMs = performance.now();
@@ -194,7 +195,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
     await until("all sessions", () => fleet.report().connected === hosts);
   });
   add("tasks that run after it", "", runningOf(shoal, "big:1"));
-  add("sessions lost beyond one a host", "", fleet.report().lost - lostBefore - hosts);
+  add("sessions lost beyond one per host", "", fleet.report().lost - lostBefore - hosts);
   console.error(fleet.report().reasons);
   return rows;
 }
@@ -206,7 +207,7 @@ const sumOf = (counts: readonly number[]) => counts.reduce((sum, count) => sum +
 const termOf = (shoal: ShoalCluster) =>
   Math.max(...shoal.members.map(({ status }) => status?.term ?? 0));
 
-/** As far as the manager that is furthest has applied. */
+/** Counts an image's running tasks on the live manager that reports the most. */
 function runningOf(shoal: ShoalCluster, image: string): number {
   const up = shoal.members.filter(({ isUp }) => isUp);
   return Math.max(...up.map(({ running }) => running[image] ?? 0));
@@ -228,12 +229,12 @@ function serviceSpec(
     Name: name,
     Mode: { Replicated: { Replicas: replicas } },
     TaskTemplate: { ContainerSpec: { Image: image }, Networks: [{ Target: networkId }] },
-    // All at once, and what runs is not watched any longer.
+    // Update all tasks at once, with a negligible monitoring period.
     UpdateConfig: { Parallelism: 0, Monitor: 1_000_000 },
   };
 }
 
-/** As the API does, until a leader has taken it. */
+/** Proposes the actions as the API does, retrying until a leader accepts them. */
 async function propose({ shoal }: Bench, actions: StoreAction[]): Promise<void> {
   const tls = await shoal.issue("load");
   const data = encodeProposal({ id: newId(systemRandom), atMs: Date.now(), mode: "all", actions });
@@ -271,7 +272,7 @@ function startFleet(): Fleet {
     stdin: "ignore",
     stdout: "inherit",
     stderr: "inherit",
-    // Only scale-agents.ts writes there.
+    // The messages come only from scale-agents.ts.
     ipc: (message: AgentsReport) => {
       last = message;
     },

@@ -1,12 +1,12 @@
 /**
- * A small generator of HTTP requests for the benchmark: so many users, each with one request under way.
- * Runs in a network namespace of the lab. Argument: TrafficLoad as JSON; prints TrafficResult as JSON.
+ * A small HTTP load generator for the mesh benchmark, in which each user has one request in flight. It runs in a lab's
+ * network namespace, takes a TrafficLoad as a JSON argument and prints a TrafficResult as JSON.
  */
 export type TrafficLoad = {
   host: string;
   port: number;
   users: number;
-  /** Requests follow each other on one connection, else each has its own. */
+  /** Reuses a keep-alive connection instead of opening one per request. */
   isKept: boolean;
   durationMs: number;
   requestsMax: number;
@@ -20,7 +20,7 @@ async function main(load: TrafficLoad): Promise<TrafficResult> {
   const beganMs = performance.now();
   const isOver = () =>
     performance.now() - beganMs >= load.durationMs || times.length + errors >= load.requestsMax;
-  /** One connection to its end; true when it may be followed by another. */
+  /** Opens one connection and resolves when it has closed. */
   const connect = () =>
     new Promise<void>((resolve) => {
       let sentMs = performance.now();
@@ -41,7 +41,7 @@ async function main(load: TrafficLoad): Promise<TrafficResult> {
             socket.write(request);
           },
           data: (socket) => {
-            // The answers are smaller than a packet: one event each.
+            // A response is smaller than a packet, so each data event is one response.
             times.push(performance.now() - sentMs);
             isAnswered = true;
             if (!load.isKept || isOver()) {

@@ -1,4 +1,4 @@
-/** Where benchmarks work: what they make ends with them, also when they fail or are interrupted. */
+/** Temporary directories and namespaces for benchmarks, which are cleaned up even after a failure or an interrupt. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -6,7 +6,7 @@ import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.
 
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
-/** Takes what ends something that was started; the last is ended first. */
+/** Registers a cleanup function. Cleanups run in reverse order. */
 export type OnEnd = (stop: () => Promise<unknown>) => void;
 
 async function withEnds<T>(measure: (onEnd: OnEnd) => Promise<T>): Promise<T> {
@@ -23,7 +23,7 @@ async function withEnds<T>(measure: (onEnd: OnEnd) => Promise<T>): Promise<T> {
   try {
     return await measure((stop) => stops.push(stop));
   } catch (error) {
-    // What fails since it was stopped is no news, and the process is about to end.
+    // After an interrupt, failures are caused by the cleanup. Wait for the process to exit instead of reporting them.
     if (isInterrupted) await new Promise(() => undefined);
     throw error;
   } finally {
@@ -32,7 +32,7 @@ async function withEnds<T>(measure: (onEnd: OnEnd) => Promise<T>): Promise<T> {
   }
 }
 
-/** Measures in a directory of its own. */
+/** Runs a measurement in a temporary directory. */
 export function inWorkDir<T>(measure: (dir: string, onEnd: OnEnd) => Promise<T>): Promise<T> {
   return withEnds((onEnd) => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-bench-"));
@@ -41,7 +41,7 @@ export function inWorkDir<T>(measure: (dir: string, onEnd: OnEnd) => Promise<T>)
   });
 }
 
-/** Measures in a network namespace of its own, whose loopback is up: `run` runs commands in it. */
+/** Runs a measurement in a new network namespace with loopback up. `run` executes commands inside it. */
 export function inNamespace<T>(
   measure: (path: string, run: RunCommand, onEnd: OnEnd) => Promise<T>,
 ): Promise<T> {

@@ -1,17 +1,17 @@
 /** Reads the results that `bun test --reporter=junit` writes. */
 
 export type TestResult = {
-  /** Relative to where bun ran. */
+  /** Relative to the working directory of `bun test`. */
   file: string;
-  /** Enclosing groups and the test's own name. */
+  /** The names of the enclosing `describe` blocks and of the test, joined by " > ". */
   title: string;
   outcome: "passed" | "failed" | "skipped";
-  /** Why it was skipped: from a title with "(skipped: REASON)", or the report's own message. */
+  /** The reason for a skip, taken from "(skipped: REASON)" in the title or else from the report's message. */
   reason?: string;
   seconds: number;
 };
 
-/** The tests in the order of the report. A file that could not be loaded has none there. */
+/** Returns the tests in report order. A file that failed to load has no entries. */
 export function parseJunit(xml: string): TestResult[] {
   const results: TestResult[] = [];
   for (const match of xml.matchAll(/<testcase ([^>]*?)(?:\/>|>([\s\S]*?)<\/testcase>)/g)) {

@@ -1,25 +1,24 @@
 /**
- * Runs commands for the lab and waits for conditions: captured output, a bound on everything, and errors that
- * show what was run or waited for.
+ * Runs lab commands and waits for conditions. Output is captured, everything has a timeout, and errors name the command
+ * or condition.
  *
- * There is one bound, and only a hang gets there: how long things take says nothing about them on a machine that
- * is slow or has other work.
+ * The default timeout is generous and only catches hangs, because durations mean little on a slow or busy machine.
  */
 
 export type CommandResult = { code: number; stdout: string; stderr: string };
 
-/** Of one command, and of one wait. */
+/** The default timeout of one command or one wait. */
 export const HANG_MS = 180_000;
-/** Of one test, and of a program that does as much as one. */
+/** The timeout of one test, or of a command that does as much work as a test. */
 export const LONG_HANG_MS = 5 * HANG_MS;
-/** After a wait in vain, for those that follow in the same file of tests: most wait for the same. */
+/** The timeout of later waits in a test file once one has timed out. They usually fail for the same reason. */
 const HANG_AGAIN_MS = 45_000;
 let hangMs = HANG_MS;
 
-/** Commands and waits under way, with the time of their beginning. */
+/** The pending commands and waits, with their start times. */
 const underWay = new Map<object, { what: string; sinceMs: number }>();
 
-/** What is run or waited for now, one line each: the last words of a process that is ended for its time. */
+/** Describes each pending command or wait in one line. A test process prints these when the gate terminates it. */
 export function describeWaits(): string[] {
   return [...underWay.values()].map(
     ({ what, sinceMs }) => `for ${Math.round((performance.now() - sinceMs) / 1000)} s: ${what}`,
@@ -44,19 +43,19 @@ export type CommandOptions = {
   stdin?: Blob | Uint8Array | string;
 };
 
-/** A command that ended with a code other than 0, or was ended for its time. */
+/** A command exited with a non-zero code or timed out. */
 export class CommandError extends Error {
   readonly result: CommandResult;
   constructor(command: readonly string[], result: CommandResult) {
     const shown = command.join(" ");
     const output = `${result.stderr}\n${result.stdout}`.trim();
-    super(`Cannot run "${shown}": exit code ${result.code}: ${output}`);
+    super(`Command "${shown}" failed with exit code ${result.code}: ${output}`);
     this.name = "CommandError";
     this.result = result;
   }
 }
 
-/** Runs to the end and returns whatever came of it; code 124 when the time ran out (as timeout(1)). */
+/** Runs a command and returns its result, whatever the exit code. A timeout gives code 124, as with timeout(1). */
 export function tryRun(
   command: readonly string[],
   options: CommandOptions = {},
@@ -86,7 +85,7 @@ async function runToEnd(
       child.exited,
     ]);
     return isLate
-      ? { code: 124, stdout, stderr: `${stderr}\n(ended after its time limit)` }
+      ? { code: 124, stdout, stderr: `${stderr}\n(killed after the timeout)` }
       : { code, stdout, stderr };
   } finally {
     clearTimeout(timer);
@@ -94,8 +93,8 @@ async function runToEnd(
 }
 
 /**
- * The trimmed standard output.
- * @throws {CommandError} when the code is not 0.
+ * Runs a command and returns its trimmed standard output.
+ * @throws {CommandError} when the exit code is not 0.
  */
 export async function run(command: readonly string[], options?: CommandOptions): Promise<string> {
   const result = await tryRun(command, options);
@@ -104,8 +103,8 @@ export async function run(command: readonly string[], options?: CommandOptions):
 }
 
 /**
- * Waits until `condition` gives something other than false or undefined, and returns it.
- * @throws {Error} naming `what`, with the last error of `condition`, when it hangs.
+ * Polls `condition` until it returns a value other than false or undefined, and returns that value.
+ * @throws {Error} on timeout. The message names `what`, and the cause is the last error of `condition`.
  */
 export async function waitFor<T>(
   what: string,
@@ -120,7 +119,7 @@ export async function waitFor<T>(
   }
 }
 
-/** As {@link waitFor}, where the time itself is what matters. */
+/** Like {@link waitFor}, with an explicit timeout, for tests that assert a duration. */
 export function waitAtMost<T>(
   timeoutMs: number,
   what: string,
@@ -141,11 +140,11 @@ export function waitAtMost<T>(
       }
       const nowMs = performance.now();
       if (nowMs >= deadlineMs) {
-        throw new Error(`Waited ${Math.round(timeoutMs)} ms in vain for ${what}`, {
+        throw new Error(`Timed out after ${Math.round(timeoutMs)} ms waiting for ${what}`, {
           cause: lastError,
         });
       }
-      // Looking takes processors away from what is waited for: half of the time at most.
+      // Polling competes for CPU with the system under test, so spend at most half of the time on it.
       await Bun.sleep(Math.max(options.intervalMs ?? 100, nowMs - askedMs));
     }
   });

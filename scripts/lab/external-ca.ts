@@ -1,7 +1,7 @@
 /**
- * An external CA for a lab: Debian's cfssl in the router's network namespace, with a root of its own. It signs for
- * clients that show a certificate of one of the given roots. It is in the lab's control group and directory, and
- * goes with the lab.
+ * An external CA for a lab: Debian's cfssl with its own root, in the router's network namespace. It signs for clients
+ * that present a certificate from one of the trusted roots. It uses the lab's cgroup and directory, so it is removed
+ * with the lab.
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -16,9 +16,9 @@ import type { Lab } from "./lab.ts";
 import { end, launch, makeControlGroup, readProcessId, untilReady } from "./processes.ts";
 
 export type ExternalCa = {
-  /** Where it signs. */
+  /** The URL of the signing endpoint. */
   url: string;
-  /** Its root, a month old, with the key; and the certificate as a file. */
+  /** The CA's root certificate, issued a month ago, and its key. `rootPath` is the certificate's file. */
   root: CertificateAuthority;
   rootPath: string;
   start(trustedPem: string): Promise<void>;
@@ -29,7 +29,7 @@ const PORT = 8888;
 const ROOT_AGE_MS = 30 * 86_400_000;
 const LIFETIME = "24h";
 
-/** Not started yet; a lab has at most one. */
+/** Prepares the CA without starting it. A lab can have only one. */
 export async function makeExternalCa(lab: Pick<Lab, "name" | "dir">): Promise<ExternalCa> {
   const dir = join(lab.dir, "external-ca");
   mkdirSync(dir, { recursive: true });

@@ -5,33 +5,32 @@
  *                                  ├─ sw (bridge, namespace fab) ─ p254 ─ r0 192.168.77.254 (rtr)
  *                                  ┘                                     r1 203.0.113.1 ─ eth0 203.0.113.9 (cli)
  *
- * A test may move hosts behind a router that translates addresses, where nothing comes in unasked ({@link makeNat}):
+ * A test may move hosts behind a NAT router that allows only outbound connections ({@link makeNat}):
  *
  *   hosts  eth0 10.77.0.i/24 ─ site (bridge) 10.77.0.1 (namespace nat) n0 192.168.77.200 ─ sw
  *
- * All links are born inside of namespaces: nothing is ever in the machine's own, and there is no
- * route out of the lab. The client is not on the hosts' own network on purpose: a datapath that
- * answers without keeping the way of a packet works with neighbours and fails with it. Hosts are
- * strict about reverse paths, and ip_forward is 0 so that dockerd turns it on itself and then also
- * sets the policy of FORWARD to DROP, as on a real host.
+ * All links are created inside namespaces, never in the machine's own, and no route leads out of the lab. The client
+ * is deliberately on another subnet: a data path with an asymmetric return route would work for a neighbour but fails
+ * for this client. Hosts use strict reverse path filtering. They start with ip_forward=0, so that dockerd enables
+ * it and sets the FORWARD policy to DROP, as on a real host.
  *
- * All have IPv6, too: fd77::i on the switch, the router fd77::fe, the client fd78::9 behind it.
+ * IPv6 addresses: fd77::i for the hosts, fd77::fe for the router and fd78::9 for the client.
  */
 import { existsSync } from "node:fs";
 import { run, tryRun } from "./command.ts";
 
 export const CLIENT_ADDRESS = "203.0.113.9";
 export const ROUTER_ADDRESS = "192.168.77.254";
-/** Where the hosts and the router are. */
+/** The subnet of the hosts and the router. */
 export const LAB_SUBNET = "192.168.77.0/24";
 
 export const CLIENT_ADDRESS6 = "fd78::9";
 const ROUTER_ADDRESS6 = "fd77::fe";
 
-/** By which hosts behind the translation are seen. */
+/** The public address of the NAT router. */
 export const NAT_ADDRESS = "192.168.77.200";
 
-/** A switch that hosts are plugged into. */
+/** A bridge that hosts connect to. `part` is the suffix of its namespace's name. */
 type Switch = { part: string; bridge: string; gateway: string };
 const OPEN_SWITCH: Switch = { part: "fab", bridge: "sw", gateway: ROUTER_ADDRESS };
 const NAT_SWITCH: Switch = { part: "nat", bridge: "site", gateway: "10.77.0.1" };
@@ -48,14 +47,14 @@ export function hostAddress(index: number): string {
   return `192.168.77.${index}`;
 }
 
-/** Path that nsenter --net and setns(2) take. */
+/** Returns the path of a lab's network namespace, for nsenter --net and setns(2). */
 export function namespacePath(lab: string, part: string): string {
   return `/run/netns/${lab}-${part}`;
 }
 
 const inNamespace = (lab: string, part: string) => ["nsenter", `--net=${namespacePath(lab, part)}`];
 
-/** Namespaces of the lab that exist, by their names in `ip netns`. */
+/** Lists the lab's existing network namespaces by their `ip netns` names. */
 export async function listNamespaces(lab: string): Promise<string[]> {
   const listed = await run(["ip", "netns", "list"]);
   return listed
@@ -92,8 +91,8 @@ export async function makeFabric(lab: string, hostCount: number): Promise<void> 
     `addr add ${CLIENT_ADDRESS6}/64 dev eth0 nodad`,
     "route add ::/0 via fd78::1",
   ]);
-  // The hosts' resolv.conf names the router. Its refusals must not be limited to some a second, or a
-  // look-up takes 5 s to fail: `docker pull` of an image that only the engines have.
+  // The hosts use the router as their DNS server, and nothing listens there. If its ICMP errors were rate-limited,
+  // lookups would take 5 s to fail, for example in `docker pull` of a local-only image.
   const routerSysctls = [
     "net.ipv4.ip_forward=1",
     "net.ipv4.icmp_ratelimit=0",
@@ -104,7 +103,7 @@ export async function makeFabric(lab: string, hostCount: number): Promise<void> 
   for (const index of hosts) await plugHost(lab, index, hostAddress(index));
 }
 
-/** The link and the settings of a host whose namespace is there and empty. */
+/** Creates and configures the network link of a host whose namespace exists and is empty. */
 async function plugHost(lab: string, index: number, address: string): Promise<void> {
   const { part, bridge, gateway } = switchOf(address);
   await ip(lab, `h${index}`, [
@@ -126,7 +125,10 @@ async function plugHost(lab: string, index: number, address: string): Promise<vo
   await ip(lab, part, [`link set p${index} master ${bridge}`, `link set p${index} up`]);
 }
 
-/** Of the site's line, as of many: routers there say nothing of packets that are too large, and mend TCP alone. */
+/**
+ * The MTU of the site's WAN link. Like many real routers, the NAT router clamps the TCP MSS and sends no ICMP errors
+ * for oversized packets.
+ */
 const NAT_MTU = 1_400;
 const NAT_RULES = `
 table ip nat {
@@ -138,7 +140,7 @@ table ip filter {
   chain own { type filter hook output priority 0; icmp type destination-unreachable drop; }
 }`;
 
-/** The router of a site whose hosts only dial out; they are plugged in by {@link replugHost}. */
+/** Creates a NAT router that allows only outbound connections. {@link replugHost} moves hosts behind it. */
 export async function makeNat(lab: string): Promise<void> {
   await run(["ip", "netns", "add", `${lab}-nat`]);
   await ip(lab, "nat", [
@@ -157,7 +159,7 @@ export async function makeNat(lab: string): Promise<void> {
   await ip(lab, "fab", ["link set pnat master sw", "link set pnat up"]);
 }
 
-/** What calls the router at this port reaches that host of the site. */
+/** Forwards a TCP port of the NAT router to a host behind it. */
 export async function letThroughNat(lab: string, port: number, address: string): Promise<void> {
   const rules = `
 add chain ip nat in { type nat hook prerouting priority -100; }
@@ -166,24 +168,24 @@ add rule ip filter in ct status dnat accept`;
   await run([...inNamespace(lab, "nat"), "nft", "-f", "-"], { stdin: rules });
 }
 
-/** The site's line: with it down, its hosts have each other. */
+/** Sets the state of the site's WAN link. While it is down, the site's hosts reach only each other. */
 export async function setNatLink(lab: string, state: "up" | "down"): Promise<void> {
   await run(["ip", "-n", `${lab}-fab`, "link", "set", "pnat", state]);
 }
 
-/** Takes the host's cable out and puts it into the switch that has such addresses. */
+/** Reconnects a host to the switch that serves the subnet of `address`. */
 export async function replugHost(lab: string, index: number, address: string): Promise<void> {
   const forwarding = [...inNamespace(lab, `h${index}`), "sysctl"];
   const was = await run([...forwarding, "net.ipv4.ip_forward"]);
   await run(["ip", "-n", `${lab}-h${index}`, "link", "del", "eth0"]);
   await plugHost(lab, index, address);
-  // Its engine has set it when it started.
+  // plugHost resets ip_forward, which the engine enabled at its start.
   await run([...forwarding, "-qw", was.replaceAll(" ", "")]);
 }
 
-/** Everything that the host's kernel knew of networks is gone: as after a power cut, with {@link remakeHost}. */
+/** Deletes a host's network namespace and link. With {@link remakeHost}, this simulates a power failure. */
 export async function dropHost(lab: string, index: number): Promise<void> {
-  // The namespace itself ends a moment later; its end of the cable must not be in the way of a new one.
+  // The kernel destroys a namespace asynchronously. Delete the veth now, so that its name is free for the new one.
   for (const { part } of [OPEN_SWITCH, NAT_SWITCH]) {
     await tryRun(["ip", "-n", `${lab}-${part}`, "link", "del", `p${index}`]);
   }
@@ -196,7 +198,7 @@ export async function remakeHost(lab: string, index: number, address: string): P
   await plugHost(lab, index, address);
 }
 
-/** Gives the host another address of the lab's subnet, as a DHCP client does: neighbours are told of it. */
+/** Gives the host another address in the same subnet and announces it by ARP, as a DHCP client does. */
 export async function setHostAddress(
   lab: string,
   index: number,
@@ -210,7 +212,7 @@ export async function setHostAddress(
     `addr del ${was}/24 dev eth0`,
     `addr add ${address}/24 dev eth0`,
     `route replace default via ${switchOf(address).gateway}`,
-    // The kernel announces a device's addresses when that of its hardware is set.
+    // With arp_notify, setting the MAC address makes the kernel send a gratuitous ARP.
     `link set eth0 address ${link?.address ?? ""}`,
   ]);
 }
@@ -219,12 +221,12 @@ async function ip(lab: string, part: string, lines: string[]): Promise<void> {
   await run(["ip", "-n", `${lab}-${part}`, "-batch", "-"], { stdin: `${lines.join("\n")}\n` });
 }
 
-/** Pulls or plugs the host's cable: its port on the switch goes down or up. */
+/** Simulates unplugging or plugging the host's cable by setting its switch port down or up. */
 export async function setHostLink(lab: string, index: number, state: "up" | "down"): Promise<void> {
   await run(["ip", "-n", `${lab}-fab`, "link", "set", `p${index}`, state]);
 }
 
-/** Removes the lab's namespaces; the links in them go with them. Returns the names that stayed. */
+/** Deletes the lab's namespaces, and with them their links. Returns the names of any that remain. */
 export async function removeFabric(lab: string): Promise<string[]> {
   for (const name of await listNamespaces(lab)) await tryRun(["ip", "netns", "del", name]);
   return listNamespaces(lab);

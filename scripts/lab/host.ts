@@ -1,14 +1,12 @@
 /**
- * One host of the lab: a set of namespaces that a holder process keeps, with an engine and an agent
- * in it.
+ * One lab host: a set of namespaces, kept alive by a holder process, in which an engine and an agent run.
  *
- * It has its own network (fabric.ts), mounts and host name, so that every default path is its own:
- * /run (docker.sock, shoal/docker.sock, xtables.lock), /var/lib (docker, shoal), /etc (an overlay:
- * what a host writes there stays in the lab) and /sys (which shows the host's links). It shares the
- * process ids and the control groups with the machine; the engine's containers live below the lab's
- * control group (processes.ts).
+ * A host has its own network (fabric.ts), hostname and mounts, so programs can use their default paths: /run
+ * (docker.sock, shoal/docker.sock, xtables.lock), /var/lib (docker, shoal), /etc (an overlay that keeps writes inside
+ * the lab) and /sys (which shows the host's links). It shares PIDs and cgroups with the machine; its containers run
+ * under the lab's cgroup (processes.ts).
  *
- * No part needs the maker's process: a lab is a directory and the processes recorded in it.
+ * A host does not depend on the process that created it. All its state is in the lab's directory.
  */
 import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
@@ -42,16 +40,16 @@ import {
   untilReady,
 } from "./processes.ts";
 
-/** What a host needs to know of its lab. */
+/** The properties of a lab that its hosts need. */
 export type LabPlace = {
-  /** Prefix of the namespaces' names and of the control group. */
+  /** The prefix of the lab's namespace and cgroup names. */
   name: string;
   dir: string;
   hostCount: number;
 };
 
 export type HostOptions = CommandOptions & {
-  /** The engine's own socket instead of the agent's. @default false */
+  /** Points DOCKER_HOST at the engine's socket instead of the agent's. @default false */
   engine?: boolean;
 };
 
@@ -59,42 +57,43 @@ export type Host = {
   index: number;
   /** Host name, h1 … hN. */
   name: string;
-  /** As it is now. */
+  /** The current address; `setAddress` and `moveBehindNat` change it. */
   readonly address: string;
-  /** The agent's socket and the engine's, as seen from outside of the host. */
+  /** The paths of the agent's and the engine's sockets, usable from outside the host. */
   agentSocket(): string;
   engineSocket(): string;
-  /** The command line that runs `command` inside of the host. */
+  /** Returns a command line that runs `command` inside the host. */
   enter(command: readonly string[], options?: HostOptions): string[];
-  /** Standard output, trimmed. @throws {CommandError} */
+  /** Runs a command inside the host and returns its trimmed standard output. @throws {CommandError} */
   run(command: readonly string[], options?: HostOptions): Promise<string>;
   tryRun(command: readonly string[], options?: HostOptions): Promise<CommandResult>;
-  /** The docker CLI on the agent's socket. @throws {CommandError} */
+  /** Runs the docker CLI against the agent's socket. @throws {CommandError} */
   docker(...args: string[]): Promise<string>;
-  /** The docker CLI on the engine's own socket. @throws {CommandError} */
+  /** Runs the docker CLI against the engine's socket. @throws {CommandError} */
   engine(...args: string[]): Promise<string>;
   startHolder(): Promise<void>;
-  /** `config`: more of daemon.json, `env`: of its environment, both until the next start. */
+  /** `config` extends daemon.json and `env` extends dockerd's environment. Both apply to this start only. */
   startDockerd(config?: Record<string, unknown>, env?: Record<string, string>): Promise<void>;
   /**
-   * Puts another release's programs in place, as a package's upgrade does: data stay and containers live on. An engine
-   * that runs is stopped before and started after. `dir` is from scripts/engine.sh; undefined: the machine's own.
+   * Replaces the engine's binaries as a package upgrade does: data is kept and containers keep running. A running
+   * engine is stopped first and restarted afterwards. `dir` comes from scripts/engine.sh; undefined selects the
+   * machine's own engine.
    */
   exchangeEngine(dir: string | undefined): Promise<void>;
-  /** SIGTERM; containers live on. */
+  /** Stops dockerd with SIGTERM. Containers keep running. */
   stopDockerd(): Promise<void>;
-  /** As a crash: SIGKILL. Its containerd, which is a child here, ends too. */
+  /** Simulates a crash with SIGKILL. The engine's containerd is its child here and exits too. */
   killDockerd(): Promise<void>;
-  /** Puts another binary of the agent in place, as install.sh does; the next start runs it. */
+  /** Installs another agent binary, as install.sh does. It takes effect at the next start. */
   install(binary: string): Promise<void>;
-  /** Returns when the agent's socket answers. `extraArgs` go behind `agent`. */
+  /** Starts `shoal agent` with `extraArgs` and waits until its socket responds. */
   startAgent(extraArgs?: readonly string[]): Promise<void>;
   /**
-   * Sets the agent's clock so far from the machine's, as libfaketime writes it ("-1d", "+800d"). Its first time counts
-   * from the agent's next start on, later ones within a second.
+   * Offsets the agent's clock from the machine's, in libfaketime's notation ("-1d", "+800d"). The first call takes
+   * effect at the agent's next start, and later calls within a second.
    */
   setClock(offset: string): void;
-  /** Returns when it is gone. */
+  /** Signals the agent, with SIGTERM by default, and waits for it to exit. */
   killAgent(signalName?: NodeJS.Signals): Promise<void>;
   isAgentAlive(): boolean;
   isDockerdAlive(): boolean;
@@ -102,47 +101,47 @@ export type Host = {
   pid(what: "holder" | "dockerd" | "agent"): number | undefined;
   agentLog(): string;
   engineLog(): string;
-  /** Pulls the network cable, and plugs it in again. */
+  /** Unplugs the host's network cable. `reconnect` plugs it in again. */
   cutOff(): Promise<void>;
   reconnect(): Promise<void>;
-  /** Another address, as a DHCP server may give; it stays over a power cut. */
+  /** Changes the host's address, as a DHCP server might. The new address survives `powerOff`. */
   setAddress(address: string): Promise<void>;
-  /** Behind the lab's address translation (Lab.startNat) from now on. */
+  /** Moves the host behind the NAT router that `Lab.startNat` created. */
   moveBehindNat(): Promise<void>;
-  /** As a power cut: every process and all that the kernel knew is gone; the disk stays. */
+  /** Simulates a power failure: all processes and kernel state are lost, and the disk is kept. */
   powerOff(): Promise<void>;
-  /** An empty host with its disk; the engine and the agent are the caller's to start. */
+  /** Boots the host with its old disk. The caller starts the engine and the agent. */
   powerOn(): Promise<void>;
 };
 
-/** In a host's mounts: "$engine" (nothing: the machine's own) over the machine's programs. */
+/** Overlays /usr in the host's mount namespace with the directory "$engine". An empty value removes the overlay. */
 const LAY_ENGINE = `
 while [ "$(findmnt -n -o SOURCE /usr | tail -n 1)" = shoal-engine ]; do umount -l /usr; done
 if [ -n "$engine" ]; then mount -t overlay -o "lowerdir=$engine/usr:/usr" shoal-engine /usr; fi
 `;
 
-// $1 host name, $2 the host's directory, $3 text of /etc/hosts, $4 the engine. Runs in the new namespaces.
+// Runs in the host's new namespaces. Arguments: hostname, host directory, contents of /etc/hosts, engine directory.
 const HOLD = `
 set -e
 name=$1 dir=$2 engine=$4
 ${LAY_ENGINE}
-# A copy of the machine's mounts holds on to other labs' network namespaces.
+# The copied mounts would keep other labs' network namespaces alive.
 if [ -d /run/netns ]; then umount -R -l /run/netns 2>/dev/null || true; fi
 hostname "$name"
 mount -t tmpfs -o mode=755,size=64m shoal-lab /run
 mkdir -p /run/lock /run/shm /run/netns
 mount --bind "$dir/var-lib" /var/lib
 if mount -t overlay -o "lowerdir=/etc,upperdir=$dir/etc,workdir=$dir/etc-work" shoal-lab /etc 2>/dev/null; then
-  # Among others key.json: the engine's identity.
+  # Removes key.json, the engine's identity, which must differ between hosts.
   rm -rf /etc/docker
   mkdir -p /etc/docker
   rm -f /etc/hosts /etc/resolv.conf
   printf '%s' "$3" > /etc/hosts
-  # Nothing answers there: a name that only the outside knows is refused at once.
+  # No DNS server listens there, so lookups of external names fail at once.
   echo "nameserver 192.168.77.254" > /etc/resolv.conf
   echo "$name" > /etc/hostname
 fi
-# A sysfs mounted in here shows this host's links; the control groups under it stay the machine's.
+# A new sysfs shows this host's links. The machine's cgroup mounts are moved back under it.
 if [ -d /sys/fs/cgroup ]; then
   mount --rbind /sys/fs/cgroup "$dir/cgroup"
   mount -t sysfs sysfs /sys
@@ -153,20 +152,20 @@ touch "$dir/holder.ready"
 exec sleep infinity
 `;
 
-/** Nothing of the caller's: not BUN_*, which would turn the agent's binary into something else. */
+/** Drops the caller's environment, in particular the BUN_* variables, which change how the agent binary behaves. */
 function cleanEnvironment(binPath: string): string[] {
   const path = `${binPath}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin`;
   return ["env", "-i", `PATH=${path}`, "HOME=/root", "LANG=C.UTF-8", "TERM=dumb"];
 }
 
-/** Debian's libfaketime; undefined where it is not installed. */
+/** Returns the path of Debian's libfaketime, or undefined if it is not installed. */
 export function findFaketime(): string | undefined {
   return [
     ...new Bun.Glob("*/faketime/libfaketime.so.1").scanSync({ cwd: "/usr/lib", absolute: true }),
   ][0];
 }
 
-/** The clock that is never set stays the machine's, as on a real host. */
+/** Fakes only the wall clock. The monotonic clock is unaffected, as on a real host whose time is set. */
 function clockEnvironment(clockPath: string): string[] {
   const library = findFaketime();
   if (library === undefined) throw new Error("Cannot set a clock: install libfaketime");
@@ -186,7 +185,7 @@ export function makeHost(lab: LabPlace, index: number): Host {
   const groupName = `${lab.name}-lab/${name}`;
   const enginePath = join(dir, "engine");
   const clockPath = join(dir, "clock");
-  // A binary of the host's own comes before the lab's.
+  // The host's own binary takes precedence over the lab's.
   const binDirs = [join(dir, "bin"), join(lab.dir, "bin")];
   const binPath = binDirs.join(":");
 
@@ -220,7 +219,7 @@ export function makeHost(lab: LabPlace, index: number): Host {
       `DOCKER_CONFIG=${join(dir, "docker-config")}`,
       "DOCKER_CLI_HINTS=false",
       `PATH=${binPath}:${process.env["PATH"] ?? "/usr/sbin:/usr/bin:/sbin:/bin"}`,
-      // nsenter leaves us in "/"; relative paths are meant from where the caller is.
+      // nsenter changes to "/". Return to the caller's directory so that relative paths work.
       "sh",
       "-c",
       'cd "$0" 2>/dev/null; exec "$@"',
@@ -293,7 +292,7 @@ export function makeHost(lab: LabPlace, index: number): Host {
 
     startDockerd: async (config = {}, env = {}) => {
       if (host.isDockerdAlive()) return;
-      // Left over from an engine that was killed: a pid that some other process may have by now.
+      // A killed engine leaves PID files behind, and those PIDs may belong to other processes by now.
       rmSync(rootPath("/run/docker.pid"), { force: true });
       rmSync(rootPath("/run/docker/containerd/containerd.pid"), { force: true });
       const configPath = join(dir, "daemon.json");
@@ -343,13 +342,13 @@ export function makeHost(lab: LabPlace, index: number): Host {
     killDockerd: async () => {
       const id = process_("dockerd");
       signal(id, "SIGKILL");
-      await waitFor("the end of dockerd", () => !isAlive(id));
+      await waitFor("dockerd to exit", () => !isAlive(id));
     },
 
     install: async (binary) => {
       const [ownDir = ""] = binDirs;
       mkdirSync(ownDir, { recursive: true });
-      // Beside its place and renamed: a running binary cannot be written to.
+      // Write to a temporary name and rename, because a running binary cannot be overwritten.
       await placeFile(binary, join(ownDir, "shoal.new"));
       renameSync(join(ownDir, "shoal.new"), join(ownDir, "shoal"));
     },
@@ -361,7 +360,7 @@ export function makeHost(lab: LabPlace, index: number): Host {
       if (host.isAgentAlive()) return;
       const binaries = binDirs.map((binDir) => join(binDir, "shoal"));
       const [own = "", shared = ""] = binaries;
-      // A file of its own, which "shoal upgrade" exchanges.
+      // Each host needs its own file, because `shoal upgrade` replaces it.
       if (!existsSync(own) && existsSync(shared)) await host.install(shared);
       const id = await launch({
         command: enterPlain([
@@ -381,7 +380,7 @@ export function makeHost(lab: LabPlace, index: number): Host {
     killAgent: async (signalName = "SIGTERM") => {
       const id = process_("agent");
       signal(id, signalName);
-      await waitFor("the end of the agent", () => !isAlive(id), {
+      await waitFor("the agent to exit", () => !isAlive(id), {
         intervalMs: 20,
       });
     },
@@ -406,7 +405,8 @@ export function makeHost(lab: LabPlace, index: number): Host {
     },
     powerOff: async () => {
       const left = await clearControlGroup(groupName);
-      if (left.length > 0) throw new Error(`Cannot end all of host ${name}: ${left.join(", ")}`);
+      if (left.length > 0)
+        throw new Error(`Failed to power off host ${name}; still present: ${left.join(", ")}`);
       rmSync(join(dir, "holder.ready"), { force: true });
       await dropHost(lab.name, index);
     },
@@ -418,17 +418,19 @@ export function makeHost(lab: LabPlace, index: number): Host {
   return host;
 }
 
-/** @throws {Error} when it is no folder with an engine's programs. */
+/** Returns the absolute path of an engine directory. @throws {Error} when it lacks dockerd or cannot be mounted. */
 function checkedEngine(dir: string): string {
   const path = resolve(dir);
   if (!existsSync(join(path, "usr/sbin/dockerd"))) {
     throw new Error(
-      `Cannot find usr/sbin/dockerd in "${dir}": make the folder with scripts/engine.sh`,
+      `Cannot find usr/sbin/dockerd in "${dir}": create the directory with scripts/engine.sh`,
     );
   }
-  // They would end the path in the kernel's list of options.
+  // These characters are separators in overlayfs mount options.
   if (/[:,\\]/.test(path))
-    throw new Error(`Cannot use "${path}" as an engine: it has one of ":,\\"`);
+    throw new Error(
+      `Cannot use "${path}" as an engine directory: the path contains a colon, comma or backslash`,
+    );
   return path;
 }
 
@@ -437,7 +439,7 @@ async function answers(socket: string): Promise<boolean> {
   return response?.ok === true;
 }
 
-/** A link, or a copy where none can be made: a build meanwhile does not change what is run. */
+/** Hard-links the file, or copies it if that fails, so that a later build does not change the lab's binary. */
 export async function placeFile(from: string, to: string): Promise<void> {
   rmSync(to, { force: true });
   const linked = await tryRun(["ln", from, to]);
@@ -449,8 +451,8 @@ function readLog(path: string): string {
 }
 
 /**
- * overlay2 where the file system of `dir` can carry it (not on top of another overlay), else vfs.
- * Probed once and kept in `dir`; called first when no host does it yet.
+ * Returns overlay2 if the file system of `dir` supports it, which another overlay does not, and vfs otherwise. The
+ * result is cached in `dir`. Call it once before starting hosts in parallel, because the probe is not concurrency-safe.
  */
 export async function storageDriver(dir: string): Promise<"overlay2" | "vfs"> {
   const chosenPath = join(dir, "storage-driver");
@@ -460,7 +462,7 @@ export async function storageDriver(dir: string): Promise<"overlay2" | "vfs"> {
       mkdirSync(join(probe, part), { recursive: true });
     }
     const options = `lowerdir=${probe}/lower,upperdir=${probe}/upper,workdir=${probe}/work`;
-    // In a mount namespace of its own, so that a probe cut short leaves no mount.
+    // Use a private mount namespace, so that an interrupted probe leaves no mount behind.
     const script = `mount -t overlay -o ${options} probe ${probe}/merged && touch ${probe}/merged/x`;
     const command = ["unshare", "--mount", "--propagation", "private", "sh", "-c", script];
     const result = await tryRun(command);

@@ -1,6 +1,6 @@
 /**
- * The lab's container image: busybox alone, since no registry can be reached. Its web server answers
- * `/` with one line: `<hostname> client=<address it sees> task=<$TASK> version=<$LAB_VERSION>`.
+ * Builds the lab's container image from busybox alone, because a lab cannot reach a registry. The image's web server
+ * responds to `/` with one line: `<hostname> client=<client address> task=<$TASK> version=<$LAB_VERSION>`.
  */
 import {
   chmodSync,
@@ -15,13 +15,13 @@ import { join } from "node:path";
 import { run } from "./command.ts";
 
 export const IMAGE = "lab:latest";
-/** The same with another version in its answers, for updates. */
+/** The same image with version 2 in its responses, for update tests. */
 export const IMAGE_2 = "lab:2";
 
-/** As Go names them. */
+/** Maps Node.js architecture names to the Go names that images use. */
 const ARCHITECTURES: Partial<Record<NodeJS.Architecture, string>> = { x64: "amd64" };
 
-// busybox's httpd gives the address of any client in brackets, that of an IPv4 one mapped into IPv6.
+// busybox's httpd puts the client address in brackets, and maps an IPv4 address into IPv6.
 const ANSWER = `#!/bin/sh
 address=\${REMOTE_ADDR#[::ffff:}
 address=\${address#[}
@@ -29,7 +29,7 @@ printf 'Content-Type: text/plain\\r\\n\\r\\n'
 echo "$(hostname) client=\${address%%]*} task=$TASK version=$LAB_VERSION"
 `;
 
-// As process 1, a program without a handler never gets SIGTERM, and each stop would take 10 s.
+// PID 1 ignores SIGTERM unless it installs a handler, which would make every stop take 10 s.
 const SERVE = `#!/bin/sh
 trap 'exit 0' TERM INT
 httpd -f -p "\${PORT:-80}" -h /www &
@@ -37,7 +37,7 @@ wait
 `;
 
 /**
- * Writes both images as an archive for `docker load`; they have one layer, which an engine unpacks once. Needs
+ * Writes both images to an archive for `docker load`. They share one layer, so an engine unpacks it once. Needs
  * Debian's busybox-static.
  */
 export async function makeImageTar(workDir: string): Promise<string> {
@@ -71,7 +71,7 @@ export async function makeImageTar(workDir: string): Promise<string> {
     [IMAGE, "1"],
     [IMAGE_2, "2"],
   ] as const;
-  // Image specification 1.2 of Docker.
+  // The format is Docker Image Specification 1.2.
   const manifest = images.map(([name, version]) => {
     const config = JSON.stringify({
       architecture: ARCHITECTURES[process.arch] ?? process.arch,
@@ -94,7 +94,7 @@ export async function makeImageTar(workDir: string): Promise<string> {
   return tarPath;
 }
 
-/** Gives the images to one engine. */
+/** Loads the image archive into one engine. */
 export async function loadImage(engineSocket: string, tarPath: string): Promise<void> {
   const answer = await fetch("http://engine/images/load?quiet=1", {
     unix: engineSocket,
@@ -103,6 +103,6 @@ export async function loadImage(engineSocket: string, tarPath: string): Promise<
     body: Bun.file(tarPath),
   });
   const said = await answer.text();
-  // An error that came up on the way is in the stream, behind status 200.
+  // The engine reports errors during the load in the response body, after status 200.
   if (!answer.ok || said.includes('"error"')) throw new Error(`Cannot load ${tarPath}: ${said}`);
 }

@@ -1,32 +1,32 @@
 /**
- * Long-lived processes of a lab: how they are started, known and ended.
+ * Starts, identifies and stops a lab's long-running processes.
  *
  * Invariants:
- * 1. A process writes its own pid and start time into a file before it becomes what was asked for,
- *    so a lab whose maker was killed half way still knows it.
- * 2. It also puts itself into the lab's control group first; whatever it starts (containerd, shims,
- *    containers, daemons that fork twice) stays there. So "all of this lab" is a question that the
- *    kernel answers, and never a search by name.
- * 3. Nothing is signalled that is in neither: a pid counts only with its start time.
+ * 1. A process writes its PID and start time to a file before it executes its command, so the lab can find it even if
+ *    the lab's creator is killed.
+ * 2. It also joins the lab's cgroup first, and its descendants (containerd, shims, containers, daemons that fork twice)
+ *    stay there. The lab's processes are therefore listed by the kernel and never searched for by name.
+ * 3. Only processes found in one of these two ways are signalled. A PID is valid only together with its start time.
  */
 import { existsSync, readdirSync, readFileSync, rmdirSync } from "node:fs";
 import { join } from "node:path";
 import { run, waitAtMost, waitFor } from "./command.ts";
 
 export type ProcessId = {
-  pid: number /** Clock ticks after boot, from /proc/PID/stat. */;
+  pid: number;
+  /** The start time in clock ticks since boot, from /proc/PID/stat. */
   startTicks: number;
 };
 
-/** undefined when it is gone, or only a zombie that nobody has reaped yet. */
+/** Returns a process's start time in clock ticks since boot, or undefined if it has exited or is a zombie. */
 function startTicksOf(pid: number): number | undefined {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
-    // The name in parentheses may hold spaces; state follows it, start time is the 20th from there.
+    // The command name in parentheses may contain spaces. After it, the state is field 1 and the start time field 20.
     const fields = stat.slice(stat.lastIndexOf(") ") + 2).split(" ");
     return fields[0] === "Z" || fields[0] === "X" ? undefined : Number(fields[19]);
   } catch {
-    return undefined; // gone between two looks
+    return undefined; // The process has exited.
   }
 }
 
@@ -34,7 +34,7 @@ export function isAlive(id: ProcessId | undefined): id is ProcessId {
   return id !== undefined && startTicksOf(id.pid) === id.startTicks;
 }
 
-/** What the process wrote about itself; undefined when the file is absent. */
+/** Reads a PID file that `launch` wrote. Returns undefined if the file does not exist. */
 export function readProcessId(path: string): ProcessId | undefined {
   if (!existsSync(path)) return undefined;
   const [pid, startTicks] = readFileSync(path, "utf8").trim().split(" ").map(Number);
@@ -45,7 +45,7 @@ export function ownProcessId(): ProcessId {
   return { pid: process.pid, startTicks: startTicksOf(process.pid) ?? 0 };
 }
 
-// $1 pid file, $2 log, $3 the control group's cgroup.procs, then the command.
+// Arguments: PID file, log file, the cgroup's cgroup.procs, then the command.
 const LAUNCH = `
 pidfile=$1 log=$2 group=$3; shift 3
 exec </dev/null >>"$log" 2>&1
@@ -61,13 +61,13 @@ export async function launch(options: {
   command: readonly string[];
   pidPath: string;
   logPath: string;
-  /** Directory of a control group, from {@link makeControlGroup}. */
+  /** The directory of a cgroup from {@link makeControlGroup}. */
   controlGroup: string;
 }): Promise<ProcessId> {
   const { pidPath, logPath, controlGroup } = options;
   await run(["rm", "-f", pidPath]);
   const group = join(controlGroup, "cgroup.procs");
-  // setsid -f: a new session and no child of ours, so that a ^C in the terminal does not reach it.
+  // setsid -f forks into a new session, so Ctrl-C in the terminal does not reach the daemon.
   await run([
     "setsid",
     "-f",
@@ -86,8 +86,8 @@ export async function launch(options: {
 }
 
 /**
- * Waits until a daemon that was just launched is ready to be used.
- * @throws {Error} with the end of its log when it does not get ready; at once when it ends.
+ * Waits until a newly launched daemon is ready.
+ * @throws {Error} with the end of the daemon's log on timeout, or as soon as the daemon exits.
  */
 export async function untilReady(
   what: string,
@@ -111,36 +111,36 @@ export async function untilReady(
       { intervalMs: 50 },
     );
   } catch (error) {
-    throw fail("does not answer", error);
+    throw fail("does not respond", error);
   }
-  if (!isThere) throw fail("has ended");
+  if (!isThere) throw fail("has exited");
 }
 
-/** Sends the signal if it is still that process. */
+/** Sends a signal, unless the process has exited or its PID was reused. */
 export function signal(id: ProcessId | undefined, name: NodeJS.Signals): void {
   if (!isAlive(id)) return;
   try {
     process.kill(id.pid, name);
   } catch {
-    // it ended between the look and the signal
+    // The process exited after the check.
   }
 }
 
-/** SIGTERM, then SIGKILL after `graceMs`; returns when it is gone. */
+/** Sends SIGTERM, then SIGKILL after `graceMs`, and waits for the process to exit. */
 export async function end(id: ProcessId | undefined, graceMs: number): Promise<void> {
   if (!isAlive(id)) return;
   signal(id, "SIGTERM");
   try {
-    await waitAtMost(graceMs, `the end of ${id.pid}`, () => !isAlive(id), { intervalMs: 50 });
+    await waitAtMost(graceMs, `process ${id.pid} to exit`, () => !isAlive(id), { intervalMs: 50 });
   } catch {
     signal(id, "SIGKILL");
-    await waitFor(`the end of ${id.pid}`, () => !isAlive(id), { intervalMs: 50 });
+    await waitFor(`process ${id.pid} to exit`, () => !isAlive(id), { intervalMs: 50 });
   }
 }
 
 // ---- control groups ---------------------------------------------------------------------------
 
-/** Every mounted hierarchy: several with version 1, one with version 2, both kinds when mixed. */
+/** Lists the mounted cgroup hierarchies: several for v1, one for v2, or both kinds in hybrid mode. */
 function hierarchies(): { path: string; version: 1 | 2; options: string }[] {
   return readFileSync("/proc/self/mounts", "utf8")
     .split("\n")
@@ -154,9 +154,9 @@ function hierarchies(): { path: string; version: 1 | 2; options: string }[] {
 }
 
 /**
- * Makes (or finds) the group `name` in a hierarchy that only follows processes and limits nothing:
- * version 2 where it is mounted, else systemd's named one, else any.
- * @throws {Error} on a machine without control groups, where no engine could run either.
+ * Creates the cgroup `name`, if needed, in a hierarchy that tracks processes without limiting them. Prefers v2, then
+ * systemd's named v1 hierarchy, then any other.
+ * @throws {Error} when no cgroups are mounted; Docker Engine could not run either.
  */
 export async function makeControlGroup(name: string): Promise<string> {
   const all = hierarchies();
@@ -164,13 +164,13 @@ export async function makeControlGroup(name: string): Promise<string> {
     all.find((hierarchy) => hierarchy.version === 2) ??
     all.find((hierarchy) => hierarchy.options.includes("name=systemd")) ??
     all[0];
-  if (!chosen) throw new Error("Cannot make a lab: no control groups are mounted on this machine");
+  if (!chosen) throw new Error("Cannot create a lab: no cgroups are mounted on this machine");
   const path = join(chosen.path, name);
   await run(["mkdir", "-p", path]);
   return path;
 }
 
-/** The group `name` and those below it, in all hierarchies, deepest first. */
+/** Lists the cgroup `name` and its descendants in all hierarchies, deepest first. */
 export function controlGroups(name: string): string[] {
   const found: string[] = [];
   const walk = (path: string) => {
@@ -180,7 +180,7 @@ export function controlGroups(name: string): string[] {
         .filter((entry) => entry.isDirectory())
         .map((entry) => join(path, entry.name));
     } catch {
-      return; // removed meanwhile
+      return; // The cgroup was removed concurrently.
     }
     for (const child of below) walk(child);
     found.push(path);
@@ -211,7 +211,7 @@ export function processesIn(groups: readonly string[]): ProcessId[] {
         if (line !== "" && line !== "0") pids.add(Number(line));
       }
     } catch {
-      // removed meanwhile
+      // The cgroup was removed concurrently.
     }
   }
   return [...pids].flatMap((pid) => {
@@ -220,7 +220,7 @@ export function processesIn(groups: readonly string[]): ProcessId[] {
   });
 }
 
-/** Kills all that is left in the group and removes it. Returns what could not be removed. */
+/** Kills all processes in the cgroup and removes it. Returns the cgroups and PIDs that remain after 15 s. */
 export async function clearControlGroup(name: string): Promise<string[]> {
   const deadlineMs = performance.now() + 15_000;
   for (;;) {
@@ -232,7 +232,7 @@ export async function clearControlGroup(name: string): Promise<string[]> {
         try {
           rmdirSync(group);
         } catch {
-          // still busy for a moment: the next round tries again
+          // The cgroup is still busy; the next iteration retries.
         }
       }
       if (controlGroups(name).length === 0) return [];

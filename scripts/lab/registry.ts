@@ -1,7 +1,7 @@
 /**
- * An image registry for a lab: Debian's docker-registry with basic authentication, in the router's network
- * namespace, so that a host whose cable is pulled cannot reach it. The engines take it without TLS
- * (host.ts). It is in the lab's control group and directory, and goes with the lab.
+ * An image registry for a lab: Debian's docker-registry with basic authentication. It runs in the router's network
+ * namespace, so a disconnected host cannot reach it. The engines accept it without TLS (host.ts). It uses the lab's
+ * cgroup and directory, so it is removed with the lab.
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -10,18 +10,18 @@ import type { Lab } from "./lab.ts";
 import { end, launch, makeControlGroup, readProcessId, untilReady } from "./processes.ts";
 
 export type Registry = {
-  /** `address:port`, the first part of image names. */
+  /** `address:port`, the prefix of image names in this registry. */
   address: string;
   user: string;
   password: string;
-  /** Its images stay; `start` brings them back. */
+  /** Restarts the registry after `stop`, with its images intact. */
   start(): Promise<void>;
   stop(): Promise<void>;
 };
 
 const PORT = 5000;
 
-/** Starts one; a lab has at most one. `moreUsers` maps further user names to their passwords. */
+/** Starts the registry. A lab can have only one. `moreUsers` maps additional user names to their passwords. */
 export async function startRegistry(
   lab: Pick<Lab, "name" | "dir">,
   moreUsers: Record<string, string> = {},
@@ -41,7 +41,7 @@ export async function startRegistry(
     http: { addr: `${ROUTER_ADDRESS}:${PORT}`, secret: "of no use with one instance" },
     auth: { htpasswd: { realm: "lab", path: join(dir, "htpasswd") } },
   };
-  // JSON is YAML.
+  // JSON is valid YAML.
   writeFileSync(join(dir, "config.yml"), JSON.stringify(config));
   const pidPath = join(dir, "registry.pid");
   const registry: Registry = {

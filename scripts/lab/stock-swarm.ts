@@ -1,10 +1,10 @@
-/** The engines' own swarm mode, for runs that compare with it. */
+/** Enables Docker's built-in Swarm mode in a lab, for comparisons with shoal. */
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { waitFor } from "./command.ts";
 import type { Lab } from "./lab.ts";
 
-/** Stock swarm refuses an engine with live-restore, which the lab turns on; it can be reloaded. */
+/** Turns live-restore off by a configuration reload. The lab enables it, but Swarm mode is incompatible with it. */
 export async function allowSwarm(lab: Lab): Promise<void> {
   for (const host of lab.hosts) {
     const path = join(lab.dir, host.name, "daemon.json");
@@ -15,7 +15,6 @@ export async function allowSwarm(lab: Lab): Promise<void> {
     process.kill(pid, "SIGHUP");
     await waitFor(`live-restore of ${host.name} to be off`, async () => {
       const answer = await fetch("http://lab/info", { unix: host.engineSocket() });
-      // The engine's own answer.
       const info = (await answer.json()) as { LiveRestoreEnabled: boolean };
       return !info.LiveRestoreEnabled;
     });

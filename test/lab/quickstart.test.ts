@@ -26,9 +26,9 @@ describe.skipIf(obstacle !== undefined)(
       // Shown whole when it fails: it holds the ends of the agents' logs.
       if (result.code !== 0) console.error(`${result.stdout}\n${result.stderr}`);
       expect(result.code).toBe(0);
-      expect(result.stdout).toMatch(/first answer \d+\.\d s after/);
-      expect(result.stdout).toMatch(/all 3 tasks answer through every host/);
-      expect(result.stdout).toContain("the tasks see 203.0.113.9)");
+      expect(result.stdout).toMatch(/first response \d+\.\d s after/);
+      expect(result.stdout).toMatch(/all 3 tasks respond through every host/);
+      expect(result.stdout).toContain("client address 203.0.113.9)");
       expect(await findTraces(name)).toEqual([]);
     };
 
