@@ -12,7 +12,7 @@ beforeEach(() => {
 afterEach(() => lab.engine.stop());
 
 describe("createApp()", () => {
-  test("puts the API's headers on every answer", async () => {
+  test("sets Docker's headers on every response", async () => {
     for (const path of ["/nodes", "/nodes/none", "/nothing", "/v1.41/version"]) {
       const { headers } = await lab.call("GET", path);
       expect(headers.get("api-version")).toBe("1.41");
@@ -33,7 +33,7 @@ describe("createApp()", () => {
       "client version 1.23 is too old. Minimum supported API version is 1.24, please upgrade your client to a newer version",
     ],
     ["/v1.9/nodes", 400, "client version 1.9 is too old."],
-  ])("GET %s answers %i %s", async (path, status, message) => {
+  ])("GET %s responds with %i %s", async (path, status, message) => {
     const answer = await lab.call("GET", path);
     expect(answer.status).toBe(status);
     expect(answer.text).toContain(message);
@@ -50,7 +50,7 @@ describe("createApp()", () => {
     expect([answer.status, answer.body]).toEqual([404, { message: "page not found" }]);
   });
 
-  test("says on nodes that are no managers what to do", async () => {
+  test("explains that a node is not a manager", async () => {
     lab.ports.failure = notManager();
     const paths = ["/swarm", "/nodes", "/services", "/tasks", "/secrets", "/configs"];
     for (const path of [...paths, ...paths.slice(1).map((path) => `${path}/x`)]) {
@@ -65,13 +65,13 @@ describe("createApp()", () => {
     ["unavailable", 503],
     ["deadline", 500],
     ["internal", 500],
-  ] as const)("tells the error %s as %i", async (code, status) => {
+  ] as const)("maps the error code %s to status %i", async (code, status) => {
     lab.ports.failure = new ClusterError(code, "Words of the node");
     const answer = await lab.call("GET", "/services");
     expect([answer.status, answer.body]).toEqual([status, { message: "Words of the node" }]);
   });
 
-  test("serves the cluster's part while the engine is away", async () => {
+  test("serves cluster routes while the engine is down", async () => {
     await lab.engine.stop();
     const nodes = await lab.call("GET", "/v1.41/nodes");
     expect(nodes.status).toBe(200);
@@ -87,7 +87,7 @@ describe("GET /_ping", () => {
     [{ state: "active", isManager: false }, "active/worker"],
     [{ state: "inactive", isManager: false }, "inactive"],
     [{ state: "pending", isManager: false }, "pending"],
-  ] as const)("of %j has the header Swarm: %s", async (set, header) => {
+  ] as const)("a node in state %j sends the header Swarm: %s", async (set, header) => {
     lab.ports.local = { ...lab.ports.local, ...set };
     for (const method of ["GET", "HEAD"]) {
       const answer = await lab.call(method, "/_ping");
@@ -99,7 +99,7 @@ describe("GET /_ping", () => {
     }
   });
 
-  test("tells clients how to speak to the cluster also while the engine is away", async () => {
+  test("reports the API version even while the engine is down", async () => {
     const before = await lab.call("GET", "/_ping");
     await lab.engine.stop();
     const answer = await lab.call("GET", "/_ping");
@@ -109,7 +109,7 @@ describe("GET /_ping", () => {
 });
 
 describe("GET /version and /info", () => {
-  test("are the engine's, with shoal in them", async () => {
+  test("add shoal's information to the engine's response", async () => {
     const version = await lab.call("GET", "/version");
     expect(version.body).toMatchObject({ ApiVersion: "1.41", MinAPIVersion: "1.24" });
     expect(at(version.body, "Components", 1)).toEqual({
@@ -135,7 +135,7 @@ describe("GET /version and /info", () => {
     expect(info.text).not.toContain("the CA's key");
   });
 
-  test("warn while a large part of the nodes is silent, where the CLI shows it", async () => {
+  test("warn about a mass disconnect in the list that the CLI prints", async () => {
     const before = await lab.call("GET", "/info");
     const silent = { state: "disconnected" as const, message: WAVE_MESSAGE, addr: "" };
     lab.ports.put("node", makeNode("node2", "beta", { status: silent }));
@@ -147,7 +147,7 @@ describe("GET /version and /info", () => {
     expect(before.text).not.toContain("silent");
   });
 
-  test("warn of the API's certificate before it ends, also on a worker", async () => {
+  test("warn before the API certificate expires, also on a worker", async () => {
     const apiCertificate = { notAfterMs: lab.ports.nowMs() + 86_400_000, path: "/x/cert.pem" };
     lab.ports.local = { ...lab.ports.local, isManager: false, apiCertificate };
     const { body } = await lab.call("GET", "/info");
@@ -156,7 +156,7 @@ describe("GET /version and /info", () => {
     );
   });
 
-  test("tell of a node without a cluster", async () => {
+  test("describe a node outside a cluster", async () => {
     lab.ports.local = { state: "inactive", isManager: false, managers: [] };
     const info = await lab.call("GET", "/info");
     expect(at(info.body, "Swarm")).toEqual({
@@ -169,7 +169,7 @@ describe("GET /version and /info", () => {
     });
   });
 
-  test("tell of a lost quorum and go on", async () => {
+  test("report a lost quorum without failing", async () => {
     lab.ports.failure = new ClusterError("no-quorum", "The swarm does not have a leader");
     const info = await lab.call("GET", "/info");
     expect(info.status).toBe(200);
@@ -189,7 +189,7 @@ describe("GET /shoal/v1", () => {
     });
   });
 
-  test("status tells what cannot be had", async () => {
+  test("status reports errors for unavailable sections", async () => {
     await lab.engine.stop();
     lab.ports.clusterStatus = () => {
       throw new ClusterError("no-quorum", "No leader");
@@ -203,14 +203,14 @@ describe("GET /shoal/v1", () => {
     });
   });
 
-  test("net/doctor passes on which node is meant", async () => {
+  test("net/doctor passes on the node parameter", async () => {
     const one = await lab.call("GET", "/shoal/v1/net/doctor?node=beta");
     expect(one.body).toMatchObject({ scope: "node", nodes: [{ hostname: "beta" }] });
     const all = await lab.call("GET", "/shoal/v1/net/doctor?node=");
     expect(all.body).toMatchObject({ scope: "cluster" });
   });
 
-  test("openapi.json names every path of shoal's own", async () => {
+  test("openapi.json documents every route below /shoal", async () => {
     const { body } = await lab.call("GET", "/shoal/v1/openapi.json");
     const served = lab.app.routes
       .filter(({ method, path }) => path.startsWith("/shoal/") && method !== "ALL")
@@ -227,7 +227,7 @@ describe("GET /shoal/v1", () => {
   });
 });
 
-describe("bodies", () => {
+describe("request bodies", () => {
   test.each([
     ["", "invalid JSON: the request has no body"],
     ["{", "invalid JSON: "],
@@ -243,13 +243,13 @@ describe("bodies", () => {
       "invalid value for EndpointSpec.Ports.0.TargetPort: ",
     ],
     ['{"UpdateConfig":{"Order":"sideways"}}', "unrecognized update order sideways"],
-  ])("%s is refused: %s", async (body, message) => {
+  ])("%s is rejected: %s", async (body, message) => {
     const answer = await lab.call("POST", "/services/create", body);
     expect(answer.status).toBe(400);
     expect(answer.text).toContain(message);
   });
 
-  test("nulls are as if absent, and unknown fields are dropped", async () => {
+  test("nulls are treated as absent, and unknown fields are dropped", async () => {
     const answer = await lab.call("POST", "/services/create", {
       Name: "nulls",
       Labels: null,
@@ -282,7 +282,7 @@ describe("filters", () => {
     ["[", "invalid filter: "],
     ["[]", "invalid filter: it is not a JSON object"],
     ['{"id":"x"}', "invalid filter 'id': its values are no list"],
-  ])("%s is refused", async (filters, message) => {
+  ])("%s is rejected", async (filters, message) => {
     for (const root of ["nodes", "services", "tasks", "secrets", "configs", "networks"]) {
       const path = `/${root}?filters=${encodeURIComponent(filters)}`;
       const answer = await lab.call("GET", path);

@@ -1,6 +1,6 @@
 /**
- * A manager behind the real TLS front, for authorization tests. It has the stacks `shop`, `shop_eu` and `bank`, the
- * service `loner_web` in no stack, and the plain container `bystander`. Proposals are validated but not applied.
+ * A manager behind the real TLS listener, for authorization tests. It has the stacks `shop`, `shop_eu` and `bank`, the
+ * service `loner_web` in no stack, and the standalone container `bystander`. Proposals are validated but not applied.
  */
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -23,7 +23,7 @@ import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
 
 export const STACK = "com.docker.stack.namespace";
-/** Prefixes of the objects' names. `loner` is no stack. */
+/** Prefixes of the objects' names. `loner` is not a stack. */
 export const OWNERS = ["shop", "shop_eu", "bank", "loner"] as const;
 export type Owner = (typeof OWNERS)[number];
 /** Matches every name, id and value of the fixture that does not belong to `shop`. */
@@ -291,7 +291,7 @@ function containerOf(task: Task) {
 function engineResponse({ ports }: FakeCluster, path: string): Response {
   const tasks = ports.rows.tasks().map(containerOf);
   const own = tasks.find(({ name }) => name.startsWith("shop_web"));
-  // Started from an image that was committed from a task, so it has the task's labels.
+  // `bystander` was started from an image committed from a task, so it has that task's labels.
   const containers = [...tasks, { Id: "f".repeat(64), name: "bystander", Labels: own?.Labels }];
   const Containers = Object.fromEntries(containers.map(({ Id, name }) => [Id, { Name: name }]));
   const networks = [

@@ -1,5 +1,5 @@
 /**
- * Calls every route with every role and scope, through the real TLS front. The routes come from the router and from
+ * Calls every route with every role and scope, through the real TLS listener. The routes come from the router and from
  * Docker's API. The expectations follow the manual (security.md) and must not be derived from the route declarations.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
@@ -234,7 +234,7 @@ async function check(user: User, route: string, rule: Rule, owner: string): Prom
     expected === "allowed"
       ? allowedProblems(user, rule, reply)
       : deniedProblems(user, rule, reply, expected);
-  // The network of no stack is shared, and a refusal may repeat the name in the request.
+  // Ignore the shared network, and names that an error merely repeats from the request.
   const shown = reply.text.replaceAll("loner_net", "");
   const text = expected === "allowed" || owner === "shop" ? shown : shown.replaceAll(owner, "");
   if (user.isScoped && FOREIGN.test(text)) problems.push("reveals another stack");
@@ -245,7 +245,7 @@ async function check(user: User, route: string, rule: Rule, owner: string): Prom
 }
 
 function allowedProblems(user: User, { role }: Rule, { status }: Reply): string[] {
-  // Requests that need full access are sent without a valid body, so they may fail for other reasons.
+  // Admin-only requests are sent without a valid body, so they may fail for other reasons.
   const isAllowed = role === "all" && user.role === "all" ? status !== 403 : status < 400;
   return isAllowed ? [] : ["should be allowed"];
 }
@@ -308,7 +308,7 @@ test.each(CASES)("user %s on the routes of role %s", async (_name, role, user) =
   expect(problems).toEqual([]);
 });
 
-test("the responses that are filtered do contain other stacks for an unscoped user, and the own stack for a scoped one", async () => {
+test("filtered responses show all stacks to an unscoped user, and only their own to a scoped user", async () => {
   const paths = expand(
     "/{events?since=1,services,tasks,networks,secrets,configs,containers/json,networks/net1?verbose=1}",
   ).concat(

@@ -1,4 +1,4 @@
-/** What limited roles may change and see, where the route alone does not decide. */
+/** Tests of authorization decisions that depend on more than the route. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { checkVolumeOwner } from "../../../agent/reconciler/volume-owner.ts";
 import {
@@ -69,7 +69,7 @@ describe("volumes", () => {
     [volume("precious", "shop"), "starts with shop_"],
     [{ ...volume("shop_fresh", "shop"), source: "bank_data" }, "unknown mount field source"],
     [{ Type: "tmpfs", Target: "/t", type: "bind" }, "unknown mount field type"],
-  ])("%j is refused", async (mount, why) => {
+  ])("%j is rejected", async (mount, why) => {
     expect(await create(mounting(mount))).toContain(why);
   });
 
@@ -120,7 +120,7 @@ test.each(["services", "networks", "secrets", "configs"])(
   },
 );
 
-describe("the run role", () => {
+describe("the operator role", () => {
   test("scales a service whose lists the client has reordered", async () => {
     const Mounts = [volume("shop_d", "shop"), volume("shop_c", "shop")];
     const Ulimits = ["nproc", "nofile"].map((Name) => ({ Name, Soft: 9, Hard: 9 }));

@@ -1,6 +1,6 @@
 /**
- * What the differential run (test/differential) found to be other than in stock swarm and that was
- * mended, as far as it can be told without engines.
+ * Regression tests for differences from Swarm that the differential suite (test/differential) found. They need no
+ * engine.
  */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { ClusterError } from "../../../core/errors.ts";
@@ -20,11 +20,11 @@ const stored = (id: string) => {
 };
 const update = (id: string, version: number, set: Record<string, unknown> = {}) =>
   lab.call("POST", `/services/${id}/update?version=${version}`, serviceSpec(set));
-/** As the allocator: another version of the object, the same spec. */
+/** Bumps the object's version without changing its spec, as the allocator does. */
 const writeBeside = (id: string) => lab.ports.put("service", { ...stored(id) });
 
 describe("the version of a service update", () => {
-  test("is good while only managers have written since", async () => {
+  test("stays valid while only managers have written to the service", async () => {
     const id = await lab.createService({});
     const seen = stored(id).version;
     writeBeside(id);
@@ -33,7 +33,7 @@ describe("the version of a service update", () => {
     expect(stored(id).spec.Labels).toEqual({ a: "b" });
   });
 
-  test("is stale once another spec was set, and none of the future", async () => {
+  test("is rejected after a spec change, and if it is from the future", async () => {
     const id = await lab.createService({});
     const seen = stored(id).version;
     await update(id, seen, { Labels: { a: "1" } });
@@ -47,7 +47,7 @@ describe("the version of a service update", () => {
     expect(stored(id).spec.Labels).toEqual({ a: "1" });
   });
 
-  test("survives a manager that writes between the look and the proposal", async () => {
+  test("survives a manager's write between the read and the proposal", async () => {
     const id = await lab.createService({});
     const { propose } = lab.ports;
     let raced = 0;
@@ -62,7 +62,7 @@ describe("the version of a service update", () => {
     expect(raced).toBe(2);
   });
 
-  test("is given up after a bounded number of tries", async () => {
+  test("fails after a bounded number of attempts", async () => {
     const id = await lab.createService({});
     let tries = 0;
     lab.ports.propose = () => {
@@ -74,7 +74,7 @@ describe("the version of a service update", () => {
   });
 });
 
-describe("clients of older versions", () => {
+describe("clients of older API versions", () => {
   const set = {
     container: { Sysctls: { a: "b" }, CapabilityAdd: ["CAP_CHOWN"] },
     template: { Placement: { MaxReplicas: 2 }, Resources: { Limits: { Pids: 5 } } },
@@ -84,7 +84,7 @@ describe("clients of older versions", () => {
     ["/v1.40", [true, false, true, false]],
     ["/v1.41", [true, true, true, true]],
     ["", [true, true, true, true]],
-  ])("%j may set what that version knows: %j", async (prefix, expected) => {
+  ])("%j can set only the fields of that version: %j", async (prefix, expected) => {
     const made = await lab.call("POST", `${prefix}/services/create`, serviceSpec(set));
     const template = stored(field(made.body, "ID")).spec.TaskTemplate;
     expect([
@@ -95,7 +95,7 @@ describe("clients of older versions", () => {
     ]).toEqual(expected);
   });
 
-  test("see no counts of tasks before 1.41", async () => {
+  test("get no task counts before 1.41", async () => {
     await lab.createService({});
     const shown = async (prefix: string) =>
       at((await lab.call("GET", `${prefix}/services?status=true`)).body, 0, "ServiceStatus");
@@ -128,7 +128,7 @@ describe("specs", () => {
     [{ Mode: { ReplicatedJob: { TotalCompletions: 1e9 } } }, "1000000000 tasks are too many"],
     [{ template: { RestartPolicy: { Condition: "x" } } }, 'invalid RestartCondition: "x"'],
     [{ container: { DNSConfig: { Nameservers: ["dns.example"] } } }, "give its IP address"],
-  ])("%j is refused: %s", async (set, message) => {
+  ])("%j is rejected: %s", async (set, message) => {
     const answer = await lab.call("POST", "/services/create", serviceSpec(set));
     expect([answer.status, field(answer.body, "message")]).toEqual([
       400,
@@ -136,7 +136,7 @@ describe("specs", () => {
     ]);
   });
 
-  test("that earlier versions took are shown without DNS servers that clients cannot read", async () => {
+  test("stored by earlier versions are shown without DNS servers that clients cannot parse", async () => {
     const id = await lab.createService({
       container: { DNSConfig: { Nameservers: ["192.0.2.1"] } },
     });
@@ -146,14 +146,14 @@ describe("specs", () => {
     expect(shown).toEqual(["192.0.2.1"]);
   });
 
-  test("of logging options alone are taken, as compose files have them", async () => {
+  test("may have logging options without a driver, as Compose files do", async () => {
     const id = await lab.createService({
       template: { LogDriver: { Options: { "max-size": "1m" } } },
     });
     expect(stored(id).spec.TaskTemplate.LogDriver?.Options).toEqual({ "max-size": "1m" });
   });
 
-  test("show the words that hold in the parts that are given", async () => {
+  test("show default enum values in the sections that were set", async () => {
     const id = await lab.createService({
       UpdateConfig: {},
       EndpointSpec: { Ports: [{ TargetPort: 80, PublishedPort: 8080 }] },
@@ -166,8 +166,8 @@ describe("specs", () => {
   });
 });
 
-describe("a node that is no manager", () => {
-  test("says so before it looks at a body", async () => {
+describe("a node that is not a manager", () => {
+  test("reports that before it reads the request body", async () => {
     lab.ports.local = { ...lab.ports.local, isManager: false };
     lab.ports.failure = new ClusterError("unavailable", "This node is not a swarm manager.");
     for (const path of ["/secrets/create", "/services/create", "/nodes/x/update?version=1"]) {
@@ -176,7 +176,7 @@ describe("a node that is no manager", () => {
   });
 });
 
-test("OPTIONS is answered everywhere, a slash behind /networks is one too many for nobody", async () => {
+test("OPTIONS works on any path, and /networks accepts a trailing slash", async () => {
   expect((await lab.call("OPTIONS", "/services")).status).toBe(200);
   expect((await lab.call("GET", "/networks/")).status).toBe(200);
 });

@@ -1,4 +1,6 @@
-/** A manager without raft: the real `apply` over maps, and an engine made of a few fixed answers. */
+/**
+ * Test doubles: a manager without Raft that runs the real `apply` over maps, and an engine with a few fixed responses.
+ */
 import { mkdtempSync, rmSync } from "node:fs";
 import http from "node:http";
 import { tmpdir } from "node:os";
@@ -39,7 +41,7 @@ export const NET1_ID = "net1aaaaaaaaaaaaaaaaaaaaa";
 export const HOST_ID = "host1aaaaaaaaaaaaaaaaaaaa";
 export const START_MS = Date.UTC(2026, 10, 22, 7, 12, 21, 960);
 
-/** Self-signed, of no cluster: only its shape matters here. */
+/** A self-signed certificate that belongs to no cluster. Only its format matters. */
 export const CA_PEM = `-----BEGIN CERTIFICATE-----
 MIIBazCCARCgAwIBAgIUH04kufibYY1IQKwGHBG81wWK7oYwCgYIKoZIzj0EAwIw
 EzERMA8GA1UEAxMIc3dhcm0tY2EwHhcNMjYxMTIyMDcwNzAwWhcNNDYxMTE3MDcw
@@ -57,10 +59,10 @@ export type FakePorts = ApiPorts & {
   local: LocalNode;
   raft: RaftStatus;
   proposed: StoreAction[][];
-  /** Whose wishes they were. */
+  /** The user who made each proposal. */
   proposers: (string | undefined)[];
   noted: JournalEntry[];
-  /** Of attachments: id, and whether a container was made with it. */
+  /** Each attachment's ID, and whether a container was created with it. */
   settled: [string, boolean][];
   calls: {
     init: InitRequest[];
@@ -70,11 +72,11 @@ export type FakePorts = ApiPorts & {
     rotateDataKey: number;
     prove: { urls: string[]; rootPem: string }[];
   };
-  /** Set: no external CA signs, for this reason. */
+  /** If set, verifying an external CA fails with this reason. */
   externalCaFailure?: string;
-  /** Set: every read and proposal fails so. */
+  /** If set, every read and proposal fails with this error. */
   failure?: ClusterError;
-  /** Writes one object as it is, at the next index. */
+  /** Stores an object unchanged at the next index. */
   put(table: "node", object: NodeObject): void;
   put(table: "network", object: Network): void;
   put(table: "service", object: Service): void;
@@ -89,7 +91,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   const changeListeners = new Set<Parameters<ApiPorts["onChanges"]>[0]>();
   let index = 10;
   let nowMs = START_MS;
-  // Never on disk: only what was made in memory is asked of it.
+  // The directory can be removed at once, because the tests use only the keys held in memory.
   const vaultDir = mkdtempSync(join(tmpdir(), "shoal-vault-"));
   const vault = openVault(vaultDir);
   vault.make(START_MS);
@@ -356,7 +358,7 @@ function makeNetwork(id: string, name: string, set: Partial<Network>, ingress = 
   };
 }
 
-/** A network that each node makes with its engine's macvlan driver, from its own `cfg`. */
+/** Returns a macvlan network that each node creates from its local config-only network `cfg`. */
 export function makeLocalNetwork(id: string, name: string): Network {
   const network = makeNetwork(id, name, {});
   return { ...network, spec: { ...network.spec, Driver: "macvlan", ConfigFrom: "cfg" } };
@@ -401,9 +403,9 @@ function seed(ports: FakePorts): void {
 
 export type FakeEngine = {
   socketPath: string;
-  /** `GET /networks/x`, in order. */
+  /** The requests received, in order, such as `GET /networks/x`. */
   requests: string[];
-  /** The newest version of its API. */
+  /** The engine's newest API version. */
   apiVersion: string;
   version: string;
   networks: Record<string, unknown>[];
@@ -420,7 +422,7 @@ export const BRIDGE = {
   Containers: {},
 };
 
-/** A Docker Engine's few answers on a unix socket of its own. */
+/** Starts a fake Docker Engine on its own Unix socket. */
 export function startFakeEngine(): FakeEngine {
   const dir = mkdtempSync(join(tmpdir(), "shoal-engine-"));
   const socketPath = join(dir, "engine.sock");
@@ -437,7 +439,7 @@ export function startFakeEngine(): FakeEngine {
   };
   const answer = (body: unknown, status = 200) =>
     Response.json(body, { status, headers: { "content-type": "application/json" } });
-  // As dockerd takes them.
+  // Accept headers as large as dockerd does.
   Object.assign(http, { maxHeaderSize: HEAD_BYTES_MAX });
   const server = Bun.serve({
     unix: socketPath,
@@ -464,7 +466,7 @@ export function startFakeEngine(): FakeEngine {
         const Plugins = { Network: ["bridge", "macvlan", "vendor/net:latest"] };
         return answer({ ID: "X", Name: "alpha", Swarm: { LocalNodeState: "inactive" }, Plugins });
       }
-      // What was asked comes back, for tests to look at.
+      // Echo the request body, so that tests can check it.
       if (root === "containers" && ref === "create")
         return answer({ Id: "new", got: await request.json() }, 201);
       if (root === "containers") return answer({ Name: `/${ref}` });
@@ -489,7 +491,7 @@ export function startFakeEngine(): FakeEngine {
   return engine;
 }
 
-/** The error that a node that is no manager gives. */
+/** Returns the error that a worker reports for manager-only requests. */
 export function notManager(): ClusterError {
   return new ClusterError(
     "unavailable",

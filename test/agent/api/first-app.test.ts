@@ -8,7 +8,7 @@ beforeAll(() => {
 });
 afterAll(() => lab.engine.stop());
 
-test("createFirstApp() answers as the app with all routes, also for what it loads only then", async () => {
+test("createFirstApp() responds like the full app, also for lazily loaded routes", async () => {
   const first = createFirstApp(lab.ports);
   const calls = [
     ["HEAD", "/_ping"],

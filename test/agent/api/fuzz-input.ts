@@ -1,19 +1,19 @@
-/** What the fuzz tests of the API send: requests that are wrong in every way that has been thought of. Seeded. */
+/** Seeded generators of invalid requests for the API fuzz tests. */
 import { seededRandom } from "../../../core/random.ts";
 import { type ApiLab, asObject, field } from "./lab.ts";
 
 export type Call = { method: string; path: string; body?: string | Uint8Array; type?: string };
 
 export type FuzzInput = {
-  /** 0 to `limit` - 1. */
+  /** Returns an integer in [0, limit). */
   below(limit: number): number;
   pick<T>(items: readonly T[]): T;
-  /** A body that is no JSON, or none that any call takes. */
+  /** Returns a body that is not JSON, or is JSON that no route accepts. */
   badText(): string | Uint8Array;
   oddName(): string;
-  /** `good` with one field of a type that is certainly another one. */
+  /** Returns `good` with one field replaced by a value of the wrong type. */
   wrongField(good: Record<string, unknown>): string;
-  /** `good` with one to three changes, which may leave it good. */
+  /** Returns `good` with one to three mutations. The result may still be valid. */
   mutated(good: unknown): unknown;
 };
 
@@ -27,7 +27,7 @@ export async function send(lab: ApiLab, call: Call): Promise<{ status: number; t
   return { status: answer.status, text: await answer.text() };
 }
 
-/** What the cluster holds, as bytes. */
+/** Serializes the cluster state for comparison. */
 export function storedBy({ ports: { rows } }: ApiLab): string {
   return JSON.stringify([
     rows.services(),
@@ -58,7 +58,7 @@ export function pathsOf(value: unknown, path: Path = []): Path[] {
   return path.length > 0 ? [path, ...below] : below;
 }
 
-/** A copy with what is at `path` replaced by what `change` makes of it; undefined removes it. */
+/** Returns a copy with the value at `path` replaced by the result of `change`. Undefined removes the value. */
 export function changed(value: unknown, path: Path, change: (old: unknown) => unknown): unknown {
   const [key, ...rest] = path;
   if (key === undefined) return change(value);
@@ -132,7 +132,7 @@ export function createFuzzInput(seed: number): FuzzInput {
     if (item === undefined) throw new Error("Nothing to pick from");
     return item;
   };
-  /** Of a type that is certainly another one than `old`'s; a text for no text, a number for no number. */
+  /** Returns a value whose type differs from that of `old`. */
   const wrongType = (old: unknown): unknown => {
     const others: unknown[] = [
       [[]],
@@ -210,7 +210,7 @@ export function createFuzzInput(seed: number): FuzzInput {
   };
 }
 
-/** A fraction is a good ratio. */
+/** Excludes fields for which a fractional number is valid. */
 function isTyped(path: Path): boolean {
   const name = String(path.at(-1));
   return !["MaxFailureRatio"].includes(name);

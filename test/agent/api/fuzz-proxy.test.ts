@@ -1,8 +1,7 @@
 /**
- * The real socket under hostile bytes: front, inner server and engine on their unix sockets, 200 seeded
- * cases of framing that is broken, contradictory, cut off or pipelined. Always an answer that is HTTP and
- * no 5xx (but 501 and 505, which are the client's), or the end of the connection; never a hang, nothing
- * stored, and the next client is served.
+ * Sends 200 seeded cases of broken, contradictory, truncated or pipelined HTTP through the real proxy, API server and a
+ * fake engine. Each must get a valid HTTP response or a closed connection. No response may be a 5xx other than 501 or
+ * 505, nothing may hang or be stored, and the next client must be served.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -15,7 +14,7 @@ import { seededRandom } from "../../../core/random.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 import { type ApiLab, createLab } from "./lab.ts";
 
-/** SHOAL_FUZZ_SEED: another run. */
+/** Set SHOAL_FUZZ_SEED to run different cases. */
 const random = seededRandom(Number(process.env["SHOAL_FUZZ_SEED"] ?? 2026));
 const CASES = 200;
 const AT_ONCE = 10;
@@ -52,7 +51,7 @@ const pick = <T>(items: readonly T[]): T => {
 };
 const noise = (length: number) => String.fromCharCode(...Array.from({ length }, () => below(256)));
 
-/** Ours and the engine's; none of them stores anything when it is whole. */
+/** Requests for shoal and for the engine. None stores anything even if it arrives intact. */
 const TARGETS = [
   "GET /services",
   "GET /v1.41/nodes",
@@ -84,13 +83,13 @@ const replaceOne = (text: string, pattern: RegExp, by: string) => text.replace(p
 const at = (text: string, change: (index: number) => string) => change(below(text.length + 1));
 
 const CHANGES: readonly ((text: string) => string)[] = [
-  // Cut off, or with something in it or behind it.
+  // Truncation, and inserted or appended bytes.
   (text) => at(text, (index) => text.slice(0, index)),
   (text) => at(text, (index) => text.slice(0, index) + noise(1 + below(20)) + text.slice(index)),
   (text) => at(text, (index) => text.slice(0, index) + noise(1) + text.slice(index + 1)),
   (text) => text + noise(1 + below(200)),
   (text) => text + whole() + whole(),
-  // Lengths that lie, contradict or are none.
+  // Wrong, contradictory or invalid lengths.
   (text) => replaceOne(text, /Content-Length: \d+/, `Content-Length: ${below(10_000)}`),
   (text) => replaceOne(text, /Host: d/, `Host: d\r\nContent-Length: ${below(50)}`),
   (text) =>
@@ -112,7 +111,7 @@ const CHANGES: readonly ((text: string) => string)[] = [
       /\r\n\r\n[0-9a-f]+\r\n/,
       `\r\n\r\n${pick(["-1", "g", "fffffffffffffffff", " 5", "5;", "0x5", ""])}\r\n`,
     ),
-  // Lines that end or begin otherwise.
+  // Unusual line endings and line starts.
   (text) => text.replaceAll("\r\n", "\n"),
   (text) => replaceOne(text, /\r\n/, pick(["\n", "\r", "\r\r\n", "\n\n", " \r\n"])),
   (text) =>
@@ -140,7 +139,7 @@ const CHANGES: readonly ((text: string) => string)[] = [
 
 type Outcome = { text: string; ended: "closed" | "waited" };
 
-/** Writes the bytes, in one or two pieces, ends its side, and reads until the other side has ended. */
+/** Writes the bytes in one or two chunks, half-closes, and reads until the server closes. */
 function exchange(bytes: string): Promise<Outcome> {
   return new Promise((resolve) => {
     let text = "";
@@ -165,7 +164,7 @@ const stored = () => {
   return JSON.stringify([rows.services(), rows.networks(), rows.secrets(), rows.configs()]);
 };
 
-test(`${CASES} cases of broken framing are answered or ended, and change nothing`, async () => {
+test(`${CASES} cases of broken framing get a response or a close, and change nothing`, async () => {
   const before = stored();
   const problems: string[] = [];
   const statuses = new Map<string, number>();
@@ -189,7 +188,7 @@ test(`${CASES} cases of broken framing are answered or ended, and change nothing
   expect(problems).toEqual([]);
   expect(bugs).toEqual([]);
   expect(stored()).toBe(before);
-  // Both kinds were there: what is broken beyond doubt, and what is only odd.
+  // The cases must include both clearly malformed requests and merely unusual ones.
   expect(statuses.get("400") ?? 0).toBeGreaterThan(CASES / 10);
   expect(statuses.get("200") ?? 0).toBeGreaterThan(5);
   const { text } = await exchange("GET /services HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n");
@@ -203,7 +202,7 @@ test.each([
   ["an unknown coding", "Transfer-Encoding: gzip\r\n", ""],
   ["a negative length", "Content-Length: -1\r\n", ""],
 ])(
-  "a request that two servers may read differently is refused: %s",
+  "a request that two servers could parse differently is rejected: %s",
   async (_what, fields, body) => {
     const asked = lab.engine.requests.length;
     const smuggled = "GET /containers/json?smuggled=1 HTTP/1.1\r\nHost: d\r\n\r\n";
@@ -216,7 +215,7 @@ test.each([
   },
 );
 
-test("a list may be asked for by thousands of names, as docker service ps $(docker service ls -q) does", async () => {
+test("a list can be filtered by thousands of IDs, as in docker service ps $(docker service ls -q)", async () => {
   const ids = Array.from({ length: 30_000 }, (_, i) => `service${String(i).padStart(18, "0")}`);
   const filters = encodeURIComponent(JSON.stringify({ id: ids.slice(0, 25_000) }));
   const path = `/v1.41/services?filters=${filters}`;

@@ -1,6 +1,6 @@
 /**
- * /shoal/v1 under hostile input, in process, as fuzz.test.ts is for Docker's API: every call that takes a body or
- * a parameter. What is refused is refused with 4xx and a message; nothing is stored then, and no call fails by us.
+ * Fuzzes every /shoal/v1 route that takes a body or a parameter, as fuzz.test.ts does for Docker's API. An invalid
+ * request must get a 4xx with a message, store nothing, and cause no internal error.
  */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { parse } from "yaml";
@@ -66,11 +66,10 @@ afterEach(() => {
 });
 afterAll(async () => lab.engine.stop());
 
-// ---- compose files ----------------------------------------------------------------------------
 
-/** Services around `text`, where a file is a good one but for it. */
+/** Wraps `text` in an otherwise valid service definition. */
 const inService = (text: string) => `services:\n  a:\n    image: busybox:1\n${text}`;
-/** Each alias is ten of the one before. */
+/** Builds a YAML bomb in which each alias expands to ten of the previous one. */
 const bomb = (levels: number) =>
   [
     "x0: &x0 lol",
@@ -81,7 +80,7 @@ const bomb = (levels: number) =>
   ].join("\n");
 const bytes = (...parts: (string | number[])[]) => Buffer.concat(parts.map((p) => Buffer.from(p)));
 
-/** Each is refused, whatever takes it. */
+/** Files that every route must reject. */
 const BAD_YAML: Record<string, string | Uint8Array> = {
   "a bomb of anchors": `${bomb(9)}\nservices: *x9`,
   "a bomb in a service": `${bomb(9)}\n${inService("    environment: *x9")}`,
@@ -155,7 +154,7 @@ const BAD_YAML: Record<string, string | Uint8Array> = {
 const TYPES = ["application/yaml", "text/plain", "multipart/form-data", "application/octet-stream"];
 
 test.each(Object.keys(BAD_YAML))(
-  "a file with %s is refused, by itself and in JSON",
+  "a file with %s is rejected, both raw and inside JSON",
   async (name) => {
     const text = BAD_YAML[name] ?? expect.unreachable();
     const before = stored();
@@ -167,7 +166,7 @@ test.each(Object.keys(BAD_YAML))(
         type: pick(TYPES),
       },
     ];
-    // JSON has no way to say bytes that are no text.
+    // JSON cannot carry bytes that are not valid text.
     if (typeof text === "string") {
       const body = JSON.stringify({ ...GOOD_REQUEST, Files: [{ Name: "f", Text: text }] });
       calls.push({ method: "POST", path: "/shoal/v1/stacks/new/plan", body });
@@ -179,7 +178,6 @@ test.each(Object.keys(BAD_YAML))(
   },
 );
 
-// ---- calls ------------------------------------------------------------------------------------
 
 const RESTORE = "/shoal/v1/restore";
 const STACK = "/shoal/v1/stacks/fuzz";
@@ -214,7 +212,7 @@ const MULTIPART = [
   "--x--",
 ];
 const asJson = (value: unknown) => JSON.stringify(value);
-/** Requests of which one part is wrong by what it says, not by its type. */
+/** Requests with a field of the right type but an invalid value. */
 const BAD_REQUESTS: Record<string, unknown>[] = [
   { Files: [] },
   { Files: Array.from({ length: 51 }, () => GOOD_REQUEST.Files[0]) },
@@ -348,7 +346,7 @@ const hostile: (() => Call)[] = [
   () => ({ method: "GET", path: `/shoal/v1/${oddName()}/${oddName()}` }),
 ];
 
-test(`${CASES} hostile calls are refused with a message, and nothing is stored`, async () => {
+test(`${CASES} invalid requests are rejected with a message, and nothing is stored`, async () => {
   const before = stored();
   for (let count = 0; count < CASES; count += 1) {
     const call = pick(hostile)();
@@ -359,7 +357,7 @@ test(`${CASES} hostile calls are refused with a message, and nothing is stored`,
   expect(bugs).toEqual([]);
 });
 
-test("a request with mutations is refused with a message, or can be read, rolled back and removed", async () => {
+test("a mutated request is rejected with a message, or its stack can be read, rolled back and removed", async () => {
   let refused = 0;
   const path = "/shoal/v1/stacks/mutated";
   const compose = COMPOSE.replace("8080:", "8081:");
@@ -385,12 +383,12 @@ test("a request with mutations is refused with a message, or can be read, rolled
     }
   }
   expect(refused).toBeGreaterThan(CASES / 8);
-  // Some are good all the same: else what is behind a refusal is never reached.
+  // Some mutations must be valid, or the code after validation is never tested.
   expect(refused).toBeLessThan((CASES / 2) * 0.97);
   expect([bugs, at({}, "polluted")]).toEqual([[], undefined]);
 });
 
-test("a body above the limit is refused before it is read", async () => {
+test("a body above the limit is rejected before it is read", async () => {
   const body = new Uint8Array(17 * MIB).fill(0x20);
   for (const type of ["application/yaml", "application/json"]) {
     const call = { method: "PUT", path: STACK, body, type };
@@ -398,7 +396,7 @@ test("a body above the limit is refused before it is read", async () => {
   }
 });
 
-test("a restore with words it does not know is refused", async () => {
+test("a restore with an invalid parameter is rejected", async () => {
   const { local } = lab.ports;
   const call = { method: "POST", path: RESTORE, body: "x" };
   expect((await send(lab, call)).status).toBe(503);
@@ -408,11 +406,10 @@ test("a restore with words it does not know is refused", async () => {
   lab.ports.local = local;
 });
 
-test("every path of the document that takes a body or a parameter is called here", () => {
+test("every documented path that takes a body or a parameter is fuzzed", () => {
   const calls = hostile.flatMap((make) => Array.from({ length: 50 }, () => make().path));
   const called = [...new Set([...calls, RESTORE].map((path) => path.replace(/\?.*/, "")))];
-  // What they take is the name of a node, which that node's doctor looks up, or by which the front finds the way to
-  // it, and a tag, which is compared.
+  // These take only a node reference, which is resolved outside the handler, or an ETag, which is only compared.
   const elsewhere = ["/shoal/v1/net/doctor", "/shoal/v1/nodes/{id}/program", "/shoal/v1/picture"];
   const open = Object.entries(buildOpenApi(ALL_ROUTES).paths).filter(([path, item]) => {
     const takes = /"(?:requestBody|parameters)":/.test(JSON.stringify(item));

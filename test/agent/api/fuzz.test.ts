@@ -1,14 +1,13 @@
 /**
- * The API under hostile input, in process, 1,000 seeded cases and more: always an answer with a
- * message and a status of 4xx (or 501: refused with its reason), never a 500 of ours, nothing
- * stored, nothing of the process changed. A mutation that happens to be a good request may succeed;
- * then what it stored can be read, listed and removed.
+ * Fuzzes the Docker API in process with over 1,000 seeded cases. An invalid request must get a 4xx or 501 with a
+ * message, never a 500, and must change neither the store nor the process. A mutation that happens to be valid may
+ * succeed, and its object must then be readable, listable and removable.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuzz-input.ts";
 import { type ApiLab, createLab, field, serviceSpec } from "./lab.ts";
 
-/** SHOAL_FUZZ_SEED and SHOAL_FUZZ_CASES: another run, or a longer one. */
+/** Set SHOAL_FUZZ_SEED and SHOAL_FUZZ_CASES for a different or longer run. */
 const SEED = Number(process.env["SHOAL_FUZZ_SEED"] ?? 2026);
 const CASES = Number(process.env["SHOAL_FUZZ_CASES"] ?? 1_200);
 const HOSTILE_CASES = CASES / 2;
@@ -26,7 +25,6 @@ const input = createFuzzInput(SEED);
 const { pick, badText, oddName } = input;
 const stored = () => storedBy(lab);
 
-// ---- requests that can never be right ---------------------------------------------------------
 
 const GOOD_SECRET = { Name: "fuzz", Labels: { a: "b" }, Data: "aGVsbG8=" };
 const GOOD_NETWORK = {
@@ -39,7 +37,7 @@ const GOOD_NETWORK = {
 };
 const GOOD_NODE = { Labels: { a: "b" }, Role: "worker", Availability: "active" };
 
-/** A spec that uses every part that has a type. */
+/** A spec that sets every typed section. */
 const FULL_SPEC = serviceSpec({
   Name: "fuzz",
   Labels: { a: "b" },
@@ -187,8 +185,8 @@ function wrongField(path: string, good: Record<string, unknown>): Call {
   return { method: "POST", path, body: input.wrongField(good) };
 }
 
-describe("hostile requests", () => {
-  test(`${HOSTILE_CASES} of them are refused with a message, and nothing is stored`, async () => {
+describe("invalid requests", () => {
+  test(`${HOSTILE_CASES} of them are rejected with a message, and nothing is stored`, async () => {
     const before = stored();
     for (let count = 0; count < HOSTILE_CASES; count += 1) {
       const call = pick(hostile)();
@@ -199,7 +197,7 @@ describe("hostile requests", () => {
     expect(bugs).toEqual([]);
   });
 
-  test("a body above the limit is refused before it is read", async () => {
+  test("a body above the limit is rejected before it is read", async () => {
     const body = new Uint8Array(17 * 1024 * 1024).fill(0x20);
     for (const path of BODY_PATHS) {
       const call = { method: "POST", path, body };
@@ -215,13 +213,12 @@ describe("hostile requests", () => {
     "multipart/form-data",
     "\u00ff/x",
     "application/json; charset=utf-16",
-  ])("content type %j is no reason to fail", async (type) => {
+  ])("content type %j causes no internal error", async (type) => {
     const call = { method: "POST", path: "/services/create", body: '{"Name":5}', type };
     expectRefusal(await send(lab, call), call);
   });
 });
 
-// ---- good specs, mutated ----------------------------------------------------------------------
 
 const TARGETS: { path: string; list: string; good: unknown }[] = [
   { path: "/services/create", list: "/services", good: FULL_SPEC },
@@ -231,7 +228,7 @@ const TARGETS: { path: string; list: string; good: unknown }[] = [
   { path: "/networks/create", list: "/networks", good: GOOD_NETWORK },
 ];
 
-test("the specs that are mutated are good ones", async () => {
+test("the specs are valid before mutation", async () => {
   for (const { path, good, list } of TARGETS) {
     const answer = await send(lab, { method: "POST", path, body: JSON.stringify(good) });
     expect([answer.status, answer.text]).toEqual([201, expect.stringContaining("{")]);
@@ -243,7 +240,7 @@ test("the specs that are mutated are good ones", async () => {
   }
 });
 
-test(`${MUTATED_CASES} mutated specs are refused with a message or can be read, listed and removed`, async () => {
+test(`${MUTATED_CASES} mutated specs are rejected with a message or can be read, listed and removed`, async () => {
   let refused = 0;
   for (let count = 0; count < MUTATED_CASES; count += 1) {
     const target = pick(TARGETS);
@@ -254,14 +251,14 @@ test(`${MUTATED_CASES} mutated specs are refused with a message or can be read, 
     const answer = await send(lab, call);
     if (answer.status !== 201) {
       expectRefusal(answer, call);
-      // What apply refuses has been proposed; stored is nothing in either case.
+      // A spec may be proposed and then rejected by apply, but it is never stored.
       expect(stored()).toBe(before);
       refused += 1;
       continue;
     }
     const made: unknown = JSON.parse(answer.text);
     const path = `${target.list}/${field(made, "ID") || field(made, "Id")}`;
-    if (lab.ports.proposed.length === 0) continue; // a network of the engine
+    if (lab.ports.proposed.length === 0) continue; // The engine created it.
     for (const read of [target.list, path, `${path}?insertDefaults=true`]) {
       const found = await send(lab, { method: "GET", path: read });
       if (found.status !== 200)
@@ -270,7 +267,7 @@ test(`${MUTATED_CASES} mutated specs are refused with a message or can be read, 
     const removed = await send(lab, { method: "DELETE", path });
     expect(removed.status).toBeLessThan(300);
   }
-  // Most mutations hurt; else they would prove nothing.
+  // Most mutations must be rejected, or the test would prove nothing.
   expect(refused).toBeGreaterThan(MUTATED_CASES / 3);
   expect(bugs).toEqual([]);
   const plain: Record<string, unknown> = {};

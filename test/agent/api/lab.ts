@@ -1,4 +1,4 @@
-/** One app over fake ports, and short words to call it. */
+/** An API app over fake dependencies, with helpers for calling it. */
 import type { Hono } from "hono";
 import { createApp } from "../../../agent/api/app.ts";
 import { createFakePorts, type FakeEngine, type FakePorts, startFakeEngine } from "./fake-ports.ts";
@@ -15,7 +15,7 @@ export type ApiLab = {
     body?: unknown,
     headers?: Record<string, string>,
   ): Promise<Answer>;
-  /** Creates a service; its id. */
+  /** Creates a service and returns its ID. */
   createService(spec: Record<string, unknown>, headers?: Record<string, string>): Promise<string>;
 };
 
@@ -49,7 +49,7 @@ export function createLab(): ApiLab {
   };
 }
 
-/** What `docker service create` sends, with the given fields on top. */
+/** Returns the spec that `docker service create` sends, with the given fields overridden. */
 export function serviceSpec(set: Record<string, unknown> = {}): Record<string, unknown> {
   const { container, template, ...rest } = set;
   return {
@@ -78,7 +78,7 @@ export function asObject(value: unknown): Record<string, unknown> {
   return Object.fromEntries(Object.entries(value));
 }
 
-/** A text at a path of keys, or "". */
+/** Returns the string at a path of keys, or "". */
 export function field(value: unknown, ...keys: (string | number)[]): string {
   const found = at(value, ...keys);
   return typeof found === "string" ? found : "";
@@ -93,7 +93,7 @@ export function at(value: unknown, ...keys: (string | number)[]): unknown {
   return found;
 }
 
-/** Every path of keys in a value, `[]` for the items of lists; leaves of maps in `maps` are `*`. */
+/** Returns every key path in a value. List items appear as `[]`, and the keys of the maps named in `maps` as `*`. */
 export function keyPaths(value: unknown, maps: readonly string[] = [], path = ""): Set<string> {
   const paths = new Set<string>();
   const add = (key: string, child: unknown) => {

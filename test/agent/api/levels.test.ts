@@ -1,4 +1,4 @@
-/** What users are told while one manager is older than the others (core/store/levels.ts). */
+/** Tests the messages that users get while one manager is older than the others (core/store/levels.ts). */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { FIRST_LEVEL, OWN_LEVEL } from "../../../core/store/levels.ts";
 import { makeNode, NODE_ID } from "./fake-ports.ts";
@@ -36,7 +36,7 @@ const updateNode = (id: string, set: Record<string, unknown>) => {
 };
 
 describe("labels that an older manager does not know", () => {
-  test.each([SILENT, { "shoal.listen": "30s" }])("%j: refused of a service", async (labels) => {
+  test.each([SILENT, { "shoal.listen": "30s" }])("%j is rejected on a service", async (labels) => {
     const label = Object.keys(labels)[0] ?? "";
     const answer = await create("web", labels);
     expect([answer.status, answer.body]).toEqual([400, { message: refusal(label) }]);
@@ -50,7 +50,7 @@ describe("labels that an older manager does not know", () => {
     { "shoal.down-after": "5m" },
     { "shoal.restart-hold": "1m" },
     { "shoal.site": "berlin" },
-  ])("%j: refused of a node", async (Labels) => {
+  ])("%j is rejected on a node", async (Labels) => {
     const worker = "node3cccccccccccccccccccc";
     lab.ports.put("node", makeNode(worker, "gamma"));
     const answer = await updateNode(worker, { Labels });
@@ -60,7 +60,7 @@ describe("labels that an older manager does not know", () => {
     expect((await updateNode(worker, { Labels })).status).toBe(200);
   });
 
-  test("refused of a stack, naming the service", async () => {
+  test("are rejected in a stack, with the name of the service", async () => {
     const services = { web: { image: "busybox", deploy: { labels: SILENT } } };
     const Files = [{ Name: "compose.yaml", Text: JSON.stringify({ services }) }];
     const answer = await lab.call("PUT", "/shoal/v1/stacks/shop", { Files });
@@ -70,7 +70,7 @@ describe("labels that an older manager does not know", () => {
     ]);
   });
 
-  test("kept where they are, and refused in another value", async () => {
+  test("can be kept on existing objects, but not changed", async () => {
     setLevel(2);
     const id = await lab.createService({ Labels: SILENT });
     await updateNode(NODE_ID, { Role: "manager", Labels: { "shoal.site": "berlin" } });
@@ -102,7 +102,7 @@ test("a node below the cluster's level is not promoted", async () => {
   expect((await updateNode(worker, { Role: "manager" })).status).toBe(200);
 });
 
-test("docker info and shoal status name the level, and who holds it back", async () => {
+test("docker info and shoal status report the feature level and the outdated managers", async () => {
   const warning = async () =>
     JSON.stringify(at((await lab.call("GET", "/info")).body, "Warnings") ?? []);
   const status = async () => at((await lab.call("GET", "/shoal/v1/status")).body, "level");

@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 
-/** Longer than Bun leaves a quiet connection open by default: 10 s, looked at every few seconds. */
+/** Longer than Bun's default idle timeout of 10 s, which it checks every few seconds. */
 const SLOW_MS = 14_000;
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-slow-"));
@@ -15,7 +15,7 @@ afterEach(async () => {
   rmSync(dir, { recursive: true, force: true });
 });
 
-test("a call without a body is answered, however long it takes", async () => {
+test("a slow request without a body does not time out", async () => {
   const app = new Hono();
   app.post("/swarm/leave", async (c) => {
     await Bun.sleep(SLOW_MS);

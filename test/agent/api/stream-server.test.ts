@@ -17,7 +17,7 @@ afterEach(async () => {
   rmSync(dir, { recursive: true, force: true });
 });
 
-/** What a client of `/x` has read so far. */
+/** Requests `/x` and records what the client has read so far. */
 async function connect(body: () => ReadableStream<Uint8Array>) {
   const app = new Hono();
   app.get("/x", (c) => c.body(body(), 200, { "Content-Type": "application/x-test" }));
@@ -33,7 +33,7 @@ async function connect(body: () => ReadableStream<Uint8Array>) {
   return { socket, seen };
 }
 
-test("serveStreams() sends the head before there is a body, and ends it with the client", async () => {
+test("serveStreams() sends headers before the body, and cancels the body when the client disconnects", async () => {
   let isCancelled = false;
   const { socket, seen } = await connect(
     () =>
@@ -46,13 +46,13 @@ test("serveStreams() sends the head before there is a body, and ends it with the
   await until(() => seen.text.endsWith("\r\n\r\n"));
   expect(seen.text).toStartWith("HTTP/1.1 200 OK\r\n");
   expect(seen.text.toLowerCase()).toContain("content-type: application/x-test");
-  // The connection has no end of its own: a client's next request would meet it.
+  // There must be no keep-alive timeout, which could race with the client's next request.
   expect(seen.text.toLowerCase()).not.toContain("timeout=");
   socket.destroy();
   await until(() => isCancelled);
 });
 
-test("serveStreams() reads the body as the client takes it", async () => {
+test("serveStreams() reads the body only as fast as the client does", async () => {
   let pulls = 0;
   const piece = new Uint8Array(64 * 1024);
   const { socket, seen } = await connect(

@@ -32,7 +32,7 @@ const options = (files: ApiTlsFiles) => ({
   reloadPeriodMs: 20,
 });
 
-/** Everything that came until the server's end. */
+/** Resolves with everything received once the server closes. */
 const until = (socket: TLSSocket) =>
   new Promise<string>((resolve) => {
     const chunks: Buffer[] = [];
@@ -48,7 +48,7 @@ const dial = (folder: string | undefined, port = front.port) => {
     port,
     ca: readFileSync(at("certs/ca.pem")),
     ...(identity && { cert: readFileSync(identity.tlscert), key: readFileSync(identity.tlskey) }),
-    // Bun's types do not know it here.
+    // Bun's types lack this option for TLS connections.
     allowHalfOpen: true,
   };
   return connect(how);
@@ -74,7 +74,7 @@ beforeAll(async () => {
       text += chunk.toString("latin1");
       if (!text.includes("\r\n\r\n")) return;
       if (text.includes("/attach")) {
-        // From now on raw: what comes is said again, after the end of it.
+        // The connection is raw from here on. The input is echoed after the client half-closes.
         if (text.endsWith("\r\n\r\n")) socket.write("HTTP/1.1 101 UPGRADED\r\n\r\n");
         return;
       }
@@ -95,14 +95,14 @@ afterAll(async () => {
 });
 
 describe("the API over TLS", () => {
-  test("answers a client of its CA, also with much", async () => {
+  test("serves a client of its CA, including large responses", async () => {
     expect(await ask("certs/client-alice")).toEndWith("of the engine");
     const big = await ask("certs/client-alice", "/big");
     expect(big.length - big.indexOf("\r\n\r\n") - 4).toBe(BODY_BYTES);
   });
 
   test.skipIf(!openssl)(
-    "answers a client whose certificate is of an authority in between",
+    "serves a client whose certificate is from an intermediate CA",
     async () => {
       const run = (...args: string[]) => {
         const { success, stderr } = Bun.spawnSync([openssl ?? "", ...args], { cwd: at("certs") });
@@ -129,7 +129,7 @@ describe("the API over TLS", () => {
     },
   );
 
-  test("tells once that its certificate ends soon, and which file that is", async () => {
+  test("warns once that its certificate expires soon, and names the file", async () => {
     const told: string[] = [];
     const files = filesOf("certs/server-127.0.0.1");
     const onProblem = (message: string) => void told.push(message);
@@ -144,7 +144,7 @@ describe("the API over TLS", () => {
     expect(warning(notAfterMs + 1)).toContain("expired on ");
   });
 
-  test("becomes raw, and passes on each side's end, for calls that hijack", async () => {
+  test("relays hijacked connections, with half-close in both directions", async () => {
     const socket = dial("certs/client-alice");
     const answer = until(socket);
     socket.write(
@@ -155,7 +155,9 @@ describe("the API over TLS", () => {
     expect(await answer).toEndWith("101 UPGRADED\r\n\r\nwhat was typed");
   });
 
-  /** Nothing is answered; why is told once in a while only, for each address. */
+  /**
+   * Expects no response. Repeats the attempt, because a rejection is logged only once per address and reload period.
+   */
   const expectRefusal = async (attempt: () => Promise<string>, why: string) => {
     problems.length = 0;
     for (let turn = 0; turn < 100 && !problems.some((text) => text.includes(why)); turn++) {
@@ -165,14 +167,14 @@ describe("the API over TLS", () => {
     expect(problems.join()).toContain(why);
   };
 
-  test("gives nothing to a client without a certificate, or with one of another CA", async () => {
+  test("rejects a client without a certificate, or with one from another CA", async () => {
     await expectRefusal(() => ask(undefined), "it presented no certificate");
     await expectRefusal(() => ask("others/client-mallory"), "its certificate is not valid");
   });
 
-  test("gives nothing to a server's certificate, nor to a node's", async () => {
+  test("rejects server and node certificates", async () => {
     await expectRefusal(() => ask("certs/server-127.0.0.1"), "its certificate is not valid");
-    // The cluster's own CA given as the users'.
+    // Configure the cluster's own CA as the user CA.
     const nowMs = Date.now();
     const ca = await createRootCa({ nowMs });
     const { keyPem, csrPem } = await createKeyAndCsr();
@@ -190,7 +192,7 @@ describe("the API over TLS", () => {
     await other.close();
   });
 
-  test("cuts off who is connected when another CA is named, and lets nobody fill the room", async () => {
+  test("disconnects clients when the CA is replaced, and is not blocked by stalled handshakes", async () => {
     const files = filesOf("certs/live");
     mkdirSync(at("certs/live"));
     const use = (from: string) => {
@@ -208,14 +210,14 @@ describe("the API over TLS", () => {
     alice.write("GET /containers/json HTTP/1.1\r\nHost: docker\r\n\r\n");
     const [first] = await once(alice, "data");
     expect(String(first)).toStartWith("HTTP/1.1 200");
-    // Her connection stays open; the new CA is not hers.
+    // Alice is still connected, but the new CA did not sign her certificate.
     copyFileSync(at("others/ca.pem"), files.tlscacert);
     await end;
     for (const socket of idle) socket.destroy();
     await own.close();
   });
 
-  test("takes certificates that were renewed, and keeps the old ones while new ones are broken", async () => {
+  test("reloads renewed certificates, and keeps the old ones while the new files are broken", async () => {
     const serial = () =>
       new Promise<string>((resolve, reject) => {
         const socket = dial("certs/client-alice");
@@ -238,7 +240,7 @@ describe("the API over TLS", () => {
     copyFileSync(renewed.tlscert, live.tlscert);
     copyFileSync(renewed.tlskey, live.tlskey);
     let now = before;
-    // The name is another one: this client does not look at it.
+    // The new certificate has a different name, so this client skips verification.
     for (let turn = 0; now === before && turn < 200; turn++) {
       await Bun.sleep(10);
       now = await new Promise<string>((resolve) => {
@@ -254,10 +256,10 @@ describe("the API over TLS", () => {
   });
 });
 
-describe("what cannot be served", () => {
+describe("invalid TLS configuration", () => {
   const tls = { tlscacert: "a", tlscert: "b", tlskey: "c" };
 
-  test("is refused with what to do", () => {
+  test("is rejected with a remedy", () => {
     expect(apiListenOf({})).toBeUndefined();
     expect(apiListenOf({ apiListen: "tcp://:2376", ...tls })).toMatchObject({ host: "0.0.0.0" });
     expect(apiListenOf({ apiListen: "tcp://[::]:2376", ...tls })).toMatchObject({ host: "::" });

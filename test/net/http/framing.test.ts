@@ -10,7 +10,7 @@ import {
 
 const bytes = (text: string) => new TextEncoder().encode(text);
 
-/** Feeds the text in pieces of the given sizes; returns how many bytes belong to the body. */
+/** Feeds the text in chunks of the given sizes, and returns how many bytes belong to the body. */
 function bodyLength(kind: BodyKind, text: Uint8Array, sizes: number[]): number | undefined {
   const scanner = createBodyScanner(kind);
   let at = 0;
@@ -27,7 +27,7 @@ function bodyLength(kind: BodyKind, text: Uint8Array, sizes: number[]): number |
 }
 
 describe("createBodyScanner()", () => {
-  test("finds the end of any chunked body, however it is cut", () => {
+  test("finds the end of any chunked body, however it is split", () => {
     fc.assert(
       fc.property(
         fc.array(fc.uint8Array({ minLength: 1, maxLength: 40 }), { maxLength: 6 }),
@@ -50,13 +50,13 @@ describe("createBodyScanner()", () => {
     expect(bodyLength({ type: "length", bytes: 5 }, bytes("12345GET"), [2])).toBe(5);
   });
 
-  test.each(["zz\r\n", "\r\n", "-1\r\n", "1 2\r\n", "5\n"])("reports chunk size %j", (text) => {
+  test.each(["zz\r\n", "\r\n", "-1\r\n", "1 2\r\n", "5\n"])("reports chunk size %j as malformed", (text) => {
     expect(createBodyScanner({ type: "chunked" }).scan(bytes(text), 0).isMalformed).toBe(true);
   });
 });
 
 describe("createHeadReader()", () => {
-  test("finds the empty line wherever the stream is cut", () => {
+  test("finds the empty line wherever the stream is split", () => {
     const head = "GET / HTTP/1.1\r\nHost: d\r\n\r\n";
     for (let cut = 1; cut < head.length; cut += 1) {
       const reader = createHeadReader();
@@ -72,7 +72,7 @@ describe("createHeadReader()", () => {
 describe("parseRequestHead()", () => {
   const parse = (lines: string[]) => parseRequestHead(bytes([...lines, "", ""].join("\r\n")));
 
-  test("tells method, target, body and upgrade", () => {
+  test("returns the method, target, body framing and upgrade flag", () => {
     expect(parse(["POST /x?y=1 HTTP/1.1", "content-length: 12"])).toEqual({
       method: "POST",
       target: "/x?y=1",
@@ -82,7 +82,7 @@ describe("parseRequestHead()", () => {
     expect(
       parse(["POST /x HTTP/1.1", "Connection: keep-alive, Upgrade", "Upgrade: h2c"])?.wantsUpgrade,
     ).toBe(true);
-    // Chunked wins over a length, as in Go.
+    // Chunked encoding takes precedence over Content-Length, as in Go.
     expect(
       parse(["POST /x HTTP/1.1", "Content-Length: 3", "Transfer-Encoding: Chunked"])?.body,
     ).toEqual({ type: "chunked" });
@@ -101,7 +101,7 @@ describe("parseRequestHead()", () => {
     [["POST / HTTP/1.0", "Transfer-Encoding: identity"]],
     [["GET / HTTP/1.1", "A: b\0"]],
     [["GET / HTTP/1.1", "A: \x1b[2J"]],
-  ])("refuses %j", (lines) => {
+  ])("rejects %j", (lines) => {
     expect(parse(lines)).toBeUndefined();
   });
 });

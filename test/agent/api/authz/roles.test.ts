@@ -38,7 +38,7 @@ const apiOf = (name: string): ClusterApi =>
     ).target,
   );
 const post = (body: unknown): CallOptions => ({ method: "POST", body });
-/** As the docker CLI changes a service: all of its spec comes back. */
+/** Updates a service as the Docker CLI does, by sending back the whole spec. */
 async function change(name: string, service: string, edit: (spec: Spec) => void, query = "") {
   const api = apiOf(name);
   const found = (await api.json(`/services/${service}`)) as {
@@ -77,7 +77,7 @@ afterAll(async () => {
   rmSync(dir, { recursive: true });
 });
 
-test("who may only look sees the cluster, and can do nothing and get no secrets", async () => {
+test("a viewer can read the cluster, but cannot change it or read secrets", async () => {
   const wall = apiOf("wall");
   for (const path of [
     "/shoal/v1/picture",
@@ -105,7 +105,7 @@ test("who may only look sees the cluster, and can do nothing and get no secrets"
   expect((await apiOf("alice").call("/swarm")).status).toBe(200);
 });
 
-test("who may run scales, restarts and undoes, and changes nothing else", async () => {
+test("an operator can scale, restart and roll back, and nothing else", async () => {
   const scaled = await change("carol", "web", ({ Mode }) => void (Mode.Replicated.Replicas = 5));
   expect(scaled).toBe("200 ");
   expect(cluster.ports.proposers.at(-1)).toBe("carol");
@@ -121,7 +121,7 @@ test("who may run scales, restarts and undoes, and changes nothing else", async 
   expect(cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "").spec).toMatchObject({
     TaskTemplate: { ContainerSpec: { Image: "nginx:1.27" } },
   });
-  // As the docker CLI sends back what a stack's file never said.
+  // The Docker CLI sends back defaults that the stored spec does not have.
   const shown = (spec: Spec) => {
     Object.assign(spec, { EndpointSpec: { Mode: "vip" } });
     scale(spec);
@@ -132,7 +132,7 @@ test("who may run scales, restarts and undoes, and changes nothing else", async 
   expect((await apiOf("carol").call("/services/create", post(serviceSpec()))).status).toBe(403);
 });
 
-test("who may steer gets no hold on a host", async () => {
+test("a deployer cannot gain host access", async () => {
   const dave = apiOf("dave");
   const create = async (name: string, set: Record<string, unknown>) => {
     const answer = await dave.call("/services/create", post(serviceSpec({ Name: name, ...set })));
@@ -163,12 +163,12 @@ test("who may steer gets no hold on a host", async () => {
   for (const target of ["/swarm/update?version=1", "/containers/create", "/networks/prune"]) {
     expect((await dave.call(target, post({}))).status).toBe(403);
   }
-  // A bridge of the manager's own engine.
+  // A bridge network would be created in the manager's own engine.
   const bridge = await dave.call("/networks/create", post({ Name: "mine", Driver: "bridge" }));
   expect(bridge.status).toBe(403);
 });
 
-test("who has some stacks changes and uses what is of these alone", async () => {
+test("a stack-scoped user can change and use only the objects of their stacks", async () => {
   const erin = apiOf("erin");
   expect(await erin.json("/shoal/v1/access")).toEqual({
     name: "erin",
@@ -224,7 +224,7 @@ test("who has some stacks changes and uses what is of these alone", async () => 
   expect(await update.text()).toContain("unavailable to stack-scoped users");
 });
 
-test("no answer to who has some stacks has anything of another", async () => {
+test("no response to a stack-scoped user contains data of another stack", async () => {
   const CANARY = "canary-of-the-bank";
   const container = { Image: "bank:1", Env: [`PASSWORD=${CANARY}`] };
   const id = await cluster.createService({
@@ -252,7 +252,7 @@ test("no answer to who has some stacks has anything of another", async () => {
     { ...entry, type: "service", id, name: "bank_vault" },
     { ...entry, type: "task", id: "gone", name: "bank_old.1" },
     { ...entry, type: "stack", id: "gone", name: "bank" },
-    // Of a stack whose name begins like theirs, and of none.
+    // Entries of a stack whose name starts with the user's stack name, and of no stack.
     { ...entry, type: "service", id: "gone", name: "shop_eu_web", stack: "shop_eu" },
     { ...entry, type: "secret", id: "gone", name: "shop_key", stack: "" },
     { ...entry, text: "seen", type: "task", id: "gone", name: "shop_old.1", stack: "shop" },
@@ -282,10 +282,10 @@ test("no answer to who has some stacks has anything of another", async () => {
       if (isThere(await text(dave))) seen += 1;
     }
   }
-  // Lists, inspections, the picture, the journal, why, the stack: it would have been there.
+  // An unscoped user does see the canary: in lists, inspections, the overview, the event log, why and the stack.
   expect(seen).toBeGreaterThan(9);
   expect(await (await erin.call("/shoal/v1/journal")).text()).toContain("seen");
-  // What is known of the past does not begin with their own entries.
+  // The start of the event log is reported even if its first entry belongs to another stack.
   cluster.ports.journal = async () => [{ ...entry, atMs: 7, type: "stack", id: "b", name: "bank" }];
   expect(await (await erin.call("/shoal/v1/journal/at/1m")).json()).toMatchObject({ beginMs: 7 });
   for (const path of ["/services/bank_vault/logs?stdout=1", "/tasks/bankvault1/logs?stdout=1"]) {
@@ -294,7 +294,7 @@ test("no answer to who has some stacks has anything of another", async () => {
   cluster.ports.journal = journal;
 });
 
-test("a stack is deployed as far as its user may", async () => {
+test("a stack deployment is limited by the user's role and stacks", async () => {
   const deploy = async (name: string, stack: string, text: string) => {
     const body = { Files: [{ Name: "compose.yaml", Text: text }], ResolveImage: "never" };
     const answer = await apiOf(name).call(`/shoal/v1/stacks/${stack}`, { method: "PUT", body });
@@ -309,25 +309,25 @@ test("a stack is deployed as far as its user may", async () => {
   expect(await deploy("alice", "blog", bind)).toContain("200");
 });
 
-test("nobody says who they are themselves", async () => {
+test("a client cannot forge the caller header", async () => {
   const socket = apiOf("wall");
   const claim = encodeURIComponent(JSON.stringify({ name: "root", access: "all" }));
   const answer = await socket.call("/shoal/v1/access", { headers: { "Shoal-Caller": claim } });
   expect(await answer.json()).toEqual({ name: "wall", access: "look" });
 });
 
-test("an agent that knows no such users takes the certificate for a node's, and refuses it", () => {
+test("a limited user's certificate looks like a foreign node's to an older agent", () => {
   const read = (name: string) => new X509Certificate(readFileSync(at(`client-${name}/cert.pem`)));
   for (const name of ["wall", "carol", "dave", "erin"]) {
     expect(identityOf(read(name))).toMatchObject({ nodeId: name, role: "worker" });
   }
-  // As the agents of the version before know it.
+  // This is how older agents read the certificate.
   expect(identityOf(read("wall"))?.clusterId).toBe("shoal-api-look");
   expect(callerOfCertificate(read("wall"))).toEqual({ name: "wall", access: "look" });
   expect(identityOf(read("alice"))).toBeUndefined();
 });
 
-test("stacks are names, and no border to who may do everything", async () => {
+test("api-certs rejects invalid stack names, and --stack with the admin role", async () => {
   const make = (access: Access, stack: string[]) =>
     makeApiCertificates(dir, { client: "x", days: "1", access, stack });
   expect(make("all", ["shop"])).rejects.toThrow("--stack with --access all");

@@ -15,7 +15,7 @@ import { HANG_MS, waitFor } from "../../../../scripts/lab/command.ts";
 
 type Upstream = {
   path: string;
-  /** Heads and bodies of the requests, as they came. */
+  /** The headers and bodies of the received requests, unchanged. */
   requests: { head: string; body: Buffer }[];
   connections: number;
   close: () => Promise<void>;
@@ -24,11 +24,11 @@ type Upstream = {
 type Reply = (
   socket: net.Socket,
   request: { head: string; body: Buffer },
-  /** Bytes that follow the request, and all that come later, go to the handler. */
+  /** Hands all bytes after the request to `onBytes`, as in a hijacked connection. */
   takeOver: (onBytes: (bytes: Buffer) => void) => void,
 ) => void;
 
-/** An HTTP/1.1 server of a few lines, whose answers are written byte by byte as the test says. */
+/** Starts a minimal HTTP/1.1 server whose raw response bytes the test controls. */
 async function startUpstream(path: string, reply: Reply): Promise<Upstream> {
   const sockets = new Set<net.Socket>();
   const upstream: Upstream = {
@@ -93,7 +93,7 @@ type Client = {
   sizeBytes: () => number;
   hasEnded: () => boolean;
   send(text: string | Uint8Array): void;
-  /** Waits until what came satisfies the condition. */
+  /** Waits until the received bytes satisfy the condition. */
   until(condition: () => boolean, what: string): Promise<void>;
 };
 
@@ -193,7 +193,7 @@ async function startLab(
 const plainEngine: Reply = (socket, { head }) => socket.write(ok(`engine ${pathOf(head)}`));
 
 describe("startFront()", () => {
-  test("sends each request of one connection to its own server", async () => {
+  test("routes each request on a connection to the right server", async () => {
     const { client, engine, inner } = await startLab(plainEngine);
     const paths = ["/v1.41/volumes", "/v1.41/services", "/images/json", "/nodes"];
     for (let round = 0; round < 10; round += 1) {
@@ -215,14 +215,14 @@ describe("startFront()", () => {
     );
     client.send(get("/slow") + get("/services") + get("/tasks"));
     const release = await asked;
-    await Bun.sleep(20); // Time for a wrong front to send the second one too early.
+    await Bun.sleep(20); // Give a faulty proxy time to send too early.
     expect(inner.requests).toHaveLength(0);
     release();
     await client.until(() => client.received().includes("inner /tasks"), "the last answer");
     expect(client.received()).toBe(ok("engine /slow") + ok("inner /services") + ok("inner /tasks"));
   });
 
-  test("passes a hijacked stream on in both directions, with half-close", async () => {
+  test("relays a hijacked stream in both directions, with half-close", async () => {
     const upgraded = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
     const { client } = await startLab((socket, _request, takeOver) => {
       let text = "";
@@ -244,7 +244,7 @@ describe("startFront()", () => {
     expect(client.received()).toBe(`${upgraded}firstgot: GET /services HTTP/1.1\r\n\r\nbye`);
   });
 
-  test("goes on with requests after a refused upgrade", async () => {
+  test("serves further requests after a rejected upgrade", async () => {
     const refusal = "HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\n{}";
     const { client, inner } = await startLab((socket) => socket.write(refusal));
     client.send(
@@ -256,7 +256,7 @@ describe("startFront()", () => {
     expect(inner.requests).toHaveLength(1);
   });
 
-  test("becomes raw for a hijack without an upgrade when the answer has no length", async () => {
+  test("becomes raw for a hijack without an upgrade if the response has no length", async () => {
     const head = "HTTP/1.1 200 OK\r\nContent-Type: application/vnd.docker.raw-stream\r\n\r\n";
     const { client } = await startLab((socket, _request, takeOver) => {
       takeOver((bytes) => void socket.write(bytes.toString().toUpperCase()));
@@ -268,7 +268,7 @@ describe("startFront()", () => {
     await client.until(() => client.received() === `${head}HELLO`, "the echo");
   });
 
-  test("passes a chunked body on unchanged, byte by byte, and finds its end", async () => {
+  test("forwards a chunked body unchanged, byte by byte, and finds its end", async () => {
     const { client, engine } = await startLab(plainEngine);
     const chunks = "5;x=y\r\nhello\r\n1\r\n\n\r\nA\r\n0\r\n\r\n\r\n012\r\n0\r\nTrailer: t\r\n\r\n";
     const request = `POST /build HTTP/1.1\r\nHost: d\r\nTransfer-Encoding: chunked\r\n\r\n${chunks}`;
@@ -282,7 +282,7 @@ describe("startFront()", () => {
     expect(engine.requests[0]?.body.toString()).toBe(chunks);
   });
 
-  test("passes 100 Continue on before the answer", async () => {
+  test("forwards 100 Continue before the response", async () => {
     const { client } = await startLab(plainEngine);
     client.send(
       "POST /images/load HTTP/1.1\r\nHost: d\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n",
@@ -308,7 +308,7 @@ describe("startFront()", () => {
     await client.until(() => client.received().endsWith("inner /tasks"), "the last answer");
   });
 
-  test("streams an answer without length until its server closes", async () => {
+  test("streams a response without a length until its server closes", async () => {
     const { client } = await startLab((socket) => {
       socket.write("HTTP/1.1 200 OK\r\n\r\npart one, ");
       setImmediate(() => socket.end("part two"));
@@ -344,7 +344,7 @@ describe("startFront()", () => {
     expect(engine.requests[0]?.body.length).toBe(size);
   });
 
-  test("says so when the engine is away, and serves again when it is back", async () => {
+  test("reports that the engine is down, and recovers when it is back", async () => {
     const { client, engine, socketPath } = await startLab(plainEngine);
     await engine.close();
     client.send(get("/images/json"));
@@ -365,7 +365,7 @@ describe("startFront()", () => {
     await cluster.until(() => cluster.received().endsWith("engine /images/json"), "engine");
   });
 
-  test("ends the client's connection when the engine dies in an answer", async () => {
+  test("closes the client's connection if the engine dies mid-response", async () => {
     const { client } = await startLab((socket) => {
       socket.write("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nonly this");
       setImmediate(() => socket.destroy());
@@ -375,7 +375,7 @@ describe("startFront()", () => {
     expect(client.received()).toEndWith("only this");
   });
 
-  test("ends the engine's connection when the client goes away", async () => {
+  test("closes the engine's connection when the client disconnects", async () => {
     let closed = false;
     const { client } = await startLab((socket) => {
       socket.on("close", () => {
@@ -389,7 +389,7 @@ describe("startFront()", () => {
     await waitFor("the inner side's end", () => closed);
   });
 
-  test("a client that has ended its side follows no log any more", async () => {
+  test("a half-close ends a followed log", async () => {
     const quiet = await startUpstream(join(dir, "quiet.sock"), () => undefined);
     const front = createFront({
       innerSocketPath: quiet.path,
@@ -403,7 +403,7 @@ describe("startFront()", () => {
     await waitFor("its question", () => quiet.requests.length > 0);
     client.socket.end();
     await waitFor("its end", () => front.clientCount() === 0);
-    // What has an end is answered.
+    // A finite response is still delivered after a half-close.
     const other = await connectClient(path);
     other.socket.write(get("/services/s/logs?tail=5"));
     other.socket.end();
@@ -415,7 +415,7 @@ describe("startFront()", () => {
     await quiet.close();
   });
 
-  test("lets a client go that was killed while it waited for something quiet", async () => {
+  test("notices a client that was killed while waiting on a quiet stream", async () => {
     const engine = await startUpstream(join(dir, "quiet.sock"), () => undefined);
     const front = createFront({ innerSocketPath: engine.path, engineSocket: engine.path });
     const path = join(dir, "killed.sock");
@@ -429,10 +429,10 @@ describe("startFront()", () => {
     await engine.close();
   });
 
-  test("answers any pipelined requests in order, however the streams are cut", async () => {
+  test("responds to pipelined requests in order, however the streams are split", async () => {
     const random = seededRandom(20_26);
     const below = (limit: number) => Math.floor(random.next() * limit);
-    /** An answer whose form depends on the path alone, so that the test can foretell it. */
+    /** Builds a response from the path alone, so that the test can predict it. */
     const answerTo = (path: string, bodySize: number) => {
       const number = Number(/\d+$/.exec(path)?.[0] ?? 0);
       const text = `${path} ${bodySize} ${"z".repeat(number * 97)}`;
@@ -483,21 +483,21 @@ describe("startFront()", () => {
     ["a bad chunk size", "POST /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", 400],
     ["a too long head", `GET /info HTTP/1.1\r\nX: ${"y".repeat(1_100_000)}`, 431],
   ];
-  test.each(malformed)("refuses %s", async (_name, bytes, status) => {
+  test.each(malformed)("rejects %s", async (_name, bytes, status) => {
     const { client } = await startLab(() => {});
     client.send(bytes);
     await client.until(client.hasEnded, "the refusal");
     expect(client.received()).toStartWith(`HTTP/1.1 ${status} `);
   });
 
-  test("refuses a head that does not come to its end", async () => {
+  test("times out incomplete request headers", async () => {
     const { client } = await startLab(() => {}, undefined, { headTimeoutMs: 50 });
     client.send("GET /info HTTP/1.1\r\nHost: ");
     await client.until(client.hasEnded, "the refusal");
     expect(client.received()).toStartWith("HTTP/1.1 408 Request Timeout\r\n");
   });
 
-  test("cuts off who has asked for nothing for longest when there are too many", async () => {
+  test("disconnects the longest idle client at the connection limit", async () => {
     const { client, socketPath } = await startLab(plainEngine, undefined, { connectionsMax: 3 });
     const second = await connectClient(socketPath);
     client.send(get("/info"));
@@ -512,7 +512,7 @@ describe("startFront()", () => {
     for (const one of [second, busy, fourth]) one.socket.destroy();
   });
 
-  test("ends after the answer that is due, and at once where none is or it has no end", async () => {
+  test("on shutdown, finishes pending responses and closes idle and streaming connections at once", async () => {
     const sockets: net.Socket[] = [];
     const {
       client: due,
@@ -545,12 +545,12 @@ describe("startFront()", () => {
     await end;
   });
 
-  test("makes the socket for root and the group only", async () => {
+  test("restricts the socket to root and the group", async () => {
     const { socketPath } = await startLab(plainEngine);
     expect(statSync(socketPath).mode & 0o777).toBe(0o660);
   });
 
-  test("replaces a stale socket file, but nobody's else, and removes its own", async () => {
+  test("replaces a stale socket file but not a live one, and removes its own", async () => {
     const socketPath = join(dir, "docker.sock");
     const options = { socketPath, innerSocketPath: "/none", engineSocket: "/none" };
     const stale = Bun.spawnSync([

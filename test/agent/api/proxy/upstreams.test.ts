@@ -3,7 +3,7 @@ import net from "node:net";
 import { createUpstreamLines } from "../../../../agent/api/proxy/upstreams.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 
-test("a line to another node is given back when its client asks nothing more", async () => {
+test("a connection to another node is closed after the idle timeout", async () => {
   const node = net.createServer();
   await new Promise<void>((resolve) => node.listen(0, "127.0.0.1", resolve));
   const address = node.address();
@@ -25,7 +25,7 @@ test("a line to another node is given back when its client asks nothing more", a
   } as const;
   const first = await lines.reach(route, () => true);
   lines.rest();
-  // The next request comes in time.
+  // The next request arrives before the timeout.
   lines.wake();
   expect(await lines.reach(route, () => true)).toBe(first);
   await Bun.sleep(200);
@@ -34,7 +34,7 @@ test("a line to another node is given back when its client asks nothing more", a
   await waitFor("its end", () => first?.destroyed);
   expect(await lines.reach(route, () => true)).not.toBe(first);
   expect(dialled).toBe(2);
-  // Its client would be ended with it.
+  // Reporting the close would disconnect the client too.
   expect(ended).toEqual([]);
   lines.destroy();
   node.close();

@@ -8,8 +8,8 @@ import { findById, findByName } from "../../../../agent/api/remote/find-containe
 import { fitVersion } from "../../../../agent/api/remote/serve-stream.ts";
 import { aNode, aService, aState, aTask } from "../../../fixtures/cluster.ts";
 
-describe("calls of containers", () => {
-  test("are those that look into one or work in it", () => {
+describe("container requests", () => {
+  test("are forwarded only if they read from or enter a container", () => {
     const path = (call: string) => {
       const [method = "", target = ""] = call.split(" ");
       return containerCall(method, target)?.ref;
@@ -35,7 +35,7 @@ describe("calls of containers", () => {
     }
   });
 
-  test("go on with another container and version, and all else as it came", () => {
+  test("can be rewritten to another container and version, leaving the rest unchanged", () => {
     const target = "/v1.41/containers/web.2/logs?tail=1&x=%20";
     const call = containerCall("GET", target);
     if (!call) throw new Error("It is a call");
@@ -47,7 +47,7 @@ describe("calls of containers", () => {
     );
   });
 
-  test("are in a version that the engine there speaks", () => {
+  test("use an API version that the target engine supports", () => {
     const engine = { ApiVersion: "1.43", MinAPIVersion: "1.24" };
     expect(fitVersion("1.52", engine)).toBe("1.43");
     expect(fitVersion("1.9", engine)).toBe("1.24");
@@ -57,7 +57,7 @@ describe("calls of containers", () => {
   });
 });
 
-describe("the container of a name", () => {
+describe("container lookup", () => {
   const container = (id: string) => ({ id, pid: 1, exitCode: 0 });
   const web = aService("web");
   const agent = aService("agent");
@@ -86,21 +86,21 @@ describe("the container of a name", () => {
     { ...aTask(web, { slot: 3 }), status: status("pending") },
     { ...aTask(agent, { slot: 0 }), nodeId: h2?.id ?? "", status: status("running", "cccc1111") },
   ].map((task, index) => ({ ...task, id: `task${index}`, desiredState: "running" as const }));
-  // The order of a state's tasks means nothing to people.
+  // Reverse the tasks to check that hints do not depend on their stored order.
   const view = aState({ nodes, services: [web, agent], tasks: tasks.toReversed() }).view;
   const idOf = (ref: string) => {
     const finding = findByName(view, ref);
     return finding && "found" in finding ? finding.found.containerId : finding?.hint;
   };
 
-  test("is that of the slot's running task, or of the task that is named", () => {
+  test("finds the slot's running task, or the named task", () => {
     expect(idOf("web.1")).toBe("aaaa1111");
     expect(idOf("web.2")).toBe("bbbb2222");
     expect(idOf("web.2.task1")).toBe("bbbb1111");
     expect(idOf("agent.host-h2")).toBe("cccc1111");
   });
 
-  test("or the reason that there is none", () => {
+  test("explains why there is no container", () => {
     expect(idOf("web")).toBe("this is a service with the tasks web.1, web.2, web.3");
     expect(idOf("web.3")).toContain("no container yet; its state is pending");
     expect(idOf("web.9")).toBe("service web has no task 9");
@@ -108,7 +108,7 @@ describe("the container of a name", () => {
     expect(idOf("nothing")).toBeUndefined();
   });
 
-  test("is found by the beginning of an id that only one has", () => {
+  test("finds a container by a unique ID prefix", () => {
     expect(findById(view, "cccc")).toMatchObject({
       found: { name: "agent.host-h2", nodeName: "host-h2" },
     });

@@ -1,4 +1,4 @@
-/** Calls of containers on two nodes without a cluster between them: the line is a socket of this machine. */
+/** Tests container requests across two nodes. A local socket stands in for the node-to-node stream. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, type Server } from "node:http";
@@ -28,7 +28,7 @@ let front: { close(): Promise<void> };
 let program: net.Server;
 const api = createClusterApi({ type: "unix", path: at("front.sock") });
 
-/** Answers what it was asked, for its own containers. */
+/** Starts a fake engine that echoes requests for its own containers. */
 async function startEngine(name: string, containers: string[]): Promise<void> {
   const server = createServer((request, response) => {
     const url = request.url ?? "";
@@ -114,14 +114,14 @@ const ask = async (path: string) => {
   return answer.ok ? `${by} ${url}` : `${answer.status} ${message}`;
 };
 
-test("a call goes to the engine that has the container, in a version that it speaks", async () => {
+test("a request goes to the engine that has the container, in a version that it supports", async () => {
   expect(await ask("/v1.43/containers/mine/json")).toBe("here /v1.43/containers/mine/json");
   expect(await ask("/containers/web.1/top?x=1")).toBe(`here /containers/${idOf("a")}/top?x=1`);
   expect(await ask("/v1.52/containers/web.3/json")).toBe(
     `there /v1.43/containers/${idOf("c")}/json`,
   );
   expect(await ask("/containers/bbbbbbbb/json")).toBe(`there /containers/${idOf("b")}/json`);
-  // This one has a container of that name itself.
+  // The local engine has its own container with this name.
   expect(await ask("/containers/web.2/json")).toBe("here /containers/web.2/json");
   expect(await ask("/containers/none/json")).toBe("404 here: No such container: none");
   expect(await ask("/containers/web.9/json")).toContain(
@@ -129,12 +129,12 @@ test("a call goes to the engine that has the container, in a version that it spe
   );
 });
 
-test("an exec is known where it was made", async () => {
+test("exec requests go to the node where the exec was created", async () => {
   expect(await ask(`/exec/${EXEC}/json`)).toContain("here");
   for (const task of ["web.3", "web.1", "web.3"]) {
     await api.json(`/containers/${task}/exec`, { method: "POST", body: {} });
   }
-  // Once each, for the journal.
+  // Each container gets one audit event.
   const entry = {
     text: "exec session started",
     by: expect.stringMatching(/^(?:root|user \d+)$/),
@@ -146,7 +146,7 @@ test("an exec is known where it was made", async () => {
   expect(await ask(`/exec/${EXEC}/json`)).toContain("there");
 });
 
-test("what is taken out of a container is told, wherever it runs, and a poll once", async () => {
+test("reads of files and logs are audited on any node, and polling is recorded once", async () => {
   const before = lab.ports.noted.length;
   const { nowMs } = lab.ports;
   let atMs = nowMs();
@@ -170,7 +170,7 @@ test("what is taken out of a container is told, wherever it runs, and a poll onc
   ]);
 });
 
-test("over TLS it is known by whose certificate, and who may steer works in tasks alone", async () => {
+test("over TLS the certificate identifies the user, and a deployer can enter only task containers", async () => {
   const clients = [
     { client: "alice" },
     { client: "bob", access: "steer" as const },
@@ -201,15 +201,15 @@ test("over TLS it is known by whose certificate, and who may steer works in task
 
   const statusOf = async (path: string, body?: unknown) =>
     (await bob.call(path, { method: "POST", body })).status;
-  // Another's program, of which everybody can see the id.
+  // Another user's exec, whose ID anyone can see.
   expect(await statusOf(`/exec/${EXEC}/start`, {})).toBe(404);
   expect(await statusOf("/containers/web.3/exec", { Privileged: false, privileged: true })).toBe(
     403,
   );
   expect(await statusOf("/containers/web.3/exec", "x".repeat(100_000))).toBe(400);
-  // One that is no task's.
+  // A container that belongs to no task.
   expect(await statusOf("/containers/mine/exec", {})).toBe(404);
-  // This node has a container of that name; meant is the task.
+  // The request must reach the task, although a local container has the same name.
   const made = await bob.json("/containers/web.2/exec", { method: "POST", body: { Cmd: ["sh"] } });
   expect(made).toEqual({ Id: EXEC });
   expect(lab.ports.noted.at(-1)).toMatchObject({ by: "bob", name: "web.2" });
@@ -228,7 +228,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   for await (const bytes of stream) text += String(bytes);
   expect(text).toBe("bob back");
 
-  // Who has some stacks looks into their containers alone.
+  // A stack-scoped user can read only the containers of their stacks.
   const eve = apiOf("eve");
   const look = async (path: string) => (await eve.call(path)).status;
   expect(await look("/containers/web.3/json")).toBe(404);
@@ -240,7 +240,7 @@ test("over TLS it is known by whose certificate, and who may steer works in task
   await tls.close();
 });
 
-test("a client holds one line, whichever nodes it asks", async () => {
+test("a client holds one remote connection, however many nodes it calls", async () => {
   const lines: net.Socket[] = [];
   const { openLine } = lab.ports;
   lab.ports.openLine = async (nodeId) => {
@@ -264,7 +264,7 @@ test("a client holds one line, whichever nodes it asks", async () => {
   lab.ports.openLine = openLine;
 });
 
-test("a node serves other nodes nothing but calls of containers", async () => {
+test("a node rejects forwarded requests that are not container requests", async () => {
   const line = createClusterApi({ type: "unix", path: at("line.sock") });
   for (const path of ["/info", "/containers/json", "/containers/web.3/json", "/images/json"]) {
     expect((await line.call(path)).status).toBe(403);
@@ -273,7 +273,7 @@ test("a node serves other nodes nothing but calls of containers", async () => {
   expect(kill.status).toBe(403);
 });
 
-test("a port of a task is a stream, of this node and of others", async () => {
+test("a task's port can be forwarded from this node and from others", async () => {
   const { port } = program.address() as net.AddressInfo;
   for (const task of ["web.1", "web.3"]) {
     const stream = await api.hijack(`/shoal/v1/forward/${task}/${port}`);
@@ -286,8 +286,8 @@ test("a port of a task is a stream, of this node and of others", async () => {
   expect(refusal).rejects.toThrow("Cannot connect to port 1 of the container");
 });
 
-test("a node that cannot be reached is named with the reason", async () => {
-  // One that no connection leads to yet.
+test("the error for an unreachable node gives its name and the reason", async () => {
+  // Use a node to which there is no connection yet.
   lab.ports.openLine = async () => {
     throw new ClusterError("unavailable", "it is not connected to the managers");
   };

@@ -31,7 +31,7 @@ describe("isShoalPath()", () => {
     ["POST", "/v1.41/containers/create?name=services"],
     ["GET", "/shoal/v1/status"],
     ["GET", "http://docker/v1.41/services"],
-    // The engine's router would make a swarm of its own of these.
+    // The engine would normalize these paths and start its own swarm mode.
     ["POST", "//swarm/init"],
     ["POST", "/%73warm/init"],
     ["POST", "/%73%57arm/../swarm/./init"],
@@ -40,7 +40,7 @@ describe("isShoalPath()", () => {
     ["POST", "/%76%31.41/swarm/init"],
     ["POST", "/containers/../swarm/join"],
     ["GET", "/services/%ff"],
-  ])("%s %s is the cluster's", (method, target) => {
+  ])("%s %s goes to shoal", (method, target) => {
     expect(isShoalPath(method, target)).toBe(true);
   });
 
@@ -62,12 +62,12 @@ describe("isShoalPath()", () => {
     ["GET", "/%53warm"],
     ["GET", "/services/../volumes"],
     ["GET", "/%ff"],
-  ])("%s %s is the engine's", (method, target) => {
+  ])("%s %s goes to the engine", (method, target) => {
     expect(isShoalPath(method, target)).toBe(false);
   });
 });
 
-test("splitVersion() takes the prefix off", () => {
+test("splitVersion() removes the version prefix", () => {
   expect(splitVersion("/v1.41/services?x=/v1.2/")).toEqual({ version: "1.41", path: "/services" });
   expect(splitVersion("/services")).toEqual({ path: "/services" });
   expect(splitVersion("/volumes/v1.2")).toEqual({ path: "/volumes/v1.2" });
@@ -78,7 +78,7 @@ test("splitVersion() takes the prefix off", () => {
   expect(splitVersion("/../..")).toEqual({ path: "/" });
 });
 
-test("canHijack() knows the calls of clients that do not ask for an upgrade", () => {
+test("canHijack() recognizes requests that hijack without an Upgrade header", () => {
   expect(canHijack("POST", "/v1.41/containers/x/attach?stream=1")).toBe(true);
   expect(canHijack("POST", "/exec/x/start")).toBe(true);
   expect(canHijack("GET", "/containers/x/attach")).toBe(false);
@@ -86,7 +86,7 @@ test("canHijack() knows the calls of clients that do not ask for an upgrade", ()
 });
 
 describe("upstreamOf()", () => {
-  test("gives events to the engine alone on a node that is no manager", () => {
+  test("sends events straight to the engine on a worker", () => {
     expect(upstreamOf("GET", "/v1.41/events?since=1", false)).toBe("engine");
     expect(upstreamOf("GET", "/v1.41/events?since=1", true)).toBe("streams");
     expect(upstreamOf("GET", "/events", true)).toBe("streams");

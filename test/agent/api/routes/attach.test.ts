@@ -7,7 +7,7 @@ import { type ApiLab, asObject, at, createLab, field } from "../lab.ts";
 let lab: ApiLab;
 beforeEach(() => {
   lab = createLab();
-  // The reconciler makes it as soon as the address is given.
+  // In production the reconciler creates this bridge once an address is allocated.
   lab.engine.networks.push({ Name: "net1", Id: "b1", Labels: { "shoal.network.id": NET1_ID } });
   lab.engine.networks.push({ Name: "own", Id: "b2", Labels: {} });
 });
@@ -25,19 +25,19 @@ describe("POST /containers/create", () => {
     { Image: "a", HostConfig: { NetworkMode: "container:x" } },
     { Image: "a", HostConfig: { NetworkMode: "own" }, Extra: { kept: 1 } },
     { Image: "a", HostConfig: { NetworkMode: "nowhere" } },
-  ])("%j goes to the engine as it is", async (body) => {
+  ])("%j goes to the engine unchanged", async (body) => {
     const answer = await createContainer(body);
     expect([answer.status, at(answer.body, "got")]).toEqual([201, body]);
     expect(attachments()).toHaveLength(0);
     expect(lab.engine.requests.at(-1)).toContain("/containers/create?name=c1");
   });
 
-  test("what is no object goes to the engine as it is", async () => {
+  test("a body that is not an object goes to the engine unchanged", async () => {
     expect((await createContainer("[]")).status).toBe(201);
   });
 
   test.each(["net1", NET1_ID, "b1"])(
-    "on network %s it gets an address of the cluster",
+    "a container on network %s gets an address from the cluster",
     async (ref) => {
       const { body, status } = await createContainer({
         Image: "a",
@@ -62,7 +62,7 @@ describe("POST /containers/create", () => {
     },
   );
 
-  test("on a network with IPv6 it gets both addresses, and none of the user's own", async () => {
+  test("an IPv6 network allocates both addresses and rejects --ip6", async () => {
     const network = lab.ports.rows.network(NET1_ID);
     if (!network) throw new Error("no net1");
     lab.ports.put("network", { ...network, subnet6: "fd00:1::/64", gateway6: "fd00:1::1" });
@@ -81,7 +81,7 @@ describe("POST /containers/create", () => {
     expect(field(own.body, "message")).toContain("remove --ip6");
   });
 
-  test("an address of the user's own is given, if it is free", async () => {
+  test("a requested address is assigned if it is free", async () => {
     const wish = { IPAMConfig: { IPv4Address: "10.0.1.9" } };
     const body = {
       HostConfig: { NetworkMode: "net1" },
@@ -99,20 +99,20 @@ describe("POST /containers/create", () => {
     ]);
   });
 
-  test.each(["gone", "b9"])("a removed network's bridge (%s) is not joined", async (ref) => {
+  test.each(["gone", "b9"])("the leftover bridge of a removed network (%s) cannot be joined", async (ref) => {
     lab.engine.networks.push({ Name: "gone", Id: "b9", Labels: { "shoal.network.id": "old" } });
     const { body, status } = await createContainer({ HostConfig: { NetworkMode: ref } });
     expect([status, field(body, "message")]).toEqual([400, `network ${ref} not found`]);
   });
 
-  test("a network made again is waited for, not taken for the one before", async () => {
+  test("waits for the bridge of a recreated network instead of using the old one", async () => {
     const [bridge] = lab.engine.networks.splice(1, 1);
     const before = { ...bridge, Id: "b0", Labels: { "shoal.network.id": "old" } };
     lab.engine.networks.push(before);
     const { attach } = lab.ports;
     lab.ports.attach = async (request) => {
       const given = await attach(request);
-      // The reconciler drops the one that has its name, and makes it.
+      // The reconciler replaces the old bridge of the same name.
       setTimeout(() => lab.engine.networks.splice(-1, 1, { ...bridge }), 100);
       return given;
     };
@@ -122,16 +122,16 @@ describe("POST /containers/create", () => {
     expect(attachments()).toMatchObject([{ networkId: NET1_ID }]);
   });
 
-  test("a network that is not attachable is refused", async () => {
+  test("a network that is not attachable is rejected", async () => {
     const ingress = await createContainer({ HostConfig: { NetworkMode: "ingress" } });
     expect(ingress.status).toBe(403);
     expect(field(ingress.body, "message")).toContain("not manually attachable");
-    // What was given before it was refused goes back.
+    // Addresses that were allocated before the rejection are released.
     const given = attachments().map(({ id }): [string, boolean] => [id, false]);
     expect(lab.ports.settled).toEqual(given);
   });
 
-  test("when its second network cannot be had, the address on the first goes back at once", async () => {
+  test("the address on the first network is released at once if the second network fails", async () => {
     const answer = await createContainer({
       HostConfig: { NetworkMode: "net1" },
       NetworkingConfig: { EndpointsConfig: { net1: {}, ingress: {} } },
@@ -141,7 +141,7 @@ describe("POST /containers/create", () => {
     expect(lab.ports.settled).toEqual([[held?.id ?? "", false]]);
   });
 
-  test("on a network of a local driver it gets what the user says, and no address of ours", async () => {
+  test("a network with a local driver keeps the user's settings and allocates no address", async () => {
     lab.ports.put("network", makeLocalNetwork("mv1", "mv"));
     lab.engine.networks.push({ Name: "mv", Id: "b3", Labels: { "shoal.network.id": "mv1" } });
     const body = {
@@ -157,11 +157,11 @@ describe("POST /containers/create", () => {
       const answer = await createContainer(body);
       expect([answer.status, at(answer.body, "got")]).toEqual([201, body]);
     }
-    // One stands for all containers of the node.
+    // One attachment covers all of the node's containers.
     expect(attachments()).toMatchObject([{ networkId: "mv1", address: "" }]);
   });
 
-  test("a node that is in no cluster passes everything on", async () => {
+  test("a node outside a cluster forwards every request unchanged", async () => {
     lab.ports.local = { ...lab.ports.local, state: "inactive" };
     const body = { HostConfig: { NetworkMode: "net1" } };
     expect(at((await createContainer(body)).body, "got")).toEqual(body);
@@ -180,7 +180,7 @@ describe("a container whose networks are all internal", () => {
     Object.assign(lab.engine.networks.at(-2) ?? {}, { Internal: true });
   });
 
-  test("asks the gateway itself, as the engine passes nothing on", async () => {
+  test("queries the gateway directly if the engine does not forward DNS queries", async () => {
     const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
     const host = await hostOf({ ...closed, Mounts, DnsSearch: ["lan"] });
     const Source = field(host, "Mounts", 1, "Source");
@@ -190,7 +190,7 @@ describe("a container whose networks are all internal", () => {
     expect(readFileSync(Source, "utf8")).toBe(
       "nameserver 127.0.0.11\nnameserver 10.0.1.1\nsearch lan\noptions ndots:0\n",
     );
-    // Made anew from what the engine tells of the first one, whose file goes with it.
+    // Recreate the container from the first one's settings. The old resolv.conf is deleted with its container.
     const next = await hostOf(host);
     const { id } = attachments().find((one) => !Source.endsWith(one.id)) ?? {};
     const nextOwn = { ...own, Source: join(dirname(Source), id ?? "") };
@@ -198,7 +198,7 @@ describe("a container whose networks are all internal", () => {
   });
 
   test.each(["20.10.24+dfsg1", "23.0.10", "24.0.9", "25.0.4", "26.1.3", "28.5.2"])(
-    "is left to engine %s, which passes questions on",
+    "needs no resolv.conf on engine %s, which forwards DNS queries",
     async (version) => {
       lab.engine.version = version;
       expect(await hostOf(closed)).toEqual({ ...closed, Dns: ["10.0.1.1"] });
@@ -209,17 +209,17 @@ describe("a container whose networks are all internal", () => {
     { Dns: ["10.0.1.9"] },
     { Dns: ["10.0.1.1"], Binds: ["/srv/resolv.conf:/etc/resolv.conf:ro"] },
     { Dns: ["10.0.1.1"], Mounts: [{ Source: "/srv/conf", Target: "/etc/resolv.conf" }] },
-  ])("has what its user chose: %j", async (chosen) => {
+  ])("keeps the user's DNS settings: %j", async (chosen) => {
     expect(await hostOf({ ...closed, ...chosen })).toEqual({ ...closed, ...chosen });
   });
 
-  test.each(["own", "bridge"])("is none with %s beside them", async (other) => {
+  test.each(["own", "bridge"])("needs no resolv.conf if it is also on network %s", async (other) => {
     expect(await hostOf(closed, "net1", other)).toEqual({ ...closed, Dns: ["10.0.1.1"] });
   });
 });
 
 describe("POST /networks/{id}/connect", () => {
-  test("gives a container an address of the cluster", async () => {
+  test("gives a container an address from the cluster", async () => {
     const { body } = await lab.call("POST", "/networks/net1/connect", { Container: "c2" });
     const [held] = attachments();
     expect(held?.name).toBe("c2");
@@ -229,14 +229,14 @@ describe("POST /networks/{id}/connect", () => {
     });
   });
 
-  test("goes to the engine with the client's version, which decides what it reads", async () => {
+  test("uses the client's API version, which determines how the engine reads the body", async () => {
     await lab.call("POST", "/v1.40/networks/net1/connect", { Container: "c2" });
     expect(lab.engine.requests.at(-1)).toBe("POST /v1.40/networks/net1/connect");
     await lab.call("POST", "/networks/net1/connect", { Container: "c3" });
     expect(lab.engine.requests.at(-1)).toBe("POST /v1.41/networks/net1/connect");
   });
 
-  test("to a network of the engine's own is passed on", async () => {
+  test("is forwarded unchanged for an engine network", async () => {
     const body = { Container: "c2", EndpointConfig: {} };
     const answer = await lab.call("POST", "/networks/own/connect", body);
     expect(at(answer.body, "got")).toEqual(body);
@@ -250,7 +250,7 @@ describe("POST /networks/{id}/disconnect", () => {
     ["net1", "net1"],
     ["own", "own"],
     ["bridge", "bridge"],
-  ])("of %s is the engine's, by the name that it knows", async (ref, name) => {
+  ])("is forwarded with the engine's name for %s", async (ref, name) => {
     await lab.call("POST", `/v1.41/networks/${ref}/disconnect`, { Container: "c2" });
     expect(lab.engine.requests.at(-1)).toBe(`POST /v1.41/networks/${name}/disconnect`);
   });

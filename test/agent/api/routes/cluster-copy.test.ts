@@ -12,7 +12,7 @@ beforeEach(() => {
 });
 afterEach(() => lab.engine.stop());
 
-test("the copy stays what the state is, whatever is applied", async () => {
+test("the cache matches the state after any sequence of changes", async () => {
   const { ports } = lab;
   const copy = createClusterCopy(ports);
   const random = seededRandom(11);
@@ -49,7 +49,7 @@ test("the copy stays what the state is, whatever is applied", async () => {
   expect(ports.rows.tasks().length).toBeGreaterThan(10);
 });
 
-test("the disk is read once, and again after a while without questions", async () => {
+test("the state is read once, and again only after the cache expires", async () => {
   const { ports } = lab;
   let reads = 0;
   const { rows } = ports;
@@ -69,7 +69,7 @@ test("the disk is read once, and again after a while without questions", async (
   });
 });
 
-test("GET /shoal/v1/picture says nothing while nothing has changed", async () => {
+test("GET /shoal/v1/picture responds with 304 while nothing has changed", async () => {
   const first = await lab.call("GET", "/shoal/v1/picture");
   const tag = first.headers.get("etag") ?? "";
   const ask = () => lab.call("GET", "/shoal/v1/picture", undefined, { "if-none-match": tag });

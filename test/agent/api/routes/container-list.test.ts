@@ -16,7 +16,7 @@ const ask = async (filters: unknown) => {
   return { path: url.pathname, ...JSON.parse(url.searchParams.get("filters") ?? "{}") };
 };
 
-test("is-task=true asks for the label of tasks' containers", async () => {
+test("is-task=true becomes a filter on the task label", async () => {
   expect(await ask({ "is-task": ["true"], label: ["a=b"], name: { x: true } })).toEqual({
     path: "/v1.41/containers/json",
     name: ["x"],
@@ -24,23 +24,23 @@ test("is-task=true asks for the label of tasks' containers", async () => {
   });
 });
 
-test("is-task=false asks for all of them", async () => {
+test("is-task=false lists all containers from the engine", async () => {
   expect(await ask({ "is-task": { false: true } })).toEqual({
     path: "/v1.41/containers/json",
   });
 });
 
-test("a network of the cluster may be given by its id", async () => {
+test("a cluster network can be given by its ID", async () => {
   lab.engine.networks.push({ Name: "net1", Id: "b1", Labels: { "shoal.network.id": NET1_ID } });
   const refs = [NET1_ID, NET1_ID.slice(0, 12), "net1", "own"];
   expect(await ask({ network: refs })).toMatchObject({ network: ["net1", "net1", "net1", "own"] });
 });
 
-test("a word that is neither is the engine's to refuse", async () => {
+test("an invalid is-task value is forwarded for the engine to reject", async () => {
   expect(await ask({ "is-task": ["maybe"] })).toMatchObject({ "is-task": ["maybe"] });
 });
 
-test("only lists by tasks or networks need the agent", () => {
+test("only lists filtered by task or network need the agent", () => {
   expect(isShoalPath("GET", "/v1.41/containers/json?all=1")).toBe(false);
   expect(
     isShoalPath("GET", "/containers/json?filters=%7B%22is-task%22%3A%5B%22true%22%5D%7D"),

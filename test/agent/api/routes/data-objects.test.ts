@@ -63,20 +63,20 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
       400,
       'template driver "perl" is unknown: use golang',
     ],
-  ])("create refuses %s", async (_what, set, status, message) => {
+  ])("create rejects %s", async (_what, set, status, message) => {
     const answer = await create(set);
     expect(answer.status).toBe(status);
     expect(field(answer.body, "message")).toContain(message);
   });
 
-  test("create takes Go's templates, and says what is wrong in one", async () => {
+  test("create accepts Go templates and explains errors in them", async () => {
     const template = (text: string, Name: string) =>
       create({ Name, Data: base64(text), Templating: { Name: "golang" } });
     const good = '{{if eq (env "STAGE") "prod"}}{{secret "a"}}{{else}}{{config "b" | len}}{{end}}';
     expect((await template(good, "good")).status).toBe(201);
     const wrong = await template("a\n{{if env `x`}}{{hunter2 1}}{{end}}", "wrong");
     expect(wrong.status).toBe(400);
-    // Nothing of a secret is told, not even to its owner: answers are written to logs.
+    // Errors never quote a secret, even to its owner, because responses may be logged.
     expect(field(wrong.body, "message")).toContain(
       kind === "secret"
         ? "in secret wrong at line 2, column 15: there is no such function"
@@ -85,18 +85,18 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
     expect(wrong.text.includes("hunter2")).toBe(kind === "config");
   });
 
-  test("create takes a driver for data of secrets only", async () => {
+  test("create applies the Driver field only to secrets", async () => {
     const answer = await create({ Driver: { Name: "vault" } });
     expect(answer.status).toBe(kind === "secret" ? 501 : 201);
     const nameless = await create({ Driver: {}, Name: "two" });
     expect(nameless.status).toBe(kind === "secret" ? 400 : 201);
   });
 
-  test("create takes the largest data", async () => {
+  test("create accepts data of the maximum size", async () => {
     expect((await create({ Data: base64("x".repeat(max - 1)) })).status).toBe(201);
   });
 
-  test("create refuses a name that is taken", async () => {
+  test("create rejects a name that is taken", async () => {
     await create();
     const again = await create();
     expect([again.status, again.body]).toEqual([
@@ -111,7 +111,7 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
     expect((await update(id, same)).status).toBe(200);
     expect((await update(id, { Name: "one", Labels: { c: "d" } })).status).toBe(200);
     const spec = lab.ports.rows.get(kind, id)?.spec ?? { Name: "" };
-    // What is stored of a secret does not tell its data.
+    // A secret's data is not stored in plain text.
     expect(spec.Data === undefined).toBe(kind === "secret");
     expect(JSON.stringify(spec).includes(base64("data"))).toBe(kind === "config");
     const opened = openSecret(lab.ports.vault, id, spec);
@@ -135,7 +135,7 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
     expect(field(wrong.body, "message")).toBe(`invalid ${kind} version`);
   });
 
-  test("remove refuses what a service uses", async () => {
+  test("remove rejects an object that a service uses", async () => {
     const id = await createId();
     await lab.createService({ container: reference(id) });
     const one = await lab.call("DELETE", `/${root}/one`);

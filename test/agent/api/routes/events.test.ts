@@ -18,7 +18,7 @@ const event = (set: Partial<ClusterEvent> = {}): ClusterEvent => ({
   ...set,
 });
 
-test("renderEvent() gives stock's bytes", () => {
+test("renderEvent() produces the same bytes as Swarm", () => {
   const wanted = [
     `{"Type":"service","Action":"create","Actor":{"ID":"e08z45mbo2hqy6tt24v4luzmx","Attributes":{"name":"s1"}},"scope":"swarm","time":1795331563,"timeNano":1795331563093476199}`,
     `{"Type":"service","Action":"update","Actor":{"ID":"e08z45mbo2hqy6tt24v4luzmx","Attributes":{"name":"s1","replicas.new":"3","replicas.old":"2"}},"scope":"swarm","time":1795331589,"timeNano":1795331589926913221}`,
@@ -48,7 +48,7 @@ describe("matches()", () => {
     [{ label: ["name"] }, true],
     [{ label: ["name=s1"] }, true],
     [{ label: ["name=s2"] }, false],
-    // A filter for a container shows what it would show without us.
+    // A container filter shows the same events as it would without shoal.
     [{ container: ["s1"] }, false],
     [{ image: ["s1"] }, false],
   ])("with filters %p is %p for the creation of a service", (filters, expected) => {
@@ -56,7 +56,7 @@ describe("matches()", () => {
   });
 });
 
-test("matches() knows events of stacks by type and name", () => {
+test("matches() filters stack events by type and name", () => {
   const ofStack = event({ type: "stack", attributes: { name: "shop", revision: "2" } });
   const isMatch = (filters: Record<string, string[]>) =>
     matches(ofStack, new Map(Object.entries(filters)));
@@ -65,7 +65,7 @@ test("matches() knows events of stacks by type and name", () => {
   expect(isMatch({ service: ["shop"] })).toBe(false);
 });
 
-test("parseTime() reads what the engine reads", () => {
+test("parseTime() accepts the engine's time formats", () => {
   const nowMs = Date.UTC(2026, 0, 1);
   expect(parseTime("1795331563.5", nowMs)).toBe(1_795_331_563_500);
   expect(parseTime("1h30m", nowMs)).toBe(nowMs - 5_400_000);
@@ -74,7 +74,7 @@ test("parseTime() reads what the engine reads", () => {
   expect(parseTime("soon", nowMs)).toBeUndefined();
 });
 
-/** A merged body over an engine's stream that the test speaks for. */
+/** Returns a merged stream over a fake engine stream that the test writes to. */
 function merged(past: ClusterEvent[] = [], mark = "") {
   const pieces: (Uint8Array | undefined)[] = [];
   let wake: (() => void) | undefined;
@@ -138,7 +138,7 @@ function merged(past: ClusterEvent[] = [], mark = "") {
 const line = (atMs: number) => `{"Type":"container","timeNano":${atMs}000001}\n`;
 
 describe("mergedBody()", () => {
-  test("puts events between the engine's lines, never into one", async () => {
+  test("inserts events between the engine's lines, never inside one", async () => {
     const { engineSays, happens, text, isDone, state } = merged();
     engineSays('{"Type":"cont');
     happens(event());
@@ -152,7 +152,7 @@ describe("mergedBody()", () => {
     expect(state).toEqual({ isClosed: true, ends: 1 });
   });
 
-  test("puts past events in the order of time", async () => {
+  test("orders past events by time", async () => {
     const { engineSays, text, isDone } = merged([event({ atMs: 1_005 }), event({ atMs: 1_015 })]);
     engineSays(line(1_000) + line(1_010));
     engineSays(undefined);
@@ -167,7 +167,7 @@ describe("mergedBody()", () => {
     );
   });
 
-  test("gives past events although the engine has none", async () => {
+  test("replays past cluster events even if the engine has none", async () => {
     const { text, reader, state, isListening } = merged([event()]);
     await until(() => text() === renderEvent(event()));
     await reader.cancel();
@@ -175,7 +175,7 @@ describe("mergedBody()", () => {
     expect(isListening()).toBe(false);
   });
 
-  test("marks records for clients that asked for them", async () => {
+  test("adds record separators for json-seq clients", async () => {
     const { text, happens, reader } = merged([], "\u001E");
     happens(event());
     await until(() => text() === `\u001E${renderEvent(event())}`);

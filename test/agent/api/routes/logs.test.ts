@@ -55,7 +55,7 @@ describe("logOptions()", () => {
     ["stdout=1&tail=many", 'tail value must be a positive integer or "all"'],
     ["stdout=1&tail=-1", "negative tail values not supported"],
     ["stdout=1&since=yesterday", "could not parse since timestamp"],
-  ])("refuses %p", (text, message) => {
+  ])("rejects %p", (text, message) => {
     expect(() => query(text)).toThrow(message);
   });
 });
@@ -67,7 +67,7 @@ describe("GET /services/{id}/logs and /tasks/{id}/logs", () => {
     if (!service) throw new Error("no service");
     lab.ports.put("task", makeTask(service, "t1"));
   };
-  /** The answer, whose only node says one line and ends. */
+  /** Requests logs from a single node that sends one line and finishes. */
   const logs = async (path: string) => {
     const answer = await lab.app.request(path);
     const body = answer.bytes();
@@ -81,7 +81,7 @@ describe("GET /services/{id}/logs and /tasks/{id}/logs", () => {
   test.each([
     ["/v1.41/services/web/logs?stdout=1", "raw"],
     ["/v1.41/tasks/t1/logs?stdout=1", "raw"],
-  ])("%s is of type %s, in frames", async (path, type) => {
+  ])("%s returns frames with the content type %s", async (path, type) => {
     await withTask();
     const { answer, body } = await logs(path);
     expect(answer.status).toBe(200);
@@ -90,14 +90,14 @@ describe("GET /services/{id}/logs and /tasks/{id}/logs", () => {
     expect(body).toEqual(Buffer.from("\x01\0\0\0\0\0\0\x06hello\n"));
   });
 
-  test("has no frames for a terminal", async () => {
+  test("returns unframed output for a TTY", async () => {
     await withTask(true);
     const { answer, body } = await logs("/services/web/logs?stdout=1&timestamps=1");
     expect(answer.headers.get("content-type")).toBe("application/vnd.docker.raw-stream");
     expect(body.toString()).toBe(`${timeOf(1)} hello\n`);
   });
 
-  test("is refused as in stock", async () => {
+  test("reports the same errors as Swarm", async () => {
     await withTask();
     const ask = async (path: string) => {
       const { status, body } = await lab.call("GET", path);
@@ -119,7 +119,7 @@ describe("GET /services/{id}/logs and /tasks/{id}/logs", () => {
     expect((await ask("/services/web/logs?stdout=1")).status).toBe(503);
   });
 
-  test("ends on the nodes when the client goes", async () => {
+  test("stops collecting on the nodes when the client disconnects", async () => {
     await withTask();
     const answer = await lab.app.request("/services/web/logs?stdout=1&follow=1");
     await until(() => sinks.length === 1);

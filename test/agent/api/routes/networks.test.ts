@@ -20,7 +20,7 @@ beforeEach(() => {
 });
 afterEach(() => lab.engine.stop());
 
-/** The engine's bridge of net1, as the reconciler makes it. */
+/** The engine's bridge for net1, as the reconciler creates it. */
 const NET1_BRIDGE = {
   Name: "net1",
   Id: "c".repeat(64),
@@ -47,7 +47,7 @@ const asWorker = () => {
 };
 
 describe("GET /networks", () => {
-  test("joins the cluster's and the engine's, each network once", async () => {
+  test("lists cluster and engine networks, each once", async () => {
     lab.engine.networks.push(NET1_BRIDGE);
     const { body } = await lab.call("GET", "/networks");
     expect(names(body)).toEqual(["bridge", "ingress", "net1"]);
@@ -56,7 +56,7 @@ describe("GET /networks", () => {
     expect({ ...net1, Id: "", Created: "" }).toEqual({ ...golden[0], Id: "", Created: "" });
   });
 
-  test("tells that there is IPv4 to clients that know the field", async () => {
+  test("reports EnableIPv4 to clients that know the field", async () => {
     lab.engine.apiVersion = "1.51";
     const { body } = await lab.call("GET", "/v1.51/networks/ingress");
     expect(body).toMatchObject({ EnableIPv4: true, EnableIPv6: false });
@@ -65,7 +65,7 @@ describe("GET /networks", () => {
     );
   });
 
-  test("shows a worker its bridge as the network that it belongs to", async () => {
+  test("shows a worker's bridge as its overlay network", async () => {
     asWorker();
     lab.engine.networks.push(NET1_BRIDGE);
     const { body } = await lab.call("GET", "/networks");
@@ -94,7 +94,7 @@ describe("GET /networks", () => {
     [{ label: ["nope"] }, []],
     [{ dangling: ["true"] }, ["ingress", "net1"]],
     [{ dangling: ["false"] }, []],
-  ])("filters the cluster's part by %j", async (filters, wanted) => {
+  ])("filters cluster networks by %j", async (filters, wanted) => {
     lab.engine.networks.length = 0;
     const text = JSON.stringify(filters);
     const { body } = await lab.call("GET", `/networks?filters=${encodeURIComponent(text)}`);
@@ -135,7 +135,7 @@ describe("GET /networks/{id}", () => {
     }
   });
 
-  test("where this node takes part in it, tells who else does", async () => {
+  test("lists the peers if this node is on the network", async () => {
     lab.engine.networks.push({
       ...NET1_BRIDGE,
       Containers: { c0ffee: { Name: "web.1.x", EndpointID: "e1" } },
@@ -169,7 +169,7 @@ describe("GET /networks/{id}", () => {
     });
   });
 
-  test("prefers the engine's own bridge and host, but for scope=swarm", async () => {
+  test("prefers the engine's bridge and host networks, except with scope=swarm", async () => {
     lab.engine.networks.push({ ...BRIDGE, Name: "host", Id: "d".repeat(64), Driver: "host" });
     expect(field((await lab.call("GET", "/networks/host")).body, "Id")).toBe("d".repeat(64));
     const swarm = await lab.call("GET", "/networks/host?scope=swarm");
@@ -178,7 +178,7 @@ describe("GET /networks/{id}", () => {
     expect((await lab.call("GET", "/networks/net1?scope=local")).status).toBe(404);
   });
 
-  test("a removed network has no name any more, though its bridge is still here", async () => {
+  test("does not find a removed network by its leftover bridge", async () => {
     const dead = { ...NET1_BRIDGE, Id: "f".repeat(64), Labels: { "shoal.network.id": "net0" } };
     lab.engine.networks.push(dead, { ...dead, Name: "gone", Id: "9".repeat(64) });
     const again = await lab.call("GET", "/networks/net1");
@@ -190,7 +190,7 @@ describe("GET /networks/{id}", () => {
     expect([onWorker.status, field(onWorker.body, "Id")]).toEqual([200, NET1_ID]);
   });
 
-  test("tells a worker of what its containers may join, also where it has no bridge", async () => {
+  test("shows attachable networks on a worker that has no bridge for them", async () => {
     asWorker();
     for (const ref of ["net1", NET1_ID, NET1_ID.slice(0, 7)]) {
       const { body } = await lab.call("GET", `/networks/${ref}`);
@@ -199,19 +199,19 @@ describe("GET /networks/{id}", () => {
     expect((await lab.call("GET", "/networks/ingress")).status).toBe(404);
   });
 
-  test("a worker shows its bridges while no manager answers, or one that knows no such question", async () => {
+  test("a worker shows its bridges if the managers are unreachable or too old", async () => {
     asWorker();
     lab.engine.networks.push(NET1_BRIDGE);
     lab.ports.findNetwork = () => Promise.reject(new ClusterError("not-implemented", "no method"));
     expect(field((await lab.call("GET", "/networks/net1")).body, "Id")).toBe(NET1_ID);
   });
 
-  test("shows predefined networks of the cluster by their ids, which services name", async () => {
+  test("finds predefined cluster networks by the IDs that services use", async () => {
     const { body } = await lab.call("GET", `/networks/${HOST_ID}`);
     expect(body).toMatchObject({ Id: HOST_ID, Name: "host", Scope: "swarm" });
   });
 
-  test("refuses what is unknown or ambiguous", async () => {
+  test("rejects unknown and ambiguous references", async () => {
     const unknown = await lab.call("GET", "/networks/nope");
     expect([unknown.status, unknown.body]).toEqual([404, { message: "network nope not found" }]);
     lab.engine.networks.push({ ...BRIDGE, Name: "net1", Id: "e".repeat(64) });
@@ -222,7 +222,7 @@ describe("GET /networks/{id}", () => {
     ]);
   });
 
-  test("answers scope=swarm while the engine is away", async () => {
+  test("serves scope=swarm while the engine is down", async () => {
     await lab.engine.stop();
     expect((await lab.call("GET", "/networks/net1?scope=swarm")).status).toBe(200);
     expect((await lab.call("GET", "/networks/net1")).status).toBe(503);
@@ -230,7 +230,7 @@ describe("GET /networks/{id}", () => {
 });
 
 describe("POST /networks/create", () => {
-  test("chooses subnet, gateway and number", async () => {
+  test("allocates a subnet, a gateway and a VXLAN ID", async () => {
     const answer = await create({ Attachable: true, Labels: { a: "b" }, CheckDuplicate: true });
     expect(answer.status).toBe(201);
     expect(answer.body).toEqual({ Id: expect.any(String), Warning: "" });
@@ -239,14 +239,14 @@ describe("POST /networks/create", () => {
     expect(network?.spec).toMatchObject({ Attachable: true, Labels: { a: "b" } });
   });
 
-  test("takes the user's subnet and gateway", async () => {
+  test("uses the requested subnet and gateway", async () => {
     const Config = [{ Subnet: "172.20.0.0/16", Gateway: "172.20.0.9" }];
     const answer = await create({ IPAM: { Driver: "default", Options: {}, Config } });
     const network = lab.ports.rows.network(field(answer.body, "Id"));
     expect(network).toMatchObject({ subnet: "172.20.0.0/16", gateway: "172.20.0.9" });
   });
 
-  test("gives a network with IPv6 a subnet of each family, the user's where one is given", async () => {
+  test("gives an IPv6 network a subnet of each family, using requested subnets", async () => {
     const own = await create({ EnableIPv6: true });
     const network = lab.ports.rows.network(field(own.body, "Id"));
     expect(network).toMatchObject({ subnet: "10.0.2.0/24", spec: { EnableIPv6: true } });
@@ -319,14 +319,14 @@ describe("POST /networks/create", () => {
     [{ Driver: "macvlan", Ingress: true, Scope: "swarm" }, 403, "can only be global scope"],
     [{ Labels: { "com.docker.swarm.predefined": "" } }, 403, "internally created predefined"],
   ];
-  test.each(refusals)("refuses %j", async (set, status, message) => {
+  test.each(refusals)("rejects %j", async (set, status, message) => {
     lab.engine.networks.push({ ...BRIDGE, Name: "local1", Id: "f".repeat(64) });
     const answer = await create(set);
     expect(field(answer.body, "message")).toContain(message);
     expect(answer.status).toBe(status);
   });
 
-  test("makes an encrypted one as soon as one node can, and says what each of them lacks else", async () => {
+  test("creates an encrypted network if any node supports it, and otherwise says what each node lacks", async () => {
     const encryption = (lack?: string) => ({
       encryption: { generations: [], keyIds: [], ...(lack === undefined ? {} : { lack }) },
     });
@@ -347,19 +347,19 @@ describe("POST /networks/create", () => {
     expect(made?.subnet6).toMatch(/^fd/);
   });
 
-  test("refuses an overlay network on a worker", async () => {
+  test("rejects an overlay network on a worker", async () => {
     asWorker();
     const answer = await create({});
     expect(answer.status).toBe(503);
     expect(answer.text).toContain("This node is not a swarm manager.");
   });
 
-  test("chooses again when another creation was faster", async () => {
+  test("allocates again after losing a race with another creation", async () => {
     const original = { ...lab.ports };
     let isFirst = true;
     lab.ports.read = async (use) => {
       const result = await original.read(use);
-      // After the plan of the first try, another manager's network takes the same subnet.
+      // After the first attempt is planned, another manager's network takes the same subnet.
       if (isFirst && typeof at(result, "subnet") === "string") {
         isFirst = false;
         await create({ Name: "faster" });
@@ -372,7 +372,7 @@ describe("POST /networks/create", () => {
     expect(lab.ports.rows.networkByName("new")?.subnet).toBe("10.0.3.0/24");
   });
 
-  test("gives the engine a name that a removed network still has here", async () => {
+  test("frees a name that a removed network's bridge still holds", async () => {
     const dead = { ...NET1_BRIDGE, Name: "gone", Labels: { "shoal.network.id": "net0" } };
     const createOwn = async () => (await create({ Driver: "bridge", Name: "gone" })).status;
     lab.engine.networks.push(dead);
@@ -380,14 +380,14 @@ describe("POST /networks/create", () => {
     asWorker();
     lab.engine.networks.push(dead);
     expect(await createOwn()).toBe(201);
-    // Of a network that is there, and of the engine's own, it does not.
+    // The names of existing cluster networks and of engine networks are not freed.
     lab.engine.networks.push({ ...NET1_BRIDGE, Name: "gone" });
     expect(await createOwn()).toBe(409);
     lab.engine.networks.splice(-1, 1, { ...BRIDGE, Name: "gone" });
     expect(await createOwn()).toBe(409);
   });
 
-  test("leaves other drivers to the engine", async () => {
+  test("forwards other drivers to the engine", async () => {
     const answer = await create({ Driver: "bridge", Name: "mine" });
     expect(answer.status).toBe(201);
     expect(at(answer.body, "got")).toEqual({ Name: "mine", Driver: "bridge" });
@@ -399,7 +399,7 @@ describe("POST /networks/create", () => {
   });
 });
 
-describe("networks of local drivers", () => {
+describe("networks with local drivers", () => {
   const HERE = {
     Name: "mv",
     Id: "d".repeat(64),
@@ -415,7 +415,7 @@ describe("networks of local drivers", () => {
     ["macvlan", "macvlan"],
     ["vendor/net", "vendor/net"],
     ["bridge", "bridge"],
-  ])("of driver %j are stored with no address of the cluster", async (given, Driver) => {
+  ])("with driver %j are stored without a subnet", async (given, Driver) => {
     const request = local({ Driver: given, Attachable: true });
     expect((await create(request)).status).toBe(201);
     const made = lab.ports.rows.networkByName("new");
@@ -423,7 +423,7 @@ describe("networks of local drivers", () => {
     expect([made?.subnet, made?.vni]).toEqual([undefined, undefined]);
   });
 
-  test("are shown as the cluster knows them, and as the engine has them here", async () => {
+  test("are shown from the cluster state, or from the engine if they exist locally", async () => {
     lab.ports.put("network", makeLocalNetwork("mv1", "mv"));
     const known = await lab.call("GET", "/networks/mv");
     expect(known.body).toMatchObject({ ...shown, IPAM: { Config: [] }, Containers: null });
@@ -437,7 +437,7 @@ describe("networks of local drivers", () => {
     }
   });
 
-  test("keep the configuration that they are made from", async () => {
+  test("protect their config-only network from removal", async () => {
     const config = { ...BRIDGE, Name: "cfg", Id: "e".repeat(64), ConfigOnly: true };
     lab.engine.networks.push(config);
     expect((await lab.call("DELETE", "/networks/cfg")).status).toBe(204);
@@ -451,7 +451,7 @@ describe("networks of local drivers", () => {
 });
 
 describe("DELETE /networks/{id}", () => {
-  test("removes a cluster network, or refuses while it is used", async () => {
+  test("removes a cluster network unless it is in use", async () => {
     const id = await lab.createService({ template: { Networks: [{ Target: "net1" }] } });
     const used = await lab.call("DELETE", "/networks/net1");
     expect([used.status, used.body]).toEqual([
@@ -466,7 +466,7 @@ describe("DELETE /networks/{id}", () => {
     expect(lab.ports.rows.network(NET1_ID)).toBeUndefined();
   });
 
-  test("refuses ingress while a port is published", async () => {
+  test("rejects removing ingress while a port is published", async () => {
     const id = await lab.createService({
       EndpointSpec: { Ports: [{ TargetPort: 80, PublishedPort: 8080 }] },
     });
@@ -477,13 +477,13 @@ describe("DELETE /networks/{id}", () => {
     );
   });
 
-  test("leaves the engine's own to the engine", async () => {
+  test("forwards engine networks to the engine", async () => {
     const answer = await lab.call("DELETE", "/networks/bridge");
     expect(answer.status).toBe(204);
     expect(lab.engine.requests).toContain(`DELETE /v1.41/networks/${BRIDGE.Id}`);
   });
 
-  test("keeps a worker from removing a network of the cluster", async () => {
+  test("prevents a worker from removing a cluster network", async () => {
     asWorker();
     lab.engine.networks.push(NET1_BRIDGE);
     const answer = await lab.call("DELETE", "/networks/net1");

@@ -31,7 +31,7 @@ const ids = async (filters: Record<string, unknown>) => {
 };
 
 describe("GET /nodes", () => {
-  test("has the keys of stock's answer", async () => {
+  test("has the same keys as Swarm's response", async () => {
     const { body } = await lab.call("GET", "/nodes");
     expect([...keyPaths(at(body, 0), [".Labels"])].sort()).toEqual(
       [...keyPaths(golden[0], [".Labels"])].sort(),
@@ -45,7 +45,7 @@ describe("GET /nodes", () => {
     expect(at(body, 0, "CreatedAt")).toBe("2026-11-22T07:12:21.96Z");
   });
 
-  test("says what of a node is not known for its size", async () => {
+  test("reports that a node's description was truncated", async () => {
     const node = makeNode(WORKER_ID, "beta");
     const cut = "3 of 9 engine labels are not known";
     const description = { ...DESCRIPTION, cut, firewall: "in the node's status" };
@@ -71,7 +71,7 @@ describe("GET /nodes", () => {
     expect(await ids(filters)).toEqual(wanted);
   });
 
-  test("refuses roles and memberships that do not exist", async () => {
+  test("rejects unknown roles and memberships", async () => {
     const path = `/nodes?filters=${encodeURIComponent('{"role":["zzz"]}')}`;
     const answer = await lab.call("GET", path);
     expect([answer.status, answer.body]).toEqual([400, { message: "Invalid role filter: 'zzz'" }]);
@@ -83,7 +83,7 @@ describe("GET /nodes/{id}", () => {
     expect(field((await lab.call("GET", `/nodes/${ref}`)).body, "ID")).toBe(NODE_ID);
   });
 
-  test("refuses what is unknown or ambiguous", async () => {
+  test("rejects unknown and ambiguous references", async () => {
     const unknown = await lab.call("GET", "/nodes/nope");
     expect([unknown.status, unknown.body]).toEqual([404, { message: "node nope not found" }]);
     const many = await lab.call("GET", "/nodes/node");
@@ -93,7 +93,7 @@ describe("GET /nodes/{id}", () => {
     ]);
   });
 
-  test("shows a node that has had no session", async () => {
+  test("shows a node that has never connected", async () => {
     const { description: _, ...bare } = makeNode("node4", "");
     lab.ports.put("node", { ...bare, status: { state: "unknown", message: "", addr: "" } });
     const { body } = await lab.call("GET", "/nodes/node4");
@@ -117,7 +117,7 @@ describe("POST /nodes/{id}/update", () => {
       Role: "manager",
       Availability: "drain",
     });
-    // Certified only once the role manager has done its part.
+    // The effective role changes only after the role manager has acted.
     expect(lab.ports.rows.node(WORKER_ID)?.role).toBe("worker");
   });
 
@@ -130,12 +130,12 @@ describe("POST /nodes/{id}/update", () => {
       400,
       'label shoal.down-after: "long" is no duration of at most 24h: use one such as 60s, 5m or 1h30m',
     ],
-  ])("refuses %j", async (set, status, message) => {
+  ])("rejects %j", async (set, status, message) => {
     const answer = await update(WORKER_ID, spec(set));
     expect([answer.status, answer.body]).toEqual([status, { message }]);
   });
 
-  test("refuses a manager that the others could not reach, unless it is let through to", async () => {
+  test("rejects promoting a node behind NAT unless its port is forwarded", async () => {
     const node = lab.ports.rows.node(WORKER_ID);
     if (!node?.description) throw new Error("The worker has no description");
     const behind = { ...node.description, behind: "192.0.2.1" };
@@ -150,7 +150,7 @@ describe("POST /nodes/{id}/update", () => {
     expect((await update(WORKER_ID, spec({ Role: "manager" }))).status).toBe(200);
   });
 
-  test("refuses a stale version, and one that is no number", async () => {
+  test("rejects a stale or non-numeric version", async () => {
     const stale = await lab.call("POST", `/nodes/${WORKER_ID}/update?version=1`, spec());
     expect([stale.status, field(stale.body, "message")]).toEqual([
       500,
@@ -163,7 +163,7 @@ describe("POST /nodes/{id}/update", () => {
     ]);
   });
 
-  test("is not disturbed by what managers write of the node", async () => {
+  test("accepts an old version if only managers have written to the node", async () => {
     const seen = version(WORKER_ID);
     const ofManagers = (set: object) =>
       lab.ports.propose([{ type: "update", table: "node", id: WORKER_ID, set }]);
@@ -171,7 +171,7 @@ describe("POST /nodes/{id}/update", () => {
     const path = `/nodes/${WORKER_ID}/update?version=${seen}`;
     expect((await lab.call("POST", path, spec({ Labels: { a: "1" } }))).status).toBe(200);
     expect(lab.ports.rows.node(WORKER_ID)?.dataPathAddr).toBe("192.168.77.99");
-    // Now another one has set the spec.
+    // The spec has now changed, so the same version is stale.
     const again = await lab.call("POST", path, spec({ Labels: { b: "1" } }));
     expect([again.status, field(again.body, "message")]).toEqual([
       500,
@@ -180,7 +180,7 @@ describe("POST /nodes/{id}/update", () => {
     expect(lab.ports.rows.node(WORKER_ID)?.spec.Labels).toEqual({ a: "1" });
   });
 
-  test("is made anew when a manager writes in between", async () => {
+  test("retries if a manager writes concurrently", async () => {
     const { clusterStatus } = lab.ports;
     const role = { role: "manager", managerAddr: "192.168.77.11:2377" } as const;
     const wish = { Labels: {}, Role: "manager", Availability: "active" } as const;
@@ -198,7 +198,7 @@ describe("POST /nodes/{id}/update", () => {
     expect(lab.ports.rows.node(WORKER_ID)?.spec.Role).toBe("worker");
   });
 
-  test("a manager that ends by its own demotion answers that it is done", async () => {
+  test("reports success if a manager stops because it demoted itself", async () => {
     const role = { role: "manager", managerAddr: "192.168.77.12:2377" } as const;
     const wish = { Labels: {}, Role: "manager", Availability: "active" } as const;
     lab.ports.put("node", { ...makeNode(MANAGER_ID, "gamma"), ...role, spec: wish });
@@ -210,7 +210,7 @@ describe("POST /nodes/{id}/update", () => {
       return Promise.reject(new ClusterError("unavailable", "This node stopped being a manager"));
     };
     expect((await update(NODE_ID, spec())).status).toBe(200);
-    // Any other failure is one.
+    // Any other failure is still reported.
     isDemoted = false;
     lab.ports.local = { ...lab.ports.local, isManager: true };
     expect((await update(NODE_ID, spec())).status).not.toBe(200);
@@ -225,11 +225,11 @@ describe("POST /nodes/{id}/update", () => {
   });
 
   test.each([
-    // Reachability of the other manager (absent: not known, taken as reachable).
+    // Reachability of the other manager. Unknown counts as reachable.
     [false, 400],
     [true, 200],
     [undefined, 200],
-  ])("with the other manager reachable: %p, a demotion answers %i", async (isReachable, status) => {
+  ])("with the other manager reachable: %p, a demotion responds with %i", async (isReachable, status) => {
     lab.ports.put(
       "node",
       makeNode(MANAGER_ID, "gamma", {
@@ -247,7 +247,7 @@ describe("POST /nodes/{id}/update", () => {
 });
 
 describe("DELETE /nodes/{id}", () => {
-  test("refuses a manager and a node that is up", async () => {
+  test("rejects a manager and a node that is up", async () => {
     const manager = await lab.call("DELETE", `/nodes/${NODE_ID}?force=1`);
     expect([manager.status, field(manager.body, "message")]).toEqual([
       400,

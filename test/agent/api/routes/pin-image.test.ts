@@ -5,7 +5,7 @@ import { aServiceSpec } from "../../../fixtures/cluster.ts";
 
 const DIGEST = `sha256:${"a1".repeat(32)}`;
 
-/** An engine that answers so; what it was asked is noted. */
+/** Returns a fake engine that gives this response and records its requests. */
 function engineWith(answer: () => Response) {
   const asked: string[] = [];
   return {
@@ -23,7 +23,7 @@ const imageOf = async (engine: ReturnType<typeof engineWith>, image: string, aut
 const found = () => Response.json({ Descriptor: { digest: DIGEST, size: 5 }, Platforms: [] });
 
 describe("pinImage()", () => {
-  test("adds tag and digest, asking with the client's credentials", async () => {
+  test("adds the tag and digest, using the client's credentials", async () => {
     const engine = engineWith(found);
     expect(await imageOf(engine, "registry:5000/team/app", "e1")).toEqual({
       image: `registry:5000/team/app:latest@${DIGEST}`,
@@ -36,7 +36,7 @@ describe("pinImage()", () => {
     ]);
   });
 
-  test("leaves digests and what is no reference, and asks for neither", async () => {
+  test("leaves pinned and invalid references alone, without calling the engine", async () => {
     const engine = engineWith(found);
     for (const image of [`app:2@${DIGEST}`, "../info", "a b", "app?x=1", ""]) {
       expect(await imageOf(engine, image)).toEqual({ image, warnings: [] });
@@ -44,7 +44,7 @@ describe("pinImage()", () => {
     expect(engine.asked).toEqual([]);
   });
 
-  test("warns in stock's words when no registry tells, and goes on", async () => {
+  test("returns Swarm's warning if the digest cannot be resolved", async () => {
     const answers = [
       () => new Response("{}", { status: 404 }),
       () => Response.json({ Descriptor: { digest: "md5:x" } }),

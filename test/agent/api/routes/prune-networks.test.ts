@@ -23,7 +23,7 @@ const asked = () => {
 };
 const clusterNames = () => lab.ports.rows.networks().map(({ spec }) => spec.Name);
 
-test("removes the cluster's networks that nobody uses, and never ingress", async () => {
+test("removes unused cluster networks, but never ingress", async () => {
   const { status, body } = await prune();
   expect([status, at(body, "NetworksDeleted")]).toEqual([200, ["net1"]]);
   expect(clusterNames()).toContain("ingress");
@@ -40,14 +40,14 @@ test.each([
 });
 
 test.each([{ label: ["keep"] }, { until: ["24h"] }])(
-  "%j holds for the cluster's",
+  "%j applies to cluster networks",
   async (filters) => {
     await prune(filters);
     expect(clusterNames()).toContain("net1");
   },
 );
 
-test("with label! the engine's are removed one by one, since it would want all labels at once", async () => {
+test("with label!, engine networks are removed one by one, because the engine ANDs those filters", async () => {
   const Created = "2020-01-01T00:00:00Z";
   lab.engine.networks.push(
     { Name: "own", Id: "own1", Created, Labels: {} },
@@ -64,7 +64,7 @@ test.each([
   ["nonsense", "nonsense"],
   [{ nosuch: ["x"] }, { nosuch: ["x"] }],
   [{ until: ["soon"] }, { until: ["soon"], "label!": ["shoal.network.id"] }],
-])("%j is the engine's to refuse", async (filters, passed) => {
+])("%j is forwarded for the engine to reject", async (filters, passed) => {
   await prune(filters);
   expect(asked()).toEqual(passed);
   expect(clusterNames()).toContain("net1");

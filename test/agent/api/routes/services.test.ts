@@ -39,7 +39,7 @@ const plugin = (PluginSpec: Record<string, unknown>, set: Record<string, unknown
 });
 
 describe("POST /services/create", () => {
-  test("stores the spec and answers with the id", async () => {
+  test("stores the spec and responds with the ID", async () => {
     const answer = await create({
       template: { Networks: [{ Target: "net1", Aliases: ["www"] }] },
       ...ports(8080),
@@ -52,13 +52,13 @@ describe("POST /services/create", () => {
     expect(service.specVersion).toBe(service.version);
   });
 
-  test("moves networks from their place before API 1.25", async () => {
+  test("moves networks from the field that was used before API 1.25", async () => {
     const id = await lab.createService({ Networks: [{ Target: "net1" }] });
     expect(stored(id).spec.Networks).toBeUndefined();
     expect(stored(id).spec.TaskTemplate.Networks).toEqual([{ Target: NET1_ID }]);
   });
 
-  test("gives a service without a name one", async () => {
+  test("generates a name for an unnamed service", async () => {
     const id = await lab.createService({ Name: "" });
     expect(stored(id).spec.Name).toMatch(/^[a-z]+_[a-z]+$/);
   });
@@ -81,7 +81,7 @@ describe("POST /services/create", () => {
     expect(stored(none).spec.TaskTemplate.ContainerSpec.PullOptions).toBeUndefined();
   });
 
-  test("drops zeros that Go leaves out, so that equal wishes are equal specs", async () => {
+  test("drops zero values as Go does, so that equivalent requests give equal specs", async () => {
     const one = await lab.createService({ Name: "one" });
     const two = await lab.createService({
       Name: "two",
@@ -280,14 +280,14 @@ describe("POST /services/create", () => {
       "mismatched Runtime and *Spec fields",
     ],
   ];
-  test.each(refusals)("refuses %s", async (_what, set, status, message) => {
+  test.each(refusals)("rejects %s", async (_what, set, status, message) => {
     const answer = await create(set);
     expect(field(answer.body, "message")).toContain(message);
     expect(answer.status).toBe(status);
     expect(lab.ports.proposed).toEqual([]);
   });
 
-  test("refuses names and ports that are taken", async () => {
+  test("rejects names and ports that are taken", async () => {
     const id = await lab.createService({ ...ports(8080) });
     const name = await create({});
     expect([name.status, name.body]).toEqual([
@@ -310,7 +310,7 @@ describe("POST /services/create", () => {
     expect(field(ingress.body, "message")).toContain("as a host-published port");
   });
 
-  test("a plugin is global, and is shown in stock's words", async () => {
+  test("a plugin service is global, and is rendered as in Swarm", async () => {
     const PluginPrivilege = [{ Name: "network", Value: ["host"] }];
     const given = { Name: "d", Remote: "lab:1", Disabled: false, PluginPrivilege, Env: ["A=1"] };
     const id = await lab.createService(plugin(given, { Mode: {} }));
@@ -325,14 +325,14 @@ describe("POST /services/create", () => {
         env: ["A=1"],
       },
     });
-    // For clients that read it without asking.
+    // Some clients read ContainerSpec without checking that it exists.
     expect(at(shown, "ContainerSpec")).toEqual({ Image: "lab:1" });
     expect(at(at(body, "Spec"), "Mode")).toEqual({ Global: {} });
     const listed = await lab.call("GET", '/services?filters={"runtime":["plugin"]}');
     expect(listed.body).toHaveLength(1);
   });
 
-  test("accepts the node's own network by name", async () => {
+  test("accepts the host network by name", async () => {
     const id = await lab.createService({ template: { Networks: [{ Target: "host" }] } });
     expect(stored(id).spec.TaskTemplate.Networks).toEqual([{ Target: HOST_ID }]);
   });
@@ -344,13 +344,13 @@ describe("POST /services/create", () => {
     "localhost:5000/a/b:tag",
     "reg.example.com/a@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef",
     "a__b/c--d.e",
-  ])("takes image %s", async (Image) => {
+  ])("accepts image %s", async (Image) => {
     await lab.createService({ container: { Image } });
   });
 });
 
 describe("POST /services/{id}/update", () => {
-  test("keeps the spec before it, and forgets the update before it", async () => {
+  test("keeps the previous spec and clears the previous update status", async () => {
     const id = await lab.createService({});
     lab.ports.put("service", {
       ...stored(id),
@@ -366,7 +366,7 @@ describe("POST /services/{id}/update", () => {
     expect(stored(id).updateStatus).toBeUndefined();
   });
 
-  test("rolls back to the spec before, and forward again", async () => {
+  test("rolls back to the previous spec, and forward again", async () => {
     const id = await lab.createService({});
     await update(id, { container: { Image: "busybox:2" } });
     const image = () => stored(id).spec.TaskTemplate.ContainerSpec.Image;
@@ -381,7 +381,7 @@ describe("POST /services/{id}/update", () => {
     expect(image()).toBe("busybox:2");
   });
 
-  test("refuses a rollback without a spec before", async () => {
+  test("rejects a rollback without a previous spec", async () => {
     const id = await lab.createService({});
     const answer = await update(id, {}, "&rollback=previous");
     expect([answer.status, field(answer.body, "message")]).toEqual([
@@ -397,14 +397,14 @@ describe("POST /services/{id}/update", () => {
     [{}, "&registryAuthFrom=thin-air", 400, "unsupported registryAuthFrom value: thin-air"],
     [{}, "&registryAuthFrom=previous-spec", 400, "service does not have a previous spec"],
     [{ container: { Image: "" } }, "", 400, "image reference must be provided"],
-  ])("with %j %s is refused", async (set, query, status, message) => {
+  ])("with %j %s is rejected", async (set, query, status, message) => {
     const id = await lab.createService({});
     const answer = await update(id, set, query);
     expect(answer.status).toBe(status);
     expect(field(answer.body, "message")).toContain(message);
   });
 
-  test("refuses stale and malformed versions, and unknown services", async () => {
+  test("rejects stale and malformed versions, and unknown services", async () => {
     const id = await lab.createService({});
     const call = (path: string) => lab.call("POST", path, serviceSpec());
     const stale = await call(`/services/${id}/update?version=1`);
@@ -419,12 +419,12 @@ describe("POST /services/{id}/update", () => {
     expect([unknown.status, unknown.body]).toEqual([404, { message: "service nope not found" }]);
   });
 
-  test("keeps its own port", async () => {
+  test("does not conflict with the service's own published port", async () => {
     const id = await lab.createService({ ...ports(8080) });
     expect((await update(id, { ...ports(8080, "host") })).status).toBe(200);
   });
 
-  test("takes credentials from the header, else from the spec that is named", async () => {
+  test("takes credentials from the header, or else from the spec in registryAuthFrom", async () => {
     const auth = (id: string) => {
       const { PullOptions } = stored(id).spec.TaskTemplate.ContainerSpec;
       return openRegistryAuth(lab.ports.vault, PullOptions?.RegistryAuth ?? "");
@@ -444,7 +444,7 @@ describe("POST /services/{id}/update", () => {
     expect(auth(id)).toBe("first");
   });
 
-  test("refuses labels and generic resources that cannot be read", async () => {
+  test("rejects invalid labels and generic resources", async () => {
     const labels = [
       [{ "shoal.update.progress-deadline": "soon" }, '"soon" is no duration'],
       [{ "shoal.drain": "2h" }, '"2h" is no duration of at most 1h'],
@@ -473,7 +473,7 @@ describe("POST /services/{id}/update", () => {
     expect((await create(second)).body).toEqual({
       message: expect.stringContaining("second waits for first waits for second, so that none"),
     });
-    // Nor by a rollback to what was good when it was set.
+    // A rollback cannot create a cycle either, even if the old spec was valid when it was set.
     await update(first, { Name: "first" });
     await create(second);
     expect((await update(first, {}, "&rollback=previous")).body).toEqual({
@@ -500,7 +500,7 @@ describe("jobs", () => {
       { MaxConcurrent: 0, TotalCompletions: 2 },
       { MaxConcurrent: 0, TotalCompletions: 2 },
     ],
-  ])("of %j are stored as %j", async (given, kept) => {
+  ])("with %j are stored as %j", async (given, kept) => {
     const id = await lab.createService(replicatedJob(given));
     expect(stored(id).spec.Mode).toEqual({ ReplicatedJob: kept });
     expect(runOf(id)).toBe(0);
@@ -511,7 +511,7 @@ describe("jobs", () => {
     });
   });
 
-  test("that run at times are run by no update, but by one that is forced", async () => {
+  test("with a schedule run on update only if the update is forced", async () => {
     const mode = { Mode: { GlobalJob: {} }, Labels: { "shoal.schedule": "0 3 * * *" } };
     const { body } = await create({ Name: "nightly", ...mode });
     expect(body).toEqual({
@@ -528,7 +528,7 @@ describe("jobs", () => {
     expect(runOf(id)).toBe(0);
     await update(id, { Name: "nightly", ...mode, template: { ForceUpdate: 1 } });
     expect(runOf(id)).toBe(1);
-    // Without a schedule it is a job as others are.
+    // Without a schedule it behaves like any other job.
     await update(id, { Name: "nightly", ...mode, Labels: {}, template: { ForceUpdate: 1 } });
     expect(runOf(id)).toBe(2);
     const soon = { Name: "soon", ...mode, Labels: { "shoal.schedule": "soon" } };
@@ -546,7 +546,7 @@ describe("jobs", () => {
     expect([runOf(id), stored(id).updateStatus]).toEqual([2, undefined]);
     const { body } = await lab.call("GET", `/services/${id}?insertDefaults=true`);
     expect(at(body, "JobStatus", "JobIteration")).toEqual({ Index: 2 });
-    // What is shown can be sent back.
+    // The inspected spec must be valid as an update.
     expect(at(body, "Spec", "UpdateConfig")).toBeUndefined();
     expect(at(body, "Spec", "RollbackConfig")).toBeUndefined();
     const other = await update(id, { Mode: { Global: {} } });
@@ -556,7 +556,7 @@ describe("jobs", () => {
     ]);
   });
 
-  test("are counted by slots of the last run", async () => {
+  test("are counted by the slots of the latest run", async () => {
     const id = await lab.createService(replicatedJob({ MaxConcurrent: 2, TotalCompletions: 5 }));
     const everywhere = await lab.createService({ Name: "all", Mode: { GlobalJob: {} } });
     const put = (service: string, name: string, state: TaskState, set: Partial<Task> = {}) =>
@@ -588,7 +588,7 @@ describe("jobs", () => {
   });
 });
 
-describe("what can never start, or never applies, is told at the call", () => {
+describe("validation of settings that cannot start or have no effect", () => {
   const mounts = (...Mounts: Record<string, unknown>[]) => ({ container: { Mounts } });
   const volume = (Target: string, Source = "data") => ({ Type: "volume", Source, Target });
   const limits = (Limits: Record<string, unknown>) => ({ template: { Resources: { Limits } } });
@@ -622,14 +622,14 @@ describe("what can never start, or never applies, is told at the call", () => {
     ],
     [{ Labels: { a: "x".repeat(1_600_000) } }, "in its labels"],
   ];
-  test.each(impossible)("refuses %.80j", async (set, why) => {
+  test.each(impossible)("rejects %.80j", async (set, why) => {
     const answer = await create(set);
     expect(field(answer.body, "message")).toContain(why);
     expect(answer.status).toBe(400);
     expect(lab.ports.rows.services()).toHaveLength(0);
   });
 
-  test("takes what starts", async () => {
+  test("accepts settings that can start", async () => {
     const answer = await create({
       ...limits({ NanoCPUs: 10_000_000, MemoryBytes: 6 * 2 ** 20 }),
       container: {
@@ -664,7 +664,7 @@ describe("what can never start, or never applies, is told at the call", () => {
       "start interval needs Docker Engine 25; 1 node has an older one",
     ],
   ];
-  test.each(pointless)("warns of %.80j", async (set, warning) => {
+  test.each(pointless)("warns about %.80j", async (set, warning) => {
     const answer = await create(set);
     expect(answer.status).toBe(201);
     expect(at(answer.body, "Warnings", 0)).toContain(warning);
@@ -674,7 +674,7 @@ describe("what can never start, or never applies, is told at the call", () => {
 });
 
 describe("GET /services", () => {
-  test("has the keys of stock's answer", async () => {
+  test("has the same keys as Swarm's response", async () => {
     const id = await lab.createService({
       template: { Networks: [{ Target: "net1" }] },
       container: { Args: ["sleep", "1000"] },
@@ -752,7 +752,7 @@ describe("GET /services", () => {
     expect((await lab.call("GET", "/services")).text).not.toContain("ServiceStatus");
   });
 
-  test("a global service lacks the nodes that have given up", async () => {
+  test("a global service's desired count includes nodes that stopped restarting its task", async () => {
     const all = stored(await lab.createService({ Name: "all", Mode: { Global: {} } }));
     const put = (nodeId: string, set: Partial<Task>) =>
       lab.ports.put("task", makeTask(all, `t-${nodeId}`, { slot: 0, nodeId, ...set }));
@@ -764,7 +764,7 @@ describe("GET /services", () => {
     for (const [id, set] of [
       ["node2", {}],
       ["node3", {}],
-      // Nothing is wanted there.
+      // A drained node should have no task.
       ["node4", { spec: { Labels: {}, Role: "worker", Availability: "drain" } as const }],
     ] as const) {
       lab.ports.put("node", makeNode(id, id, set));
@@ -793,7 +793,7 @@ describe("GET /services", () => {
     expect(names.sort()).toEqual(wanted);
   });
 
-  test("puts defaults in when asked, without storing them", async () => {
+  test("inserts defaults on request, without storing them", async () => {
     const id = await lab.createService({ UpdateConfig: { Parallelism: 2 } });
     const plain = await lab.call("GET", `/services/${id}?insertDefaults=false`);
     expect(at(plain.body, "Spec", "RollbackConfig")).toBeUndefined();

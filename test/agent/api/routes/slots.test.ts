@@ -14,7 +14,7 @@ const slots = (name: string) => lab.call("GET", `/shoal/v1/services/${name}/slot
 const move = (path: string, body: unknown = {}) =>
   lab.call("POST", `/shoal/v1/services/${path}`, body);
 
-test("slots are listed with what is remembered of them, also of those scaled down", async () => {
+test("slots are listed with their nodes and addresses, including scaled-down slots", async () => {
   const { id } = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
   const remembered = { 2: { nodeId: NODE_ID, addresses: { gone: "10.0.9.3" } }, 5: {} };
   await lab.ports.propose([{ type: "update", table: "service", id, set: { slots: remembered } }]);
@@ -31,7 +31,7 @@ test("slots are listed with what is remembered of them, also of those scaled dow
   ]);
 });
 
-test("a slot gets another home, or none", async () => {
+test("a slot can be pinned to a node and unpinned", async () => {
   expect((await move("db/slots/1", { Node: NODE_ID })).status).toBe(200);
   const homes = () => lab.ports.rows.serviceByName("db")?.slots;
   expect(homes()).toEqual({ 1: { nodeId: NODE_ID } });
@@ -39,7 +39,7 @@ test("a slot gets another home, or none", async () => {
   expect(homes()).toEqual({ 1: {} });
 });
 
-test("a move to a node that cannot have it is refused, as one to nowhere while it runs", async () => {
+test("a move to an unsuitable node is rejected, and so is unpinning a running slot", async () => {
   const away = makeNode(BETA_ID, "beta", {
     spec: { Labels: {}, Role: "worker", Availability: "drain" },
   });
@@ -62,7 +62,7 @@ test("a move to a node that cannot have it is refused, as one to nowhere while i
   ]);
 });
 
-test("a move is refused in the scheduler's words when the node has no room, and done by Force", async () => {
+test("a move to a full node is rejected with the scheduler's reason, unless forced", async () => {
   await lab.createService({
     Name: "big",
     Labels: { "shoal.stateful": "true" },
@@ -86,13 +86,13 @@ test("a move is refused in the scheduler's words when the node has no room, and 
     ),
   ]);
   expect(lab.ports.rows.serviceByName("big")?.slots).toBeUndefined();
-  // Its own task is no hindrance where it is.
+  // The slot's own reservation does not count against its current node.
   expect((await move("big/slots/1", { Node: NODE_ID })).status).toBe(200);
   expect((await move("big/slots/1", { Node: "beta", Force: true })).status).toBe(200);
   expect(lab.ports.rows.serviceByName("big")?.slots).toEqual({ 1: { nodeId: BETA_ID } });
 });
 
-test("a home is not given up while no node can take the slot, but by Force", async () => {
+test("a slot is not unpinned while no node can run it, unless forced", async () => {
   const alpha = lab.ports.rows.node(NODE_ID) ?? expect.unreachable();
   lab.ports.put("node", { ...alpha, status: { ...alpha.status, state: "down" } });
   const refused = await move("db/slots/1");
@@ -103,7 +103,7 @@ test("a home is not given up while no node can take the slot, but by Force", asy
   expect((await move("db/slots/1", { Force: true })).status).toBe(200);
 });
 
-test("a slot does not move while its next task would wait for another service, but by Force", async () => {
+test("a slot does not move while its next task would wait for a dependency, unless forced", async () => {
   await lab.createService({
     Name: "late",
     Labels: { "shoal.stateful": "true", "shoal.depends-on": "web:healthy" },
@@ -116,7 +116,7 @@ test("a slot does not move while its next task would wait for another service, b
   expect((await move("late/slots/1", { Node: NODE_ID, Force: true })).status).toBe(200);
 });
 
-test("a slot is forgotten once it is not wanted, and nothing of it runs", async () => {
+test("a slot can be forgotten once it is scaled down and its task has stopped", async () => {
   const db = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
   const remembered = { 2: { nodeId: NODE_ID }, 3: { nodeId: NODE_ID } };
   await lab.ports.propose([
@@ -144,7 +144,7 @@ test("a slot is forgotten once it is not wanted, and nothing of it runs", async 
   expect(await forget(3)).toEqual([404, expect.stringContaining("has no slot")]);
 });
 
-test("a rollback that would forget homes, or make names double, is refused in words", async () => {
+test("a rollback that would unpin slots or duplicate names is rejected with an explanation", async () => {
   const db = () => lab.ports.rows.serviceByName("db") ?? expect.unreachable();
   const update = (Labels: Record<string, string>, query = "") =>
     lab.call(
@@ -176,7 +176,7 @@ test("a rollback that would forget homes, or make names double, is refused in wo
   ]);
 });
 
-test("what an update may be rolled back to keeps its slots' names", async () => {
+test("slot names stay reserved for the spec that a rollback would restore", async () => {
   const db = lab.ports.rows.serviceByName("db") ?? expect.unreachable();
   const path = `/services/db/update?version=${db.version}`;
   await lab.ports.propose([
@@ -196,7 +196,7 @@ test.each([
   ["db/slots/1e0", {}, 404, "has no slot"],
   ["db/slots/1", { Node: "nowhere" }, 404, "node nowhere not found"],
   ["db/slots/1", { Node: 7 }, 400, "invalid value for Node"],
-])("POST %s %j is refused and changes nothing", async (path, body, status, text) => {
+])("POST %s %j is rejected and changes nothing", async (path, body, status, text) => {
   const answer = await move(path, body);
   expect([answer.status, answer.text]).toEqual([status, expect.stringContaining(text)]);
   expect(lab.ports.rows.serviceByName("db")?.slots).toBeUndefined();

@@ -58,14 +58,14 @@ describe("stacks", () => {
     expect([services(), lab.ports.rows.stacks()]).toEqual([[], []]);
   });
 
-  test("a compose file is a body, too", async () => {
+  test("accept a raw Compose file as the request body", async () => {
     const text = "services:\n  one: { image: 'busybox:1' }\n";
     const put = await stack("PUT", "?prune=0&resolve-image=never", text, "application/yaml");
     expect(put).toMatchObject({ status: 200, body: { Revision: 1 } });
     expect(services().map(({ Name }) => Name)).toEqual(["shop_one"]);
   });
 
-  test("a rollback gives credentials to services that it makes again; others keep theirs", async () => {
+  test("a rollback gives credentials to recreated services, and others keep theirs", async () => {
     const auth = (text: string) => ({ RegistryAuth: { "docker.io": btoa(text) } });
     const stored = (name: string) =>
       lab.ports.rows.serviceByName(name)?.spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;
@@ -81,7 +81,7 @@ describe("stacks", () => {
     expect(JSON.stringify(lab.ports.rows.stacks())).not.toContain(btoa("second"));
   });
 
-  test("a deployment that is overtaken is planned anew", async () => {
+  test("a deployment is planned again after a concurrent change", async () => {
     const { propose } = lab.ports;
     let refusals = 2;
     lab.ports.propose = async (actions) => {
@@ -107,7 +107,7 @@ describe("stacks", () => {
     ["PUT", "", request({ Contents: {} }), 400, "./key"],
     ["PUT", "", { Files: [{ Name: "a", Text: "services: [" }] }, 400, "a:1"],
   ] as const)(
-    "%s %s %j is refused and changes nothing",
+    "%s %s %j is rejected and changes nothing",
     async (method, path, body, status, text) => {
       const answer = await stack(method, path, body);
       expect([answer.status, answer.text]).toEqual([status, expect.stringContaining(text)]);
@@ -115,12 +115,12 @@ describe("stacks", () => {
     },
   );
 
-  test("one that a client has deployed is told apart from one that is not there", async () => {
+  test("the error distinguishes a stack deployed by another client from a missing one", async () => {
     await lab.createService({ Name: "shop_x", Labels: { "com.docker.stack.namespace": "shop" } });
     expect((await stack("GET")).text).toContain("its services were deployed by another client");
   });
 
-  test("1,000 broken files are planned or refused with a message, and nothing else", async () => {
+  test("1,000 corrupted files are planned or rejected with a message, never with an internal error", async () => {
     const bugs: string[] = [];
     lab.ports.reportBug = (where, error) => void bugs.push(`${where}: ${String(error)}`);
     const random = seededRandom(2026);

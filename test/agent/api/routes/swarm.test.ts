@@ -25,7 +25,7 @@ const cluster = () => {
 const updatePath = (query = "") => `/swarm/update?version=${cluster().version}${query}`;
 
 describe("GET /swarm", () => {
-  test("has the keys of stock's answer, the tokens, and no key", async () => {
+  test("has the same keys as Swarm's response, with join tokens and without private keys", async () => {
     const { body, text } = await lab.call("GET", "/swarm");
     expect([...keyPaths(body)].sort()).toEqual([...keyPaths(golden)].sort());
     expect(at(body, "JoinTokens")).toEqual({
@@ -40,7 +40,7 @@ describe("GET /swarm", () => {
 });
 
 describe("POST /swarm/init", () => {
-  test("gives the request on and answers with the node id", async () => {
+  test("passes the request on and responds with the node ID", async () => {
     inactive();
     const request = {
       ListenAddr: "0.0.0.0:2377",
@@ -52,7 +52,7 @@ describe("POST /swarm/init", () => {
     expect(lab.ports.calls.init).toEqual([{ ...request, Availability: "drain" }]);
   });
 
-  test("is refused in a swarm, but for --force-new-cluster", async () => {
+  test("is rejected in a swarm, except with --force-new-cluster", async () => {
     const refused = await lab.call("POST", "/swarm/init", {});
     expect(refused.status).toBe(503);
     expect(refused.text).toContain("This node is already part of a swarm.");
@@ -69,7 +69,7 @@ describe("POST /swarm/init", () => {
       400,
       "cannot sign for the root CA that init generates",
     ],
-  ])("refuses %j", async (body, status, message) => {
+  ])("rejects %j", async (body, status, message) => {
     inactive();
     const answer = await lab.call("POST", "/swarm/init", body);
     expect(answer.status).toBe(status);
@@ -79,7 +79,7 @@ describe("POST /swarm/init", () => {
 });
 
 describe("POST /swarm/join and /swarm/leave", () => {
-  test("give the request on", async () => {
+  test("pass the request on", async () => {
     inactive();
     const request = { RemoteAddrs: ["10.0.0.1:2377"], JoinToken: "SWMTKN-1-a-b" };
     const joined = await lab.call("POST", "/swarm/join", request);
@@ -90,7 +90,7 @@ describe("POST /swarm/join and /swarm/leave", () => {
     expect(lab.ports.calls.leave).toEqual([{ force: true }, { force: false }]);
   });
 
-  test("refuse a second cluster, and no address", async () => {
+  test("reject joining a second cluster, and joining without an address", async () => {
     const second = await lab.call("POST", "/swarm/join", { RemoteAddrs: ["x"], JoinToken: "t" });
     expect(second.status).toBe(503);
     inactive();
@@ -105,7 +105,7 @@ describe("POST /swarm/join and /swarm/leave", () => {
 describe("POST /swarm/update", () => {
   const spec = (set: Record<string, unknown> = {}) => ({ ...defaultClusterSpec(), ...set });
 
-  test("replaces the spec and rotates the tokens that were asked for", async () => {
+  test("replaces the spec and rotates the requested tokens", async () => {
     const wish = spec({ Orchestration: { TaskHistoryRetentionLimit: 3 } });
     const answer = await lab.call("POST", updatePath("&rotateWorkerToken=true"), wish);
     expect([answer.status, answer.text]).toEqual([200, ""]);
@@ -119,7 +119,7 @@ describe("POST /swarm/update", () => {
     expect(cluster().rootCa.keyPem).toBe("the CA's key");
   });
 
-  test("refuses heartbeats that nodes cannot send", async () => {
+  test("rejects a heartbeat period that is too short", async () => {
     const update = (HeartbeatPeriod: number) =>
       lab.call("POST", updatePath(), spec({ Dispatcher: { HeartbeatPeriod } }));
     const refused = await update(10e6);
@@ -128,7 +128,7 @@ describe("POST /swarm/update", () => {
     expect(cluster().spec.Dispatcher.HeartbeatPeriod).toBe(5e9);
   });
 
-  test("begins a rotation of the root CA, which another one takes the place of", async () => {
+  test("starts a root CA rotation, which a later rotation replaces", async () => {
     const wish = (ForceRotate: number) =>
       spec({ CAConfig: { NodeCertExpiry: 7_776_000_000_000_000, ForceRotate } });
     expect((await lab.call("POST", updatePath(), wish(1))).status).toBe(200);
@@ -152,7 +152,7 @@ describe("POST /swarm/update", () => {
     expect(field(fourth.body, "message")).toContain("three are already unfinished");
   });
 
-  test("refuses a stale version as stock does", async () => {
+  test("rejects a stale version as Swarm does", async () => {
     const answer = await lab.call("POST", "/swarm/update?version=1", spec());
     expect([answer.status, answer.body]).toEqual([
       500,
@@ -182,7 +182,7 @@ describe("POST /swarm/update", () => {
     ["", { CAConfig: { SigningCAKey: "x" } }, 400, "the signing CA cert must also be provided"],
     ["", { CAConfig: { SigningCACert: "x" } }, 400, "no certificate in it"],
     ["", { CAConfig: { SigningCACert: "x", SigningCAKey: "y" } }, 400, "no certificate in it"],
-  ])("with %s and %j is refused", async (query, set, status, message) => {
+  ])("with %s and %j is rejected", async (query, set, status, message) => {
     const path = query.startsWith("version") ? `/swarm/update?${query}` : updatePath(`&${query}`);
     const answer = await lab.call("POST", path, spec(set));
     expect(answer.status).toBe(status);
@@ -210,17 +210,17 @@ describe("external CAs", () => {
     CACert,
   });
 
-  test("for the present root are stored as they are, and shown", async () => {
+  test("for the current root are stored unchanged and shown", async () => {
     expect((await update({ ExternalCAs: [{ ...entry(), Options: {} }] })).status).toBe(200);
     const { body } = await lab.call("GET", "/swarm");
     expect(at(body, "Spec", "CAConfig", "ExternalCAs")).toEqual([entry()]);
-    // The cluster's own key is there: nobody need be asked.
+    // The cluster has the root's key, so the external CA is not verified.
     expect(lab.ports.calls.prove).toEqual([]);
     expect((await update({})).status).toBe(200);
     expect(cluster().spec.CAConfig.ExternalCAs).toBeUndefined();
   });
 
-  test("init takes those of a root of their own, which is to take the new one's place", async () => {
+  test("are accepted at init if they have their own root, which will replace the generated one", async () => {
     inactive();
     const ExternalCAs = [entry(mine.certificatePem.replaceAll("\n", "\r\n"))];
     const CAConfig = { NodeCertExpiry: 0, ExternalCAs };
@@ -229,7 +229,7 @@ describe("external CAs", () => {
     expect(request?.Spec?.CAConfig?.ExternalCAs).toEqual([entry(mine.certificatePem)]);
   });
 
-  test("a root without its key needs one that signs by it", async () => {
+  test("a root without its key needs an external CA that signs for it", async () => {
     const SigningCACert = mine.certificatePem;
     for (const [ExternalCAs, why] of [
       [[], `${NO_CA} desired CA certificate`],
@@ -247,10 +247,10 @@ describe("external CAs", () => {
     expect(caRotation).toMatchObject({ certificatePem: SigningCACert, keyPem: "" });
     const asked = { urls: [entry().URL], rootPem: SigningCACert };
     expect(lab.ports.calls.prove.at(-1)).toEqual(asked);
-    // It cannot be taken away while it is needed; the root that signs still is the old one.
+    // The external CA cannot be removed during the rotation, while the old root still signs.
     const without = await update({});
     expect(field(without.body, "message")).toContain(`${NO_CA} next CA certificate`);
-    // The user has found the key, and the CLI sends back what there is.
+    // The user now supplies the key, and the CLI sends the existing external CAs back with it.
     const key = { SigningCACert, SigningCAKey: mine.keyPem };
     const ExternalCAs = [entry(SigningCACert)];
     expect((await update({ ...key, ExternalCAs })).status).toBe(200);
@@ -259,7 +259,7 @@ describe("external CAs", () => {
     expect(cluster().caRotation?.joinTokens).toEqual(caRotation!.joinTokens);
   });
 
-  describe("of a cluster without its root's key", () => {
+  describe("in a cluster without its root key", () => {
     beforeEach(() => {
       const CAConfig = { NodeCertExpiry: LIFE_NS, ExternalCAs: [entry()] };
       const rootCa = { certificatePem: CA_PEM, keyPem: "" };
@@ -267,7 +267,7 @@ describe("external CAs", () => {
       lab.ports.put("cluster", { ...cluster(), spec, rootCa } as never);
     });
 
-    test("cannot be taken away; other changes do not ask for them", async () => {
+    test("cannot be removed, and are not contacted for other changes", async () => {
       lab.ports.externalCaFailure = "it is asleep";
       for (const ExternalCAs of [[], [entry(mine.certificatePem)], [{ URL: "https://other/" }]]) {
         const answer = await update({ ExternalCAs });
@@ -279,14 +279,14 @@ describe("external CAs", () => {
       expect(lab.ports.calls.prove).toEqual([]);
     });
 
-    test("can be rotated away though they are gone", async () => {
+    test("can be rotated away even if they are unreachable", async () => {
       lab.ports.externalCaFailure = "it is asleep";
       expect((await update({ ExternalCAs: [entry()], ForceRotate: 1 })).status).toBe(200);
       expect(cluster().caRotation?.keyPem).not.toBe("");
     });
   });
 
-  test("a wish for the present root ends a rotation; one that signs is turned back", async () => {
+  test("requesting the current root cancels a rotation, or reverses one that is already signing", async () => {
     const present = { certificatePem: CA_PEM, keyPem: "" };
     const wish = { SigningCACert: CA_PEM, ExternalCAs: [entry(CA_PEM)] };
     await update({ ForceRotate: 1 });
@@ -316,7 +316,7 @@ describe("autolock", () => {
   const unlock = (UnlockKey: unknown) => lab.call("POST", "/swarm/unlock", { UnlockKey });
   const KEY = /^SWMKEY-1-[A-Za-z0-9+/]{43}$/;
 
-  test("off: there is no key, and nothing to unlock", async () => {
+  test("when off, there is no key and nothing to unlock", async () => {
     expect(await unlockKey()).toEqual({ UnlockKey: "" });
     await update(false, "&rotateManagerUnlockKey=true");
     expect(await unlockKey()).toEqual({ UnlockKey: "" });
@@ -326,7 +326,7 @@ describe("autolock", () => {
     expect((await unlock("x")).status).toBe(503);
   });
 
-  test("on makes a key, which stays until it is rotated and goes when it is switched off", async () => {
+  test("enabling it creates a key, which lasts until it is rotated or autolock is disabled", async () => {
     await update(true);
     const first = await unlockKey();
     expect(field(first, "UnlockKey")).toMatch(KEY);
@@ -343,7 +343,7 @@ describe("autolock", () => {
     expect(await unlockKey()).toEqual({ UnlockKey: "" });
   });
 
-  test("init takes it from either place", async () => {
+  test("init accepts the setting at the top level or in the spec", async () => {
     inactive();
     for (const body of [{ AutoLockManagers: true }, { Spec: spec(true) }]) {
       expect((await lab.call("POST", "/swarm/init", body)).status).toBe(200);
@@ -356,7 +356,7 @@ describe("autolock", () => {
       lab.ports.failure = new ClusterError("unavailable", LOCKED);
     });
 
-    test("says so to every call of the cluster, and in info and ping", async () => {
+    test("reports the lock on every cluster route, and in info and ping", async () => {
       for (const path of ["/swarm", "/swarm/unlockkey", "/nodes", "/services", "/tasks"]) {
         const { status, body } = await lab.call("GET", path);
         expect([status, body]).toEqual([503, { message: LOCKED }]);
@@ -369,7 +369,7 @@ describe("autolock", () => {
       expect(at(status.body, "node", "state")).toBe("locked");
     });
 
-    test("takes a key, and refuses what is none", async () => {
+    test("accepts an unlock key and rejects malformed ones", async () => {
       for (const text of ["", "x", "SWMKEY-1-?", undefined]) {
         const answer = await unlock(text);
         expect([answer.status, answer.body]).toEqual([400, { message: "invalid key string" }]);
@@ -387,7 +387,7 @@ describe("autolock", () => {
       expect((await unlock("SWMKEY-1-AAEC")).status).toBe(401);
     });
 
-    test("is in a swarm: no other is made or joined", async () => {
+    test("cannot init or join another swarm", async () => {
       const join = { RemoteAddrs: ["a:1"], JoinToken: "x" };
       for (const answer of [
         await lab.call("POST", "/swarm/init", {}),

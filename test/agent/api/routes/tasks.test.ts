@@ -31,7 +31,7 @@ const list = async (filters: Record<string, unknown>) => {
 };
 
 describe("GET /tasks", () => {
-  test("has the keys of stock's answers: running, dead, global", async () => {
+  test("has the same keys as Swarm's responses for running, dead and global tasks", async () => {
     lab.ports.put("task", makeTask(service, "running", { networks }));
     const dead = { state: "shutdown" as const, atMs: 1, message: "shutdown" };
     lab.ports.put(
@@ -51,7 +51,7 @@ describe("GET /tasks", () => {
     expect(Object.keys(body ?? {})).toEqual(Object.keys(golden[2] ?? {}));
   });
 
-  test("that were ended before a node had them are over", async () => {
+  test("shows tasks that were stopped before assignment as shut down", async () => {
     const status = { state: "pending" as const, atMs: 1, message: "", err: "no suitable node" };
     lab.ports.put("task", makeTask(service, "t1", { status, desiredState: "shutdown" }));
     lab.ports.put("task", makeTask(service, "t2", { status }));
@@ -63,7 +63,7 @@ describe("GET /tasks", () => {
     expect(await stateOf("t2")).toEqual(["pending", "no suitable node"]);
   });
 
-  test("of a node that is down are shown as stock shows them, until it returns", async () => {
+  test("shows the tasks of a down node as Swarm does, until the node returns", async () => {
     lab.ports.put("task", makeTask(service, "away"));
     const node = lab.ports.rows.node(NODE_ID);
     if (!node) throw new Error("no node");
@@ -76,7 +76,7 @@ describe("GET /tasks", () => {
     expect(await shown("ready")).toEqual(["running", ["away"]]);
   });
 
-  test("leaves out what a task does not have yet", async () => {
+  test("omits fields that a task does not have yet", async () => {
     const { nodeId: _, ...fresh } = makeTask(service, "new");
     const status = {
       state: "pending" as const,
@@ -96,7 +96,7 @@ describe("GET /tasks", () => {
     });
   });
 
-  test("shows a job's tasks with their run and slots from 0, and the last run as up to date", async () => {
+  test("shows a job's tasks with their iteration and zero-based slots, and the latest run as up to date", async () => {
     const id = await lab.createService({ Name: "job", Mode: { ReplicatedJob: {} } });
     const job = lab.ports.rows.service(id);
     if (!job) throw new Error("no service");
@@ -109,7 +109,7 @@ describe("GET /tasks", () => {
     const shown = Array.isArray(body)
       ? body.map((one) => [field(one, "ID"), at(one, "Slot"), at(one, "JobIteration")])
       : [];
-    // Go leaves out a slot of 0.
+    // Go omits a slot of 0.
     expect(shown).toEqual([
       ["j0", undefined, { Index: 1 }],
       ["j1", 1, { Index: 1 }],
@@ -171,13 +171,13 @@ describe("GET /tasks", () => {
     [{ service: ["nope"] }, 404, "service nope not found"],
     [{ node: ["nope"] }, 404, "node nope not found"],
     [{ "desired-state": ["happy"] }, 400, "Invalid desired-state filter: 'happy'"],
-  ])("refuses %j", async (filters, status, message) => {
+  ])("rejects %j", async (filters, status, message) => {
     const path = `/tasks?filters=${encodeURIComponent(JSON.stringify(filters))}`;
     const answer = await lab.call("GET", path);
     expect([answer.status, answer.body]).toEqual([status, { message }]);
   });
 
-  test("finds one by its name", async () => {
+  test("finds a task by its name", async () => {
     lab.ports.put("task", makeTask(service, "t9", { slot: 3 }));
     expect(field((await lab.call("GET", "/tasks/web.3.t9")).body, "ID")).toBe("t9");
     expect((await lab.call("GET", "/tasks/nope")).body).toEqual({ message: "task nope not found" });

@@ -1,4 +1,4 @@
-/** What the API says of use: of all, of one node, of one task; and of those that do not say. */
+/** Tests the resource usage routes for the cluster, one node and one task, including nodes that do not respond. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { CALLER_HEADER } from "../../../../agent/api/request/caller.ts";
 import {
@@ -15,7 +15,7 @@ beforeAll(async () => {
 afterAll(() => cluster.stop());
 const get = async (path: string) => (await cluster.call("GET", `/shoal/v1/${path}`)).body;
 
-test("of all nodes now; who does not say has a reason, and no number", async () => {
+test("lists the current usage of all nodes, with a reason for each node that sent none", async () => {
   expect(await get("use")).toEqual([
     {
       nodeId: "node2",
@@ -26,7 +26,7 @@ test("of all nodes now; who does not say has a reason, and no number", async () 
   ]);
 });
 
-test("of one node or task, with the last hours", async () => {
+test("returns one node's or task's usage with its history", async () => {
   const past = [{ atMs: 1_000, cpus: 0.5, memoryBytes: 1e8 }];
   expect(await get("nodes/edge-2/use")).toMatchObject({ now: { cpus: 1.5 }, past });
   expect(await get("nodes/edge-7/use")).toEqual({
@@ -35,7 +35,7 @@ test("of one node or task, with the last hours", async () => {
     problem: "its shoal is older",
   });
   expect(await get("nodes/nobody/use")).toMatchObject({ message: "node nobody not found" });
-  // It is on another node than the one that speaks of it.
+  // This task runs on a different node from the one that reports it.
   expect(await get("tasks/webtask2/use")).toEqual({ past: [] });
   expect(await get("tasks/search2/use")).toEqual({
     past: [],
@@ -43,7 +43,7 @@ test("of one node or task, with the last hours", async () => {
   });
 });
 
-test("of other stacks' tasks nothing is told", async () => {
+test("hides the usage of other stacks' tasks", async () => {
   const as = async (stack: string, path: string) => {
     const erin = { name: "erin", access: "look", stacks: [stack] };
     const headers = { [CALLER_HEADER]: encodeURIComponent(JSON.stringify(erin)) };

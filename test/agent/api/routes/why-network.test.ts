@@ -31,12 +31,12 @@ const report: NetReport = {
   errors: 3,
 };
 
-test("a program that listens on a port of the service is named with its node", () => {
+test("names the process and node that conflict with a published port", () => {
   expect(listenerNotes(report, [80, 443])).toEqual(["h1: nginx listens on 80/tcp: stop it"]);
   expect(listenerNotes(report, [443])).toEqual([]);
 });
 
-test("the ports of every node are those of TCP in ingress mode", () => {
+test("meshPortsOf() returns only TCP ports in ingress mode", () => {
   const port = { Protocol: "tcp", TargetPort: 80, PublishedPort: 8_080, PublishMode: "ingress" };
   const service = aService("web");
   service.endpoint = {

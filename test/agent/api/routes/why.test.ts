@@ -40,7 +40,7 @@ const tasks = [
 const { view } = aState({ nodes, services: [web, aService("none", { replicas: 0 })], tasks });
 const report = (ref: string) => whyReport(view, ref, START_MS);
 
-test("a service's report counts, groups what waits, and has the failures, newest first", () => {
+test("a service report has counts, grouped pending tasks, and failures newest first", () => {
   const found = report("web");
   expect(found.summary).toBe(
     "1 of 4 tasks of web running, 2 pending, 1 starting, 2 failed recently",
@@ -58,7 +58,7 @@ test("a service's report counts, groups what waits, and has the failures, newest
   ]);
 });
 
-test("a service whose program does not listen on its published port is told so", () => {
+test("reports tasks that do not listen on a published port", () => {
   const api = aService("api", { replicas: 2 });
   const tasks = [1, 2].map((slot) => {
     const task = aTask(api, { id: `t${slot}`, slot, nodeId: "n1" });
@@ -71,7 +71,7 @@ test("a service whose program does not listen on its published port is told so",
   ]);
 });
 
-test("what is on a node that is down is no task that runs, and is said", () => {
+test("tasks on a down node are reported and not counted as running", () => {
   const away = ["a", "b"].map((id, at) => aTask(web, { id, slot: at + 1, nodeId: "n2" }));
   const down = aNode({ id: "n2", state: "down" });
   const cluster = aState({ nodes: [aNode({ id: "n1" }), down], services: [web], tasks: away });
@@ -82,7 +82,7 @@ test("what is on a node that is down is no task that runs, and is said", () => {
   ]);
 });
 
-test("tasks on a host that is not heard do not run, as service ls counts, and the rule for them is named", () => {
+test("tasks on an unreachable node are counted as in service ls, and their rescheduling rule is named", () => {
   const of = (
     labels: Record<string, string>,
     node: Partial<Parameters<typeof aNode>[0]> = {},
@@ -122,7 +122,7 @@ test("tasks on a host that is not heard do not run, as service ls counts, and th
   );
 });
 
-test("a task that waits since its host before may run it still says so", () => {
+test("explains a delay while the previous node may still run the task", () => {
   const serviceLabels = { "shoal.when-silent": "stop:1m" };
   const api = aService("api", { replicas: 1, labels: serviceLabels });
   const next = { desiredState: "ready", state: "ready", startAfterMs: START_MS + 75_000 } as const;
@@ -139,7 +139,7 @@ test("a task that waits since its host before may run it still says so", () => {
   );
 });
 
-test("a stateful service's report tells for which slot the next one waits", () => {
+test("a stateful service's report names the slot that is waiting for lower slots", () => {
   const spec = aService("db", { replicas: 3 });
   const db = { ...spec, spec: { ...spec.spec, Labels: { "shoal.stateful": "true" } } };
   const first = aTask(db, { id: "one", slot: 1, nodeId: "n1", state: "preparing" });
@@ -149,7 +149,7 @@ test("a stateful service's report tells for which slot the next one waits", () =
   ]);
 });
 
-test("a service that waits for another one says so, and looks for no node", () => {
+test("a service that waits for a dependency reports it, and lists no nodes", () => {
   const web = aService("web", { replicas: 1, labels: { "shoal.depends-on": "db:healthy" } });
   const db = aService("db", { replicas: 2 });
   const tasks = [
@@ -167,7 +167,7 @@ test("a service that waits for another one says so, and looks for no node", () =
   ]);
 });
 
-test("a task's report is of its slot, and names what has its place now", () => {
+test("a task report covers its slot and names the replacement task", () => {
   const found = report("web.2.old");
   expect(found).toMatchObject({ kind: "task", id: "old", name: "web.2.old" });
   expect(found.summary).toContain(
@@ -175,13 +175,13 @@ test("a task's report is of its slot, and names what has its place now", () => {
   );
   expect(found.failures).toHaveLength(2);
   expect(found.pending).toEqual([]);
-  // By the name that the console and refusals have for it: what has the place now.
+  // The short name that the console and errors use refers to the slot's current task.
   expect(report("web.2")).toMatchObject({ kind: "task", id: "next", name: "web.2.next" });
   expect(() => report("web.9")).toThrow('No such service or task "web.9"');
   expect(report("wait1").pending[0]?.tasks).toEqual(["web.3.wait1"]);
 });
 
-test("of a global service it says which nodes get no task, and why", () => {
+test("a global service's report lists the nodes without a task, and why", () => {
   const all = aService("all", { placement: { Constraints: ["node.labels.zone==a"] } });
   all.spec.Mode = { Global: {} };
   const state = aState({
@@ -195,14 +195,14 @@ test("of a global service it says which nodes get no task, and why", () => {
   expect(renderWhy(found, START_MS)).toContain("all: 1 node is not eligible to run this service");
 });
 
-test("no replicas and unknown names are said", () => {
+test("reports zero replicas and unknown names", () => {
   expect(report("none").notes).toEqual([
     "The service is scaled to 0 replicas. To start it, run docker service scale none=1",
   ]);
   expect(() => report("nobody")).toThrow('No such service or task "nobody"');
 });
 
-test("the text has the tables and the nearest fix", () => {
+test("the rendered report has tables and the closest fix", () => {
   const text = renderWhy(report("web"), START_MS);
   const line = (start: string) => text.split("\n").find((one) => one.startsWith(start));
   expect(line("web.3.wait1")).toBe("web.3.wait1, web.4.wait2: no suitable node (…)");
@@ -215,7 +215,7 @@ test("the text has the tables and the nearest fix", () => {
   expect(line("web.2.new")).toMatch(/host-n1 +failed +10 s ago +task: non-zero exit \(3\)$/);
 });
 
-test("an encrypted network whose tasks stand on both sides of a translation is named", () => {
+test("reports an encrypted network with tasks on both sides of a NAT", () => {
   const secret = aNetwork("secret");
   secret.spec.Options = { encrypted: "" };
   const open = aNetwork("open");
