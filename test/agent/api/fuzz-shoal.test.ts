@@ -66,7 +66,6 @@ afterEach(() => {
 });
 afterAll(async () => lab.engine.stop());
 
-
 /** Wraps `text` in an otherwise valid service definition. */
 const inService = (text: string) => `services:\n  a:\n    image: busybox:1\n${text}`;
 /** Builds a YAML bomb in which each alias expands to ten of the previous one. */
@@ -177,7 +176,6 @@ test.each(Object.keys(BAD_YAML))(
     expect([stored() === before, lab.ports.proposed.length, bugs]).toEqual([true, 0, []]);
   },
 );
-
 
 const RESTORE = "/shoal/v1/restore";
 const STACK = "/shoal/v1/stacks/fuzz";

@@ -25,7 +25,6 @@ const input = createFuzzInput(SEED);
 const { pick, badText, oddName } = input;
 const stored = () => storedBy(lab);
 
-
 const GOOD_SECRET = { Name: "fuzz", Labels: { a: "b" }, Data: "aGVsbG8=" };
 const GOOD_NETWORK = {
   Name: "fuzz",
@@ -218,7 +217,6 @@ describe("invalid requests", () => {
     expectRefusal(await send(lab, call), call);
   });
 });
-
 
 const TARGETS: { path: string; list: string; good: unknown }[] = [
   { path: "/services/create", list: "/services", good: FULL_SPEC },

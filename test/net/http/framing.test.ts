@@ -50,9 +50,12 @@ describe("createBodyScanner()", () => {
     expect(bodyLength({ type: "length", bytes: 5 }, bytes("12345GET"), [2])).toBe(5);
   });
 
-  test.each(["zz\r\n", "\r\n", "-1\r\n", "1 2\r\n", "5\n"])("reports chunk size %j as malformed", (text) => {
-    expect(createBodyScanner({ type: "chunked" }).scan(bytes(text), 0).isMalformed).toBe(true);
-  });
+  test.each(["zz\r\n", "\r\n", "-1\r\n", "1 2\r\n", "5\n"])(
+    "reports chunk size %j as malformed",
+    (text) => {
+      expect(createBodyScanner({ type: "chunked" }).scan(bytes(text), 0).isMalformed).toBe(true);
+    },
+  );
 });
 
 describe("createHeadReader()", () => {

@@ -99,11 +99,14 @@ describe("POST /containers/create", () => {
     ]);
   });
 
-  test.each(["gone", "b9"])("the leftover bridge of a removed network (%s) cannot be joined", async (ref) => {
-    lab.engine.networks.push({ Name: "gone", Id: "b9", Labels: { "shoal.network.id": "old" } });
-    const { body, status } = await createContainer({ HostConfig: { NetworkMode: ref } });
-    expect([status, field(body, "message")]).toEqual([400, `network ${ref} not found`]);
-  });
+  test.each(["gone", "b9"])(
+    "the leftover bridge of a removed network (%s) cannot be joined",
+    async (ref) => {
+      lab.engine.networks.push({ Name: "gone", Id: "b9", Labels: { "shoal.network.id": "old" } });
+      const { body, status } = await createContainer({ HostConfig: { NetworkMode: ref } });
+      expect([status, field(body, "message")]).toEqual([400, `network ${ref} not found`]);
+    },
+  );
 
   test("waits for the bridge of a recreated network instead of using the old one", async () => {
     const [bridge] = lab.engine.networks.splice(1, 1);
@@ -213,9 +216,12 @@ describe("a container whose networks are all internal", () => {
     expect(await hostOf({ ...closed, ...chosen })).toEqual({ ...closed, ...chosen });
   });
 
-  test.each(["own", "bridge"])("needs no resolv.conf if it is also on network %s", async (other) => {
-    expect(await hostOf(closed, "net1", other)).toEqual({ ...closed, Dns: ["10.0.1.1"] });
-  });
+  test.each(["own", "bridge"])(
+    "needs no resolv.conf if it is also on network %s",
+    async (other) => {
+      expect(await hostOf(closed, "net1", other)).toEqual({ ...closed, Dns: ["10.0.1.1"] });
+    },
+  );
 });
 
 describe("POST /networks/{id}/connect", () => {

@@ -229,21 +229,24 @@ describe("POST /nodes/{id}/update", () => {
     [false, 400],
     [true, 200],
     [undefined, 200],
-  ])("with the other manager reachable: %p, a demotion responds with %i", async (isReachable, status) => {
-    lab.ports.put(
-      "node",
-      makeNode(MANAGER_ID, "gamma", {
-        spec: { Labels: {}, Role: "manager", Availability: "active" },
-        role: "manager",
-        managerAddr: "192.168.77.12:2377",
-      }),
-    );
-    const other = { nodeId: MANAGER_ID, addr: "192.168.77.12:2377", isLearner: false };
-    lab.ports.raft.members.push(isReachable === undefined ? other : { ...other, isReachable });
-    const answer = await update(NODE_ID, spec());
-    expect(answer.status).toBe(status);
-    if (status === 400) expect(answer.text).toContain("this would result in a loss of quorum");
-  });
+  ])(
+    "with the other manager reachable: %p, a demotion responds with %i",
+    async (isReachable, status) => {
+      lab.ports.put(
+        "node",
+        makeNode(MANAGER_ID, "gamma", {
+          spec: { Labels: {}, Role: "manager", Availability: "active" },
+          role: "manager",
+          managerAddr: "192.168.77.12:2377",
+        }),
+      );
+      const other = { nodeId: MANAGER_ID, addr: "192.168.77.12:2377", isLearner: false };
+      lab.ports.raft.members.push(isReachable === undefined ? other : { ...other, isReachable });
+      const answer = await update(NODE_ID, spec());
+      expect(answer.status).toBe(status);
+      if (status === 400) expect(answer.text).toContain("this would result in a loss of quorum");
+    },
+  );
 });
 
 describe("DELETE /nodes/{id}", () => {
