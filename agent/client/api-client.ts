@@ -10,7 +10,7 @@ import { DEFAULT_SOCKET } from "../host/default-paths.ts";
 import { type Target, targetName } from "./endpoint.ts";
 import { openSshSocket, type SshTarget } from "./ssh.ts";
 
-/** How long an answer may take to begin; what follows may go on for hours. */
+/** Timeout for the response headers. The body may stream for hours. */
 const ANSWER_TIMEOUT_MS = 15_000;
 
 export type CallOptions = {
@@ -22,13 +22,16 @@ export type CallOptions = {
 };
 
 export type ClusterApi = {
-  /** For people: where the cluster is asked. */
+  /** The endpoint's address, for use in messages. */
   name: string;
-  /** @throws {ClusterError} unavailable; not for the status of an answer. */
+  /** Sends a request. An error status does not throw. @throws {ClusterError} unavailable */
   call(path: string, options?: CallOptions): Promise<Response>;
-  /** The parsed answer. @throws {ClusterError} also docker, with what a refusal says. */
+  /**
+   * Sends a request and parses the JSON response.
+   * @throws {ClusterError} unavailable; docker, with the message of an error response.
+   */
   json(path: string, options?: CallOptions): Promise<unknown>;
-  /** A POST after which the connection is a stream of bytes. @throws {ClusterError} as json. */
+  /** Sends a POST and upgrades the connection to a raw byte stream. @throws {ClusterError} like `json`. */
   hijack(path: string, body?: unknown): Promise<net.Socket>;
 };
 
@@ -42,7 +45,7 @@ export type ApiClient = ClusterApi & {
   openConnection(): { request(options: http.RequestOptions): http.ClientRequest; close(): void };
 };
 
-/** @throws {ClusterError} unavailable when there is no way to it from this machine. */
+/** @throws {ClusterError} unavailable if this machine cannot connect to the endpoint. */
 export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOUT_MS): ApiClient {
   const target: Exclude<Target, SshTarget> =
     wished.type === "ssh" ? { type: "unix", path: openSshSocket(wished) } : wished;
@@ -68,7 +71,7 @@ export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOU
     } catch (cause) {
       const why =
         wished.type === "unix" && signal?.aborted !== true
-          ? 'is "shoal agent" running here, and may you use its socket?'
+          ? 'is "shoal agent" running on this host, and do you have permission to use its socket?'
           : reasonOf(signal?.aborted === true ? signal.reason : cause);
       throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${why}`, {
         cause,
@@ -127,17 +130,19 @@ export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOU
   };
 }
 
-/** The whole body. @throws {ClusterError} unavailable when the connection breaks before its end. */
+/** Reads the whole body. @throws {ClusterError} unavailable if the connection breaks first. */
 export async function textOf(answer: Response): Promise<string> {
   try {
     return await answer.text();
   } catch (cause) {
     const why = reasonOf(cause);
-    throw new ClusterError("unavailable", `The cluster's answer broke off: ${why}`, { cause });
+    throw new ClusterError("unavailable", `The cluster's response was interrupted: ${why}`, {
+      cause,
+    });
   }
 }
 
-/** Of a refusal, in Docker's form or any other. */
+/** Extracts the message from an error response, which may be Docker's JSON or plain text. */
 export function messageOf(text: string): string {
   try {
     const body: unknown = JSON.parse(text);
@@ -148,7 +153,7 @@ export function messageOf(text: string): string {
   return text.trim();
 }
 
-/** Resolves with the stream, paused, once the server has agreed. It begins with what came behind the answer. */
+/** Resolves with the paused socket once the server accepts the upgrade. Bytes that follow the headers stay readable. */
 function hijack(
   socket: net.Socket,
   { path, body, timeoutMs }: { path: string; body: unknown; timeoutMs: number },
@@ -166,8 +171,8 @@ function hijack(
       socket.destroy();
       reject(new ClusterError("docker", why));
     };
-    const timer = setTimeout(() => fail(`no answer within ${timeoutMs} ms`), timeoutMs);
-    const onEnd = () => fail("the connection ended before an answer came");
+    const timer = setTimeout(() => fail(`no response within ${timeoutMs} ms`), timeoutMs);
+    const onEnd = () => fail("the connection closed before the response arrived");
     const onError = (error: Error) => fail(error.message);
     const onData = (bytes: Buffer) => {
       const { head, end } = heads.push(bytes, 0);

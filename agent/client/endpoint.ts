@@ -37,7 +37,7 @@ export type LocalSockets = { shoal: string; engines: readonly string[] };
 
 const LOCAL_SOCKETS: LocalSockets = {
   shoal: DEFAULT_SOCKET,
-  // `shoal host-socket` moves the engine to the last path.
+  // `shoal host-socket` moves the engine's socket to the last path.
   engines: [DEFAULT_ENGINE, "/var/run/docker.sock", "/run/docker-engine.sock"],
 };
 const DEFAULT_CONTEXT = "default";
@@ -65,7 +65,7 @@ type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
  */
 export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
   for (const name of ["socket", "host", "context"] as const) {
-    // Usually an unset shell variable.
+    // An empty value usually comes from an unset shell variable.
     if (flags[name]?.trim() === "") throw invalid(`--${name}`, "its value is empty");
   }
   if (flags.socket !== undefined) return { target: { type: "unix", path: flags.socket } };
@@ -188,7 +188,7 @@ function parseTarget(selection: Selection, shoalSocket: string): Target {
   if (!match || port < 1 || port > 65_535) {
     throw invalid(
       `the address ${JSON.stringify(address)} of ${selection.selectedBy}`,
-      "unix://<path>, tcp://<host>:<port> and ssh://<user>@<host>:<port> are possible",
+      "expected unix://<path>, tcp://<host>:<port> or ssh://<user>@<host>:<port>",
     );
   }
   return { type: "tcp", host: match[1] || match[2] || "localhost", port, tls: selection.loadTls() };

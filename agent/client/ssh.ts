@@ -1,6 +1,6 @@
 /**
- * The way to a cluster by ssh, as docker's own: each connection is a `docker system dial-stdio` on the host. Calls find
- * it as a socket of this machine, which leads there.
+ * Connects to a cluster over SSH as the Docker CLI does: each connection runs `docker system dial-stdio` on the remote
+ * host. Callers use a local Unix socket that forwards to those processes.
  */
 import { type ChildProcess, type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -11,22 +11,22 @@ import { ClusterError } from "../../core/errors.ts";
 import { createAnswerReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../host/socket-peer.ts";
 
-/** `path`: of shoal's socket there; docker's usual one is the engine's, unless the host was installed otherwise. */
+/** `path` is shoal's socket on the remote host, where the default Docker socket is usually the engine's. */
 export type SshTarget = { type: "ssh"; host: string; user?: string; port?: string; path: string };
 
-/** Each is a process here and two there. */
+/** Each connection costs one local process and two remote ones. */
 const CONNECTIONS_MAX = 16;
 const CONNECT_TIMEOUT_S = 10;
-/** What ssh says is read from its end: a host may greet with a page of text. */
+/** Only the end of ssh's error output is kept, because a login banner can be long. */
 const SAID_LENGTH_MAX = 4_000;
-/** What a shell says of a program that it does not find. */
+/** The shell's exit code for "command not found". */
 const NOT_FOUND = 127;
 
-/** A host has a name, or an address; what else is in it could be an option, or an order to a shell here or there. */
+/** Restricts the characters of an address, so that it cannot inject ssh options or shell commands. */
 const ADDRESS =
   /^ssh:\/\/(?:(\w[\w.+@-]*)@)?(?:\[([\da-f:]+)\]|(\w[\w.-]*))(?::(\d{1,5}))?(\/[\w./-]*)?$/i;
 
-/** Undefined when it is none that can be used. */
+/** Returns undefined if the address is not a valid ssh:// URL. */
 export function parseSshTarget(address: string, defaultPath: string): SshTarget | undefined {
   const [, user, ip, name, port, path = "/"] = ADDRESS.exec(address) ?? [];
   const host = ip ?? name;
@@ -40,13 +40,13 @@ export function parseSshTarget(address: string, defaultPath: string): SshTarget 
   };
 }
 
-/** `ssh://alice@h1:22` */
+/** Formats the target as a URL, such as `ssh://alice@h1:22`. */
 export function sshName({ host, user, port }: SshTarget): string {
   const authority = host.includes(":") ? `[${host}]` : host;
   return `ssh://${user === undefined ? "" : `${user}@`}${authority}${port === undefined ? "" : `:${port}`}`;
 }
 
-/** Nothing of it asks: a password's question would come with every connection, and into whatever is on the screen. */
+/** Builds the ssh arguments. BatchMode prevents a password prompt on every connection. */
 function argumentsOf({ host, user, port, path }: SshTarget): string[] {
   const options = ["-T", "-o", "BatchMode=yes", "-o", `ConnectTimeout=${CONNECT_TIMEOUT_S}`];
   if (user !== undefined) options.push("-l", user);
@@ -57,15 +57,15 @@ function argumentsOf({ host, user, port, path }: SshTarget): string[] {
 type Line = {
   client: net.Socket;
   ssh: ChildProcess;
-  /** `idle`: between a whole answer and the next question. `raw`: bytes go both ways from now on. */
+  /** `idle`: between a complete response and the next request. `raw`: upgraded to a two-way byte stream. */
   state: "asked" | "answering" | "idle" | "raw";
 };
 const NEXT_STATE = { open: "answering", done: "idle", raw: "raw", "endless-head": "raw" } as const;
 
 /**
- * Gives the path of the socket. It and all that it has started end with this process, and do not keep it. What fails on
- * the way is an answer with status 503 that says why.
- * @throws {ClusterError} unavailable when this machine has no ssh.
+ * Opens the local socket and returns its path. The socket and its ssh processes do not keep this process alive, and are
+ * removed when it exits. Connection failures are returned as HTTP 503 responses with the reason.
+ * @throws {ClusterError} unavailable if ssh is not installed.
  */
 export function openSshSocket(target: SshTarget): string {
   const program = Bun.which("ssh", { PATH: process.env["PATH"] ?? "" });
@@ -87,7 +87,7 @@ export function openSshSocket(target: SshTarget): string {
       if (!idle) {
         refuse(
           client,
-          `${CONNECTIONS_MAX} connections by ssh are open already: close some logs or shells`,
+          `${CONNECTIONS_MAX} SSH connections are already open: close some logs or shells`,
         );
         return;
       }
@@ -118,7 +118,7 @@ export function openSshSocket(target: SshTarget): string {
   return path;
 }
 
-/** `refuse`: told when ssh has ended before there was an answer. */
+/** Pipes a client to an ssh process. Calls `refuse` if ssh exits before the response starts. */
 function openLine(
   client: net.Socket,
   ssh: ChildProcessWithoutNullStreams,
@@ -138,7 +138,7 @@ function openLine(
   ssh.stderr.on("data", (text: Buffer) => {
     said = (said + text.toString()).slice(-SAID_LENGTH_MAX);
   });
-  // It ends before what is written to it, and says why by its exit code.
+  // Ignore write errors: if ssh exits early, its exit code gives the reason.
   ssh.stdin.on("error", () => undefined);
   ssh.on("close", (code) => {
     if (line.state === "asked") refuse(reasonOf(code, said));
@@ -151,16 +151,16 @@ function openLine(
   return line;
 }
 
-/** From what ssh, the shell there or docker has said last. */
+/** Derives the reason for a failure from the last line of ssh's error output. */
 function reasonOf(code: number | null, said: string): string {
-  const last = said.trim().split("\n").at(-1)?.trim() || `ssh has ended with exit code ${code}`;
+  const last = said.trim().split("\n").at(-1)?.trim() || `ssh exited with code ${code}`;
   if (/Permission denied|Host key/.test(last)) {
-    return `${last} (ssh has to get in there without a question)`;
+    return `${last} (SSH must log in without a prompt: use a key and accept the host key first)`;
   }
-  return code === NOT_FOUND ? `there is no docker command on that host (${last})` : last;
+  return code === NOT_FOUND ? `docker is not installed on that host (${last})` : last;
 }
 
-/** Once it has asked: a client takes no answer before. */
+/** Sends a 503 response. Waits for the request first, because a client discards an earlier response. */
 function refuse(client: net.Socket, message: string): void {
   const body = JSON.stringify({ message });
   const answer = () =>

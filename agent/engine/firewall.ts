@@ -1,6 +1,6 @@
 /**
- * An engine that drops what the mesh brings to its containers: Docker Engine with its nftables back-end. Its chains are
- * base chains of their own, so that no accept of ours counts, as one in DOCKER-USER does.
+ * Detects Docker Engine's nftables firewall backend, which drops mesh traffic to containers. That backend uses its own
+ * base chains, so shoal cannot accept the traffic as it does with a rule in DOCKER-USER.
  */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
@@ -12,19 +12,19 @@ const ENGINE_TABLE = /^table ip6? docker-bridges$/m;
 export const FIREWALL_CURE =
   'set "firewall-backend": "iptables" in /etc/docker/daemon.json, then: systemctl restart docker';
 export const FIREWALL_PROBLEM =
-  "Docker Engine filters by its nftables back-end, which drops what other nodes send to containers here";
+  "Docker Engine uses its nftables firewall backend, which drops traffic from other nodes to this host's containers";
 
 const infoSchema = z.looseObject({
   FirewallBackend: z.looseObject({ Driver: z.string().nullish() }).nullish(),
 });
 
-/** With `"iptables": false` the engine has the back-end and no rules. */
+/** Checks for the engine's nftables table. With `"iptables": false` the backend is selected but installs no rules. */
 export async function hasEngineTable(run: RunCommand = commandRunner()): Promise<boolean> {
   const { stdout } = await run(["nft", "list", "tables"]);
   return ENGINE_TABLE.test(stdout);
 }
 
-/** What is wrong and what to set, by the engine's answer to /info; undefined when the mesh can reach its containers. */
+/** Returns the problem and its fix for the engine's /info response, or undefined if the backend is compatible. */
 export async function firewallProblem(
   info: unknown,
   run?: RunCommand,
@@ -35,7 +35,7 @@ export async function firewallProblem(
 }
 
 /**
- * Before this host becomes a node.
+ * Checks the engine's firewall backend before this host creates or joins a cluster.
  * @throws {ClusterError} failed-precondition
  */
 export async function refuseFirewall(engineSocket: string): Promise<void> {
@@ -43,7 +43,7 @@ export async function refuseFirewall(engineSocket: string): Promise<void> {
   try {
     info = await createEngine(engineSocket).getJson("/info");
   } catch (error) {
-    // An engine that is away may come later; `docker info` tells it then.
+    // The engine may start later, and `docker info` then reports the problem.
     if (error instanceof ClusterError) return;
     throw error;
   }

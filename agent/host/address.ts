@@ -1,4 +1,4 @@
-/** Which addresses a node listens on and tells others, from the flags of `docker swarm init | join`. */
+/** Chooses a node's listen and advertise addresses from the flags of `docker swarm init` and `join`. */
 import { isIPv4 } from "node:net";
 import { networkInterfaces } from "node:os";
 import { ClusterError, isSystemError } from "../../core/errors.ts";
@@ -6,13 +6,13 @@ import { ADDRESSES_MAX, type NodeDescription } from "../../core/objects/node.ts"
 
 export const DEFAULT_RPC_PORT = 2377;
 
-/** `name` → IPv4 addresses, loopback and the bridges of containers left out. */
+/** IPv4 addresses by interface name, without loopback and container bridges. */
 export type Interfaces = Record<string, string[]>;
 
 const CONTAINER_INTERFACES =
   /^(docker|br-|veth|sh[0-9a-f]{8}$|shmesh|viashoal$|lo$|docker_gwbridge)/;
 
-/** Bridges of other software: the same address is on many hosts, and some come and go with each container. */
+/** Bridges of other software. Many hosts share their addresses, and some exist only while a container runs. */
 const OTHERS_BRIDGES = /^(podman|cni|virbr|lxdbr|lxcbr|incusbr|nerdctl|vmnet|vboxnet)/;
 
 export function localInterfaces(): Interfaces {
@@ -28,8 +28,8 @@ export function localInterfaces(): Interfaces {
 }
 
 /**
- * The host's own addresses of both families, each in order: those that other nodes may see as a source. Not the
- * gateways of containers' networks, nor what is of one link only.
+ * Returns the host's IPv4 and IPv6 addresses that other nodes may see as a source address, sorted. Container network
+ * gateways and link-local addresses are excluded.
  */
 export function localAddresses(
   interfaces: ReturnType<typeof networkInterfaces> = networkInterfaces(),
@@ -55,7 +55,7 @@ export function localAddresses(
 
 const LINK_LOCAL = /^(?:fe[89ab]|169\.254\.)/i;
 
-/** Undefined while the host cannot tell, for want of open files mostly: it is asked again. */
+/** Returns undefined on a system error (usually too many open files), so that the caller can try later. */
 export function orNothing<T>(read: () => T): T | undefined {
   try {
     return read();
@@ -65,10 +65,10 @@ export function orNothing<T>(read: () => T): T | undefined {
   }
 }
 
-/** How often the host's addresses are read: routers and VPNs give them a while after its start, and change them. */
+/** Polling interval for the host's addresses. DHCP and VPNs assign them some time after boot, and change them. */
 const ADDRESSES_CHECK_MS = 15_000;
 
-/** Calls whenever `localAddresses` gives others than before. */
+/** Calls `onChange` whenever the result of `localAddresses` changes. */
 export function watchAddresses(
   onChange: () => void,
   options: { periodMs?: number; read?: typeof localAddresses } = {},
@@ -87,7 +87,7 @@ export function watchAddresses(
 
 export type HostPort = { host: string; port: number };
 
-/** @throws {ClusterError} invalid-argument with Docker's words, naming `field`. */
+/** @throws {ClusterError} invalid-argument with Docker's wording, naming `field`. */
 export function parseHostPort(text: string, field: string, defaultPort: number): HostPort {
   const refuse = (why: string) =>
     new ClusterError("invalid-argument", `invalid ${field} "${text}": ${why}`);
@@ -103,7 +103,7 @@ export function parseHostPort(text: string, field: string, defaultPort: number):
   return { host, port };
 }
 
-/** An interface's name in place of its address. */
+/** Resolves an interface name to its address. An IPv4 address is returned unchanged. */
 function resolveHost(host: string, field: string, interfaces: Interfaces): string {
   if (isIPv4(host)) return host;
   const addresses = interfaces[host];
@@ -125,8 +125,8 @@ function resolveHost(host: string, field: string, interfaces: Interfaces): strin
 }
 
 /**
- * The single address of this host, or the one of several that is `preferred`.
- * @throws {ClusterError} invalid-argument with Docker's text when there are none or several.
+ * Returns the host's only address, or `preferred` if that is one of its addresses.
+ * @throws {ClusterError} invalid-argument with Docker's text if the host has no address or several.
  */
 function onlyAddress(interfaces: Interfaces, preferred?: string): string {
   const all = Object.entries(interfaces).flatMap(([name, list]) =>
@@ -160,8 +160,8 @@ export type NodeAddresses = {
 };
 
 /**
- * The host's own address on the way to the first of `remotes` to which there is one: no packet is sent. A host with
- * two uplinks or a VPN has several, and the cluster knows it by this one.
+ * Returns the source address of the route to the first routable address in `remotes`, without sending a packet. On a
+ * host with two uplinks or a VPN, this is the address that the cluster sees.
  */
 export async function addressTowards(remotes: readonly string[]): Promise<string | undefined> {
   for (const remote of remotes) {
@@ -172,16 +172,16 @@ export async function addressTowards(remotes: readonly string[]): Promise<string
       socket.close();
       if (isIPv4(address)) return address;
     } catch {
-      // No such name, or no route: whoever connects to it says so.
+      // Unknown name or no route. The later connection attempt reports the error.
     }
   }
   return undefined;
 }
 
 /**
- * Docker's rules: an empty AdvertiseAddr is the listen address when that is concrete, else the
- * system's only address; of several `onTheWay`, which only a host that joins can know. The data path
- * address follows the advertised one.
+ * Applies Docker's rules. AdvertiseAddr defaults to the listen address unless that is 0.0.0.0, then to the host's only
+ * address. A joining host with several addresses uses `onTheWay`, its source address towards the managers. DataPathAddr
+ * defaults to the advertised address.
  */
 export function chooseAddresses(
   request: { ListenAddr?: string; AdvertiseAddr?: string; DataPathAddr?: string },

@@ -1,24 +1,23 @@
 /**
- * A dump of the agent's memory would hold the keys of the cluster's CA and of its secrets. The unit allows none
- * (scripts/install.sh); this is for an agent that is started otherwise.
+ * Disables core dumps, which would contain the cluster's CA key and secret keys. The systemd unit disables them too
+ * (scripts/install.sh); this covers an agent that is started in another way.
  *
- * The limit is one byte, not zero: no file is that small, and by one byte the kernel knows that a program which
- * collects dumps (kernel.core_pattern with a pipe) must not get any either, which it does not ask a limit of zero for.
- * Source: setrlimit(2), core(5); Linux fs/coredump.c, do_coredump.
+ * The limit is one byte rather than zero: if kernel.core_pattern is a pipe, the kernel ignores a limit of zero but
+ * treats a limit of one as "no dump". Source: setrlimit(2), core(5); Linux fs/coredump.c, do_coredump.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
 const RLIMIT_CORE = 4;
 const LIMIT_BYTES = 1n;
 
-/** For this process and all that it starts. */
+/** Applies to this process and its children. */
 export function forbidCoreDumps(): void {
   const libc = dlopen("libc.so.6", {
     setrlimit: { args: [FFIType.i32, FFIType.ptr], returns: FFIType.i32 },
   });
-  // struct rlimit: soft and hard.
+  // struct rlimit: soft limit and hard limit.
   const limit = new BigUint64Array([LIMIT_BYTES, LIMIT_BYTES]);
-  // May be refused where the limit is zero already, which is as good.
+  // Fails if the hard limit is already zero, which also disables dump files.
   libc.symbols.setrlimit(RLIMIT_CORE, ptr(limit));
   libc.close();
 }

@@ -12,7 +12,7 @@ import { MTU_OPTION, MTU_OPTION_RANGE, mtuOption } from "../../net/mesh/plan/doc
 
 const DEFAULT_CONFIG_FILE = "/etc/docker/daemon.json";
 
-/** Swarm applies these numbers; shoal has no counterpart for them. */
+/** Numeric settings that Swarm applies and that have no equivalent in shoal. */
 const UNUSED_NUMBERS = {
   "network-control-plane-mtu": "shoal has no gossip protocol",
   "network-diagnostic-port": "use shoal net doctor",
@@ -112,7 +112,7 @@ export function engineConfigWarnings(config: EngineConfig, info: unknown): strin
   const plugins = infoSchema.safeParse(info).data?.Plugins?.Authorization ?? [];
   if (plugins.length > 0) {
     warnings.push(
-      `The engine setting authorization-plugins (${plugins.join(", ")}) has no effect on cluster requests such as service create: limit clients with shoal api-certs --access.`,
+      `The engine setting authorization-plugins (${plugins.join(", ")}) has no effect on cluster requests such as service create: limit clients with shoal api-certs --role.`,
     );
   }
   return warnings;

@@ -1,7 +1,7 @@
 /**
- * node.json: who this node is, beside its certificate in `pki/`. Written last when a cluster is made
- * or joined and removed first when it is left, so its presence is the commit point: a crash before
- * it leaves a node that is in no cluster, whatever other files exist.
+ * Reads and writes node.json, the node's identity (its certificate is in `pki/`). The file is written last when a
+ * cluster is created or joined, and removed first on leave. Its presence is therefore the commit point: without it the
+ * node is in no cluster, whatever other files exist.
  */
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
@@ -20,26 +20,26 @@ export type NodeIdentity = {
   clusterId: string;
   /** `host:port` on which a manager listens. */
   listenAddr: string;
-  /** `host:port` that others are told; the host is the node's own address. */
+  /** `host:port` advertised to other nodes. The host part is this node's own address. */
   advertiseAddr: string;
   /** Underlay IPv4 address for VXLAN. */
   dataPathAddr: string;
-  /** The network device that has that address, or had it: a worker follows its addresses. Absent: not seen yet. */
+  /** The interface that has or had that address. A worker follows its address changes. Absent until it is found. */
   dataPathDevice?: string;
-  /** A worker's address has changed, and no manager was told yet. */
+  /** This worker's address has changed, and the managers have not been notified yet. */
   hasMoved?: boolean;
-  /** Managers known last, to find the cluster again. */
+  /** The last known managers, used to reconnect to the cluster. */
   managers: ManagerAddress[];
-  /** Who takes part in consensus, as a leader has named them last. */
+  /** The Raft members, as last reported by a leader. */
   named?: NamedManagers;
   /**
-   * The founder's first proposal (cluster, node, networks), kept until it is applied, so that a
-   * crash between the two cannot leave a cluster without its objects.
+   * The bootstrap node's first proposal (cluster, node, networks). It is kept until applied, so that a crash cannot
+   * leave a cluster without these objects.
    */
   pendingInit?: Proposal;
-  /** --force-new-cluster has begun and is not finished: it is done again at the next start. */
+  /** --force-new-cluster was interrupted and is repeated at the next start. */
   isForcePending?: boolean;
-  /** Managers that --force-new-cluster cut off. Their consensus is not listened to, see manager.ts. */
+  /** Managers removed by --force-new-cluster. Their Raft messages are ignored; see manager.ts. */
   formerManagers?: string[];
 };
 
@@ -50,7 +50,7 @@ export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   const damaged = (cause?: unknown) =>
     new ClusterError(
       "internal",
-      `Cannot read "${dataDir}/node.json": it is damaged; restore it or leave with the file removed`,
+      `Cannot read "${dataDir}/node.json": the file is damaged. Restore it, or remove it to take this node out of the cluster`,
       { cause },
     );
   let value: unknown;
@@ -62,10 +62,10 @@ export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   if (typeof value !== "object" || value === null || !("formatVersion" in value)) throw damaged();
   if (value.formatVersion !== FORMAT_VERSION) {
     throw otherFormat(
-      `Cannot use "${dataDir}/node.json": format ${String(value.formatVersion)}, this shoal knows ${FORMAT_VERSION}; start the version that wrote it`,
+      `Cannot use "${dataDir}/node.json": it has format ${String(value.formatVersion)}, but this shoal supports format ${FORMAT_VERSION}. Start the version that wrote it`,
     );
   }
-  // Written by saveIdentity() of this format and renamed into place whole.
+  // The cast is safe: saveIdentity() wrote this format atomically.
   return value as NodeIdentity;
 }
 
@@ -77,7 +77,7 @@ export function saveIdentity(dataDir: string, identity: Omit<NodeIdentity, "form
   syncDirectory(dataDir);
 }
 
-/** Forgets the cluster: node.json first, then everything that belongs to it. */
+/** Deletes the node's cluster data, starting with node.json. */
 export function removeIdentity(dataDir: string): void {
   rmSync(join(dataDir, "node.json"), { force: true });
   syncDirectory(dataDir);

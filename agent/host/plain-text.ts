@@ -1,9 +1,9 @@
 /**
- * Texts of containers, hosts and registries for people's terminals. Control characters in them could write over what
- * stands there, or have the terminal do things.
+ * Sanitizes text from containers, hosts and registries for display. Control characters in it could overwrite the screen
+ * or send commands to the terminal.
  */
 
-/** Lines stay lines. */
+/** Replaces control characters but keeps line breaks. */
 export function plainText(text: string): string {
   return text.split("\n").map(plainLine).join("\n");
 }

@@ -1,7 +1,7 @@
 /**
- * A map that forgets: at least the newest `keptMin` keys are there, at most twice as many. Two maps that
- * take turns, because a map from which the oldest key is taken each time gets slow: finding that key
- * passes over all that were taken before it (measured: 14 % of a loaded leader's main thread).
+ * A bounded map that keeps at least the newest `keptMin` keys and at most twice as many. It alternates between two
+ * maps, because repeatedly deleting a Map's oldest key is slow: finding that key scans all earlier deletions (measured:
+ * 14% of a loaded leader's main thread).
  */
 export type Recent<V> = {
   get(key: string): V | undefined;

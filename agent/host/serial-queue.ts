@@ -1,10 +1,9 @@
 /**
- * Changes that choose the next free thing (an address, a number, a subnet), one after the other on this manager. Made
- * at the same time they would all choose the same, and all but one be refused; what other managers do in between is
- * rare enough to be tried again.
+ * Serializes this manager's changes that allocate the next free address, number or subnet. Concurrent changes would all
+ * pick the same value, and all but one would be rejected. Conflicts with other managers are rare and are retried.
  */
 
-/** How long a change that hangs holds up the next one: then both may choose the same, which costs a try. */
+/** Longest wait for the previous change. After that both may pick the same value, which costs a retry. */
 const WAIT_MS_MAX = 2_000;
 
 export type Turns = <T>(run: () => Promise<T>) => Promise<T>;

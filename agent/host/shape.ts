@@ -1,11 +1,11 @@
-/** Values from outside in a schema's shape, or a refusal that names the field. */
+/** Validates external input against a schema, with errors that name the field. */
 import type { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 
-/** The mark that begins an issue's message when it is the refusal's whole text, in stock's words. */
+/** Prefix of a schema message that is the complete error text, used where the wording must match Swarm's. */
 export const WHOLE_TEXT = "\0";
 
-/** @throws {ClusterError} invalid-argument naming the first field that does not fit. */
+/** @throws {ClusterError} invalid-argument naming the first invalid field. */
 export function checkShape<T extends z.ZodType>(value: unknown, schema: T): z.output<T> {
   const result = schema.safeParse(value);
   if (result.success) return result.data;
@@ -16,6 +16,6 @@ export function checkShape<T extends z.ZodType>(value: unknown, schema: T): z.ou
   const field = issue?.path.map(String).join(".") || "the body";
   throw new ClusterError(
     "invalid-argument",
-    `invalid value for ${field}: ${issue?.message ?? "it has a wrong type"}`,
+    `invalid value for ${field}: ${issue?.message ?? "wrong type"}`,
   );
 }

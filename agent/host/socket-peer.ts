@@ -1,6 +1,6 @@
 /**
- * What Bun's sockets do not tell of themselves: their file descriptor, and which process is at the
- * other end of a local one. Source: unix(7), SO_PEERCRED.
+ * Socket details that Bun does not expose: the file descriptor, and the peer process of a Unix socket. Source: unix(7),
+ * SO_PEERCRED.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { readFileSync } from "node:fs";
@@ -11,15 +11,15 @@ const SO_PEERCRED = 17;
 /** struct ucred: pid, uid, gid. */
 const UCRED_BYTES = 12;
 
-/** Bun has it on the handle of servers and sockets alike; undefined once they are closed. */
+/** Returns the descriptor from Bun's internal handle, or undefined once the socket is closed. */
 export function fdOf(socket: net.Server | net.Socket): number | undefined {
   const { _handle: handle } = socket as unknown as { _handle?: { fd?: number } | null };
   return typeof handle?.fd === "number" && handle.fd >= 0 ? handle.fd : undefined;
 }
 
 /**
- * For a server's side with `allowHalfOpen`. A client that has ended its side may still read; Bun tells the same of one
- * that was killed, and no more: that its descriptor is closed has to be looked at, or it would be served for ever.
+ * Destroys a half-open server-side socket once its client has disappeared. Bun emits the same `end` event for a client
+ * that only finished writing and for a killed client, so the descriptor is polled to tell them apart.
  */
 export function destroyWhenGone(client: net.Socket): void {
   client.once("end", () => {
@@ -40,14 +40,14 @@ function openLibc() {
 }
 
 /**
- * Of a client's side: the process that lets the other side listen, dead or alive; of a server's: the one
- * that has connected. Undefined when the kernel does not say.
+ * Returns the peer's PID: on a client socket the process that called listen(), even if it has exited, and on a server
+ * socket the process that connected. Undefined if the kernel does not report it.
  */
 export function peerPidOf(socket: net.Socket): number | undefined {
   return credentialsOf(socket)?.[0] || undefined;
 }
 
-/** The user of that process. */
+/** Returns the user ID of the peer process. */
 export function peerUidOf(socket: net.Socket): number | undefined {
   return credentialsOf(socket)?.[1];
 }
@@ -68,18 +68,18 @@ function credentialsOf(socket: net.Socket): Int32Array | undefined {
   return result === 0 ? credentials : undefined;
 }
 
-/** A process that has ended but was not reaped is dead. */
+/** Checks whether a process is running. A zombie counts as dead. */
 export function isAlive(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, "utf8");
-    // The name in parentheses may hold anything; the state follows it.
+    // The state follows the command name in parentheses, which may itself contain any character.
     return !/^[ZX]/.test(stat.slice(stat.lastIndexOf(") ") + 2));
   } catch {
     return false;
   }
 }
 
-/** Undefined when nobody listens there. */
+/** Connects to a Unix socket. Resolves with undefined if the connection fails. */
 export function connectTo(path: string): Promise<net.Socket | undefined> {
   return new Promise((resolve) => {
     const socket = net.connect({ path });

@@ -8,7 +8,7 @@ import { dlopen, FFIType, ptr } from "bun:ffi";
 const AF_UNIX = 1;
 const SOCK_DGRAM = 2;
 
-/** `READY=1`, `STOPPING=1`, `STATUS=…`. */
+/** Sends a state such as `READY=1`, `STOPPING=1` or `STATUS=…`. */
 export function notifySystemd(state: string): void {
   const path = process.env["NOTIFY_SOCKET"];
   if (!path) return;

@@ -1,4 +1,4 @@
-/** What runs here. The compiler puts both in (scripts/build.ts); from source the package says its version. */
+/** The version and commit of this binary, set by scripts/build.ts. From source, the version comes from package.json. */
 import { readFileSync } from "node:fs";
 
 declare const SHOAL_VERSION: string | undefined;
@@ -6,7 +6,6 @@ declare const SHOAL_COMMIT: string | undefined;
 
 function packageVersion(): string {
   const text = readFileSync(new URL("../../package.json", import.meta.url), "utf8");
-  // It is ours.
   return (JSON.parse(text) as { version: string }).version;
 }
 

@@ -15,22 +15,22 @@ export type WorkerName =
   | "dns"
   | "compose"
   | "passage";
-/** Starts a thread of that kind (agent/spawn-workers.ts). Any end of it that was not asked for is a crash. */
+/** Starts a worker thread (agent/spawn-workers.ts). Any exit that was not requested counts as a crash. */
 export type SpawnWorker = (name: WorkerName) => Worker;
 
 export type WorkerClient<I, A, O> = {
-  /** @throws {ClusterError} the worker's error; unavailable when it ended first; deadline. */
+  /** @throws {ClusterError} the worker's error; unavailable if the worker exits first; deadline. */
   request(input: I, options?: { port?: MessagePort; timeoutMs?: number }): Promise<A>;
   notify(input: I): void;
   onOutput(handler: (output: O) => void): void;
-  /** Called once, however the thread ended; `wasAsked` after stop(). */
+  /** Calls `handler` once when the thread exits. `wasAsked` is true if stop() caused the exit. */
   onExit(handler: (exit: { code: number; wasAsked: boolean; error?: Error }) => void): void;
-  /** Sends `input` (a stop message), then waits for the thread's end; ends it by force after 5 s. */
+  /** Sends the stop message `input` and waits for the thread to exit. Terminates it after 5 s. */
   stop(input: I): Promise<void>;
 };
 
 const STOP_TIMEOUT_MS = 5_000;
-/** Requests under way at once; more are refused as busy, so that a stuck worker cannot fill memory. */
+/** Maximum number of requests in flight, so that a stuck worker cannot exhaust memory. */
 const PENDING_MAX = 100_000;
 
 export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClient<I, A, O> {
@@ -51,8 +51,8 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     worker.postMessage(batch.length === 1 ? batch[0] : batch);
   };
   /**
-   * What is asked in one turn of the loop goes in one message, whichever connections it comes from: a message costs more
-   * than what is in it, above all when the other thread has to be woken.
+   * Batches all requests of one event-loop tick into one message. Posting a message costs more than its content,
+   * especially when it has to wake the other thread.
    */
   const post = (envelope: RequestEnvelope<I>) => {
     outgoing.push(envelope);
@@ -82,7 +82,7 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     hasEnded = true;
     for (const waiter of pending.values()) {
       clearTimeout(waiter.timer);
-      waiter.reject(new ClusterError("unavailable", `The ${name} worker has ended`));
+      waiter.reject(new ClusterError("unavailable", `The ${name} worker thread has exited`));
     }
     pending.clear();
     for (const handler of exitHandlers) {
@@ -94,7 +94,7 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     request: (input, options = {}) =>
       new Promise((resolve, reject) => {
         if (hasEnded) {
-          reject(new ClusterError("unavailable", `The ${name} worker has ended`));
+          reject(new ClusterError("unavailable", `The ${name} worker thread has exited`));
           return;
         }
         if (pending.size >= PENDING_MAX) {
@@ -111,7 +111,7 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
             reject(
               new ClusterError(
                 "deadline",
-                `The ${name} worker did not answer in ${options.timeoutMs} ms`,
+                `The ${name} worker thread did not respond within ${options.timeoutMs} ms`,
               ),
             );
           }, options.timeoutMs);

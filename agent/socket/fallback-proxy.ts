@@ -1,12 +1,10 @@
 /**
- * Who answers a client of a kept socket: the engine what is the engine's alone, the agent all else. While
- * the agent is away, calls wait for it; then the engine gives its own answer where it has one, and the rest
- * is refused with the reason.
+ * Routes the requests on a socket that outlives the agent: engine requests go to the engine, all others to the agent.
+ * While the agent is down, requests wait for it. After a timeout they go to the engine if it can serve them, and are
+ * rejected otherwise.
  *
- * 1. A call that only the cluster can answer never reaches the engine: `docker swarm init` would put it
- *    into a swarm mode of its own.
- * 2. What the agent asks of the engine through a kept socket (default-socket.ts) goes to the engine: sent
- *    back to the agent it would go round for ever.
+ * 1. A cluster-only request never reaches the engine: `docker swarm init` would start the engine's own swarm mode.
+ * 2. The agent's own requests always go to the engine, because sending them back to the agent would loop forever.
  */
 import { statSync } from "node:fs";
 import type net from "node:net";
@@ -23,11 +21,11 @@ import {
 import type { UpstreamName } from "../api/request/proxy-routes.ts";
 import { connectTo, isAlive, peerPidOf } from "../host/socket-peer.ts";
 
-/** How long calls wait for an agent, from the end of the one before. */
+/** How long requests wait for a new agent, counted from the exit of the previous one. */
 export type Waits = {
-  /** A restart takes some seconds, more with a hand-over and on a busy host. */
+  /** For cluster-only requests. A restart takes seconds, longer with a leadership transfer or on a busy host. */
   clusterMs: number;
-  /** Where the engine can answer, nobody is to wait for long for an agent that was stopped. */
+  /** For requests that the engine can also serve. Shorter, since the agent may have been stopped on purpose. */
   mergedMs: number;
 };
 const WAITS: Waits = { clusterMs: 30_000, mergedMs: 10_000 };
@@ -36,16 +34,16 @@ const LOOK_PERIOD_MS = 100;
 const REFUSAL: Refusal = {
   status: 503,
   message:
-    "Cannot reach the cluster: shoal's agent does not run on this host. See: systemctl status shoal",
+    "Cannot reach the cluster: the shoal agent is not running on this host. Check it with: systemctl status shoal",
 };
 
 export type StandIn = {
   choose(request: RequestHead, client: net.Socket): Promise<UpstreamName | Refusal>;
-  /** Notices a stop and a return of the agent that no request has shown. */
+  /** Checks whether the agent has stopped or returned, for periods without requests. */
   look(): Promise<void>;
 };
 
-/** The agent is the upstream "inner". `isHere`: whether the local engine has what a call is of. */
+/** The upstream "inner" is the agent. `isHere` reports whether the local engine has a request's container. */
 export function createStandIn(
   agentSocket: string,
   waits: Waits = WAITS,
@@ -53,7 +51,7 @@ export function createStandIn(
 ): StandIn {
   let agent: { pid: number; inode: number } | undefined;
   let awaySinceMs: number | undefined = performance.now();
-  /** Have the engine's events instead of the agent's. */
+  /** Clients that stream the engine's events while the agent is down. They are disconnected when it returns. */
   const makeshift = new Set<net.Socket>();
 
   const find = async (): Promise<{ pid: number } | undefined> => {
@@ -63,7 +61,7 @@ export function createStandIn(
     const connection = inode === undefined ? undefined : await connectTo(agentSocket);
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
-    // A holder keeps a dead agent's listener open, and so may this process.
+    // A successful connection is not enough: the holder or this process may keep a dead agent's listener open.
     if (inode !== undefined && pid !== undefined && pid !== process.pid && isAlive(pid)) {
       agent = { pid, inode };
       awaySinceMs = undefined;
@@ -80,12 +78,12 @@ export function createStandIn(
         const found = await find();
         return found && found.pid !== peerPidOf(client) ? "inner" : "engine";
       }
-      // Whether the cluster has events, the agent knows.
+      // Treat /events as a cluster route, since only the agent knows whether this node has cluster events.
       if (upstreamOf(method, target, true) === "engine") {
         const call = containerCall(method, target);
         const found = call && (await find());
         if (!found || found.pid === peerPidOf(client) || (await isHere(call))) return "engine";
-        // Another node may have it, and the agent finds it there (../api/remote/remote-containers.ts).
+        // The container may be on another node, where the agent can find it (../api/remote/remote-containers.ts).
         return "inner";
       }
       const { path } = splitVersion(target);

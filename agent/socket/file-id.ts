@@ -1,4 +1,4 @@
-/** Socket files by what they are, not by their names: a container that has one mounted keeps the file. */
+/** Identifies socket files by inode rather than by path, because a container's bind mount stays with the inode. */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import {
   linkSync,
@@ -13,13 +13,13 @@ import {
 /** Device and inode of a file. */
 export type FileId = string;
 
-/** Undefined when there is none. */
+/** Returns undefined if the path does not exist. */
 export function fileIdOf(path: string): FileId | undefined {
   const found = statSync(path, { throwIfNoEntry: false });
   return found && `${found.dev}:${found.ino}`;
 }
 
-/** Gives the file at `path` the name `to` as well, in place of what has that name; there is never none. */
+/** Hard-links `path` as `to`, atomically replacing any existing file. */
 export function nameAlso(path: string, to: string): void {
   const fresh = `${to}.${process.pid}`;
   linkSync(path, fresh);
@@ -30,10 +30,7 @@ export function nameAlso(path: string, to: string): void {
 const AT_FDCWD = -100;
 const RENAME_EXCHANGE = 2;
 
-/**
- * Two files get each other's name in one step, so that neither is ever without one, whoever changes them at the
- * same time. False when one of them is not there.
- */
+/** Swaps two files atomically, so that both paths always exist. Returns false if either is missing. */
 export function exchange(path: string, other: string): boolean {
   const { i32, u32, ptr: pointer } = FFIType;
   const libc = dlopen("libc.so.6", {
@@ -45,7 +42,7 @@ export function exchange(path: string, other: string): boolean {
   return result === 0;
 }
 
-/** Removes the name if it is that file's. What somebody else has put there meanwhile stays. */
+/** Removes `path` only if it still refers to `file`. A file that another process has put there is kept. */
 export function removeName(path: string, file: FileId): void {
   if (fileIdOf(path) !== file) return;
   const aside = `${path}.${process.pid}`;
@@ -54,7 +51,7 @@ export function removeName(path: string, file: FileId): void {
   else renameSync(aside, path);
 }
 
-/** Whether the socket is mounted in some container, whoever made it. */
+/** Checks whether any container, including one that shoal did not create, has the socket mounted. */
 export function isMounted(id: FileId): boolean {
   const seen = new Set([namespaceOf("self")]);
   return readdirSync("/proc").some((pid) => {
@@ -66,7 +63,7 @@ export function isMounted(id: FileId): boolean {
       try {
         return fileIdOf(`/proc/${pid}/root${target}`) === id;
       } catch {
-        return false; // ended meanwhile, or something else is mounted over a folder above
+        return false; // the process exited, or another mount hides a parent directory
       }
     });
   });
@@ -76,17 +73,17 @@ function namespaceOf(pid: string): string | undefined {
   try {
     return readlinkSync(`/proc/${pid}/ns/mnt`);
   } catch {
-    return undefined; // ended meanwhile
+    return undefined; // the process exited
   }
 }
 
-/** Where the process sees mounted files that are called sockets. Source: proc(5), mountinfo. */
+/** Returns the mount points in a process whose source path contains ".sock". Source: proc(5), mountinfo. */
 function socketMounts(pid: string): string[] {
   let text: string;
   try {
     text = readFileSync(`/proc/${pid}/mountinfo`, "utf8");
   } catch {
-    return []; // ended meanwhile
+    return []; // the process exited
   }
   return text.split("\n").flatMap((line) => {
     const [, , , root = "", target = ""] = line.split(" ");

@@ -1,15 +1,15 @@
-/** The agent's side of a socket that outlives it: its second name, and the holder that waits for the end. */
+/** Makes the agent's socket survive the agent: adds a second hard link and starts the holder process. */
 import type { Logger } from "../host/logger.ts";
 import { sharedSocketOf } from "../reconciler/api-socket.ts";
 import { fileIdOf, nameAlso } from "./file-id.ts";
 import { type Holder, startHolder } from "./holder.ts";
 
-/** The pause before the holder is started again: one that cannot run is no reason to be busy. */
+/** Delay before the holder is restarted, so that a holder that cannot start does not cause a busy loop. */
 const RESTART_MS = 5_000;
 
 /**
- * From now on the socket at `path`, which this process listens on by `fd`, answers for as long as a container
- * has it mounted. `release`: this process does not serve it any more.
+ * Keeps the socket at `path`, whose listener is `fd`, working for as long as a container has it mounted. Call `release`
+ * when this process stops serving it.
  */
 export function outliveAgent(
   { path, fd, engine }: { path: string; fd: number; engine: string },
@@ -31,7 +31,7 @@ export function outliveAgent(
   };
   const restart = (why: unknown) => {
     if (isReleased) return;
-    log.warn({ why: String(why) }, "The socket's holder has ended: started again");
+    log.warn({ why: String(why) }, "The socket holder process exited; restarting it");
     setTimeout(start, RESTART_MS);
   };
   start();

@@ -1,9 +1,9 @@
 /**
- * The process that keeps a listening socket open beyond the agent's end: a shell that waits for that end,
- * and then runs keepers (keeper.ts) until nobody needs the socket any more. It has the program's own
- * file open too, so that neither a broken upgrade nor an uninstall takes the keeper away.
+ * The holder is a shell process that keeps a listening socket open after the agent exits. It waits for that exit and
+ * then runs the keeper (keeper.ts) until no container needs the socket. It also holds the shoal binary open, so that
+ * the keeper survives a failed upgrade or an uninstall.
  *
- * A shell, since it is there on every host while the agent runs, and takes 0.3 MB.
+ * A shell is used because every host has one and it needs only 0.3 MB.
  */
 import { closeSync, existsSync, openSync } from "node:fs";
 import { ownCommand } from "../host/own-command.ts";
@@ -12,11 +12,11 @@ import type { FileId } from "./file-id.ts";
 /** The listening socket's file descriptor, in holder and keeper. */
 export const LISTENER_FD = 3;
 const PROGRAM_FD = 4;
-/** With more processes than this a command line is too short: the keeper looks for itself. */
+/** With more processes, the command line would be too long, so the keeper checks the mounts itself. */
 const PROCESSES_MAX = 20_000;
 
-// Standard input ends with the agent. $1 $2 $3, for the host's own socket: its path, the keeper's name
-// for what it put there, the engine's. Then the keeper's command.
+// Standard input closes when the agent exits. For the host's docker.sock, $1, $2 and $3 are its path, the keeper's
+// socket and the engine's socket. The remaining arguments are the keeper's command.
 const HOLD = `
 read -r _
 taken=$1 marker=$2 saved=$3
@@ -35,27 +35,27 @@ done
 export type HostNames = { taken: string; marker: string; saved: string };
 
 export type Holder = {
-  /** The keeper may begin: this process does not serve the socket any more. */
+  /** Lets the keeper start, because this process has stopped serving the socket. */
   release(): void;
-  /** Settles when the holder has ended; rejects when it could not be started again. */
+  /** Resolves when the holder exits. Rejects if it could not be restarted. */
   ended: Promise<number>;
 };
 
 export type HolderOptions = {
-  /** Of the listening socket; this process goes on using it as it likes. */
+  /** The listening socket. This process can keep using it. */
   listenerFd: number;
   /** The socket's file (file-id.ts). */
   file: FileId;
-  /** Of the keeper, beside `--file`. */
+  /** Arguments for the keeper, in addition to `--file`. */
   args: readonly string[];
-  /** Of the host's own socket, whose keeper begins at once. */
+  /** Set for the host's docker.sock, whose keeper starts immediately. */
   host?: HostNames;
 };
 
 export function startHolder({ listenerFd, file, args, host }: HolderOptions): Holder {
   const [program = process.execPath, ...own] = ownCommand("keep-socket", "--file", file, ...args);
   const programFd = openSync(program, "r");
-  // An agent's log is the holder's too; a command that somebody types ends, and so must its output.
+  // Share the agent's log, but do not hold on to the terminal of an interactive command after it exits.
   const log = host && process.env["JOURNAL_STREAM"] === undefined ? "ignore" : "inherit";
   const names = [host?.taken ?? "", host?.marker ?? "", host?.saved ?? ""];
   const spawn = (within: readonly string[]) => {
@@ -63,7 +63,7 @@ export function startHolder({ listenerFd, file, args, host }: HolderOptions): Ho
     const child = Bun.spawn([...command, `/proc/self/fd/${PROGRAM_FD}`, ...own], {
       stdio: [host ? "ignore" : "pipe", log, log, listenerFd, programFd],
       env: { ...process.env, HOLD },
-      // A signal to the agent's process group, such as ^C, is not for the holder.
+      // Keep signals to the agent's process group, such as Ctrl-C, away from the holder.
       detached: true,
     });
     child.unref();
@@ -83,7 +83,7 @@ export function startHolder({ listenerFd, file, args, host }: HolderOptions): Ho
       return holder.exited;
     })
     .finally(() => closeSync(programFd));
-  // Not everybody asks how it ended.
+  // Some callers ignore the result, so avoid an unhandled rejection.
   ended.catch(() => undefined);
   return {
     release: () => {
@@ -93,10 +93,13 @@ export function startHolder({ listenerFd, file, args, host }: HolderOptions): Ho
   };
 }
 
-/** In the agent's own unit systemd would complain of it at each restart, and end it with the unit. */
+/**
+ * Returns a prefix that runs the holder in its own systemd scope. Inside the agent's unit, systemd would warn about it
+ * at each restart and kill it with the unit.
+ */
 function ownScope(file: FileId): string[] {
   if (!existsSync("/run/systemd/system") || Bun.which("systemd-run") === null) return [];
   const name = `--unit=shoal-socket-${file.replace(":", "-")}`;
-  const description = "--description=A socket of shoal, for the containers that have it mounted";
+  const description = "--description=Keeps shoal's socket open for containers that mount it";
   return ["systemd-run", "--scope", "--quiet", "--collect", name, description];
 }

@@ -1,16 +1,14 @@
 /**
- * The host's own `docker.sock` as a name of the cluster's socket. The engine's socket is not touched: it gets
- * a second name, and what the first one stands for is exchanged, in memory (`/run`). So after a reboot, or with
- * any part of shoal missing, the name is the engine's again.
+ * Serves the cluster API at the host's `docker.sock`. The engine's socket is renamed and the keeper's socket takes its
+ * path. Both are in `/run`, so after a reboot, or if shoal is missing, the path belongs to the engine again.
  *
- *   /run/docker.sock          the keeper's socket; the engine's while no keeper can run
- *   /run/docker-engine.sock   the engine's socket
- *   /run/shoal/host.sock      the keeper's; removed: the names are to be as they were
+ * /run/docker.sock          the keeper's socket; the engine's while no keeper can run
+ * /run/docker-engine.sock   the engine's socket
+ * /run/shoal/host.sock      the keeper's socket; removing it restores the original paths
  *
- * 1. Only an engine's socket is replaced. While none is there (dockerd restarts and makes its own) the name
- *    stays free, or dockerd could not bind it.
- * 2. What a keeper put there is never taken for an engine's: it would ask itself.
- * 3. The engine's socket is never without a name: names are exchanged, and what comes out is looked at.
+ * 1. Only an existing engine socket is replaced. While dockerd restarts, the path stays free so that it can bind.
+ * 2. A keeper's socket is never mistaken for the engine's, or the keeper would proxy to itself.
+ * 3. The engine's socket always has a path: the paths are swapped atomically, and the result is checked afterwards.
  */
 import { chmodSync, chownSync, linkSync, lstatSync, renameSync, rmSync, watch } from "node:fs";
 import { dirname, join } from "node:path";
@@ -19,19 +17,19 @@ import { exchange, fileIdOf, removeName } from "./file-id.ts";
 import type { HostNames } from "./holder.ts";
 import { connectTo } from "../host/socket-peer.ts";
 
-/** How often the socket is looked at beside the events of its folder, which can be lost. */
+/** Polling interval for the socket, in case a directory watch event is lost. */
 const LOOK_PERIOD_MS = 2_000;
-/** How long a new socket is left alone: dockerd and systemd bind first, and then set owner and mode by the name. */
+/** Wait before replacing a new socket: dockerd and systemd bind it first, then set its owner and mode by path. */
 const SETTLE_MS = 100;
 
 export type HostSocket = {
-  /** Where the engine is now. */
+  /** Returns the current path of the engine's socket. */
   engineSocket(): string;
-  /** Until the marker is removed, or another keeper has taken over. */
+  /** True until the marker is removed or another keeper takes over. */
   isWanted(): boolean;
 };
 
-/** `socketDir`: the agent's. */
+/** `socketDir` is the directory of the agent's socket. */
 export function hostNames(taken: string, socketDir: string): HostNames {
   return {
     taken,
@@ -40,7 +38,7 @@ export function hostNames(taken: string, socketDir: string): HostNames {
   };
 }
 
-/** Exchanges the names, and again whenever the engine makes its socket anew; gives them back when asked to. */
+/** Swaps the sockets, and again whenever the engine recreates its socket. Restores them when the marker is removed. */
 export function keepHostSocket(
   taken: string,
   { file, before, agent }: { file: string; before?: string; agent: string },
@@ -55,9 +53,9 @@ export function keepHostSocket(
     const marked = fileIdOf(names.marker);
     if (marked !== file) {
       isWanted = false;
-      // Another keeper may have taken over; then the names are its own matter.
+      // If another keeper has taken over, that keeper now manages the paths.
       if (marked === undefined) giveBack(names, file);
-      log.info({ path: taken }, "The host's socket is not kept here any more");
+      log.info({ path: taken }, "Stopped serving the host's Docker socket");
       return;
     }
     const there = lstatSync(taken, { throwIfNoEntry: false });
@@ -74,34 +72,37 @@ export function keepHostSocket(
     const own = `${taken}.${process.pid}`;
     linkSync(names.marker, own);
     const isDone = exchange(own, taken);
-    // What was there until this moment is the engine's, unless it is a keeper's.
+    // The swapped-out file is the engine's socket, unless it belongs to this or the previous keeper.
     if ([file, before].includes(fileIdOf(own))) rmSync(own);
     else renameSync(own, names.saved);
     if (isDone)
-      log.info({ path: taken, engine: names.saved }, "The host's socket is the cluster's");
+      log.info(
+        { path: taken, engine: names.saved },
+        "Serving the cluster API on the host's Docker socket",
+      );
   };
   const guarded = () => {
     try {
       look();
     } catch (error) {
-      // A name that changed between two steps: the next look finds what is there.
-      log.warn({ path: taken, err: String(error) }, "The host's socket could not be exchanged");
+      // A path changed between two steps. The next check starts from the new state.
+      log.warn(
+        { path: taken, err: String(error) },
+        "Failed to take over the host's Docker socket; retrying",
+      );
     }
   };
   guarded();
   setInterval(guarded, LOOK_PERIOD_MS);
   for (const folder of new Set([dirname(taken), dirname(names.marker)])) watch(folder, guarded);
   return {
-    // Asked by its first name, the engine would be this keeper, or the next.
+    // Use the saved path, because the original path leads to this keeper or its successor.
     engineSocket: () => (isWanted || fileIdOf(names.saved) !== undefined ? names.saved : taken),
     isWanted: () => isWanted,
   };
 }
 
-/**
- * The engine's socket gets its name back from that keeper's, with the owner and mode that were set by that name
- * meanwhile.
- */
+/** Moves the engine's socket back to its original path, and applies any owner and mode set on that path since. */
 function giveBack({ taken, saved }: HostNames, file: string): void {
   const own = lstatSync(taken, { throwIfNoEntry: false });
   if (!own || fileIdOf(taken) !== file || fileIdOf(saved) === undefined) return;
@@ -112,7 +113,7 @@ function giveBack({ taken, saved }: HostNames, file: string): void {
   else exchange(saved, taken);
 }
 
-/** Where keeper and holder were killed together, nobody has given the name back. True when that was so. */
+/** Restores the engine's socket if the keeper and the holder were both killed. Returns true if it did so. */
 export async function mendHostSocket(names: HostNames): Promise<boolean> {
   const file = fileIdOf(names.taken);
   if (file === undefined || fileIdOf(names.saved) === undefined) return false;

@@ -1,7 +1,7 @@
 /**
- * `shoal keep-socket`: serves a socket that outlives the agent, and passes its clients on to whichever agent
- * runs (fallback-proxy.ts). Started by a holder (holder.ts), which starts it again if it dies, and which ends with
- * it once nobody needs the socket.
+ * `shoal keep-socket` (the keeper): serves a socket that outlives the agent and forwards its clients to the current
+ * agent (fallback-proxy.ts). The holder (holder.ts) starts it and restarts it after a crash. Both exit once the socket
+ * is no longer in use.
  */
 import { writeFileSync } from "node:fs";
 import { createFront } from "../api/proxy/listener.ts";
@@ -19,21 +19,21 @@ const NEED_PERIOD_MS = 30_000;
 export type KeeperFlags = {
   /** The socket's file (file-id.ts). */
   file: string;
-  /** Where the agent is reached. */
+  /** Path of the agent's socket. */
   agent: string;
-  /** Where the engine is reached; of the host's own socket, host-socket.ts knows. */
+  /** Path of the engine's socket. For the host's docker.sock, host-socket.ts provides it instead. */
   engine?: string;
-  /** It is the host's own, at this path. */
+  /** Path of the host's docker.sock, if this keeper serves it. */
   host?: string;
-  /** Of the host's socket: the file of the keeper before. */
+  /** With `host`: the file ID of the previous keeper's socket. */
   before?: string;
 };
 
 export async function keepSocket(flags: KeeperFlags): Promise<void> {
   const log = createLogger("info").child({ component: "socket" });
-  // It was started by a number.
+  // The process was started through /proc/self/fd/N, so its name would be a number.
   writeFileSync("/proc/self/comm", "shoal-socket");
-  // The next agent would take a dead agent's socket for one that another agent serves.
+  // Remove the path, or the next agent would assume that another agent is still running.
   removeName(flags.agent, flags.file);
   const host: HostSocket | undefined =
     flags.host === undefined ? undefined : keepHostSocket(flags.host, flags, log);
@@ -55,11 +55,14 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
     front.server.once("error", reject);
     front.server.listen({ fd: LISTENER_FD }, resolve);
   });
-  log.info({ agent: flags.agent, ...(flags.host ? { host: flags.host } : {}) }, "Keeping a socket");
+  log.info(
+    { agent: flags.agent, ...(flags.host ? { host: flags.host } : {}) },
+    "Serving the socket independently of the agent",
+  );
   setInterval(() => void standIn.look(), LOOK_PERIOD_MS);
   setInterval(() => {
     if (host?.isWanted() || front.clientCount() > 0 || isMounted(flags.file)) return;
-    log.info("Nobody needs the socket any more");
+    log.info("Exiting: the socket is no longer in use");
     process.exit(0);
   }, NEED_PERIOD_MS);
 }

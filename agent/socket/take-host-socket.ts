@@ -1,4 +1,4 @@
-/** Makes the host's own docker.sock the cluster's, or the engine's again, and looks after what does it. */
+/** Switches the host's docker.sock to the cluster API or back to the engine, and supervises its keeper. */
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import net from "node:net";
 import { dirname } from "node:path";
@@ -14,7 +14,7 @@ const READY_TIMEOUT_MS = 10_000;
 const READY_PERIOD_MS = 50;
 const GUARD_PERIOD_MS = 5_000;
 
-/** @throws {ClusterError} unavailable when it could not be done; the engine has its socket then. */
+/** @throws {ClusterError} unavailable on failure, in which case the engine keeps its socket. */
 export async function takeHostSocket(taken: string, agent: string): Promise<void> {
   const names = hostNames(taken, dirname(agent));
   const { marker } = names;
@@ -30,32 +30,29 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   });
   const file = fileIdOf(fresh);
   const fd = fdOf(server);
-  assert(
-    file !== undefined && fd !== undefined,
-    "a server that listens has a file and a descriptor",
-  );
+  assert(file !== undefined && fd !== undefined, "a listening server has a file and a descriptor");
   renameSync(fresh, marker);
   const args = ["--agent", agent, "--host", taken, ...(before ? ["--before", before] : [])];
   startHolder({ listenerFd: fd, file, args, host: names });
-  // The holder has it. Here nobody answers.
+  // The holder has inherited the listener, so this process can close its copy.
   server.close();
   const isReady = async () => {
     const connection = await connectTo(marker);
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
     if (pid === undefined || pid === process.pid) return false;
-    // Without an engine there is nothing to take yet; the keeper waits for it.
+    // If the engine is not running, there is no socket to replace yet and the keeper waits for it.
     return [file, undefined].includes(fileIdOf(taken));
   };
   if (await until(isReady)) return;
   rmSync(marker, { force: true });
   throw new ClusterError(
     "unavailable",
-    `Cannot make ${taken} the cluster's: nothing was ready after ${READY_TIMEOUT_MS / 1_000} s; it stays the engine's`,
+    `Failed to serve the cluster API on ${taken}: the proxy was not ready after ${READY_TIMEOUT_MS / 1_000} s. The socket still belongs to the Docker Engine`,
   );
 }
 
-/** The keeper does it; where none lives, it is done here. */
+/** Asks the keeper to restore the engine's socket, or restores it directly if no keeper is running. */
 export async function giveHostSocketBack(taken: string, agent: string): Promise<void> {
   const names = hostNames(taken, dirname(agent));
   const file = fileIdOf(names.marker);
@@ -64,24 +61,27 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
   if (file === undefined || (await until(isDone))) return;
   throw new ClusterError(
     "unavailable",
-    `Cannot give ${taken} back to the engine: its keeper hangs`,
+    `Failed to return ${taken} to the Docker Engine: the shoal-socket process is not responding`,
   );
 }
 
 /**
- * For as long as the agent runs: where keeper and holder were killed together, the engine gets its socket back,
- * and others take it over again. Costs a look at one file where nobody wants that.
+ * Runs for the agent's lifetime. If the keeper and the holder were both killed, restores the engine's socket and starts
+ * a new keeper. When the feature is unused, each check is only a file lookup.
  */
 export async function guardHostSocket(taken: string, agent: string, log: Logger): Promise<never> {
   const names = hostNames(taken, dirname(agent));
   for (;;) {
     try {
       if (await mendHostSocket(names)) {
-        log.warn({ path: taken }, "Nobody served the host's socket: it is the engine's again");
+        log.warn(
+          { path: taken },
+          "The proxy on the host's Docker socket died; restored the engine's socket",
+        );
         if (fileIdOf(names.marker) !== undefined) await takeHostSocket(taken, agent);
       }
     } catch (error) {
-      log.warn({ path: taken, err: String(error) }, "The host's socket could not be mended");
+      log.warn({ path: taken, err: String(error) }, "Failed to repair the host's Docker socket");
     }
     await Bun.sleep(GUARD_PERIOD_MS);
   }

@@ -81,7 +81,7 @@ describeLab(
       await page.getByRole("button", { name: "Open a shell" }).click();
       await page.locator(".xterm").waitFor();
       await page.keyboard.type("echo $((6*7)) > /tmp/answer; stty size; exit 4\n");
-      await page.getByText("The shell has ended with exit code 4").waitFor();
+      await page.getByText("The shell exited with code 4").waitFor();
       const answer = await lab.host(2).docker(...words("exec web.1 cat /tmp/answer"));
       expect(answer.trim()).toBe("42");
       expect(problems).toEqual([]);
@@ -101,7 +101,7 @@ describeLab(
         lab.host(1).docker(...words("service ls --filter name=web --format {{.Image}}"));
       await waitFor("the new image", async () => (await image()).trim() === "lab:2");
       for (let step = 0; step < 2; step++) {
-        await page.getByRole("button", { name: "Undo the last change" }).click();
+        await page.getByRole("button", { name: "Roll back" }).click();
       }
       await waitFor("the old image", async () => (await image()).trim() === "lab:latest");
     });
@@ -115,7 +115,7 @@ describeLab(
       const then = await lab.host(1).run([...events, String(beforeS), "web"]);
       expect(then).toMatch(/service +web +image lab:latest, replicas 1 +replicas 3/);
       const missing = await lab.host(1).run([...events, "2001-01-01"]);
-      expect(missing).toContain("of the time before nothing is known");
+      expect(missing).toContain("No data for that time");
     });
 
     test("deploys a compose file with its plan before it", async () => {
@@ -126,7 +126,7 @@ describeLab(
       await page
         .getByLabel("Compose file")
         .fill(`services: {cat: {image: "lab:latest", command: "${command}", ports: ["8080:80"]}}`);
-      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByRole("button", { name: "Preview changes" }).click();
       await page.getByText("create service echo_cat").waitFor();
       await page.getByRole("button", { name: "Deploy" }).click();
       await page.getByRole("button", { name: "Deploy" }).click();
@@ -144,7 +144,7 @@ describeLab(
       await page.keyboard.press("6");
       await page.getByText("h2 → echo_cat.1 1").waitFor();
       await page
-        .getByText(/^\d+ of \d+ left$/)
+        .getByText(/^\d+ of \d+ free$/)
         .first()
         .waitFor();
       const output = join(lab.dir, "cluster.backup");
@@ -167,16 +167,12 @@ describeLab(
       const figure = (name: string) => page.locator("figure").filter({ hasText: name });
       await figure("Memory").getByText("of 64 MiB").waitFor();
       // A tenth of a processor is allowed, which is a part of all there are.
-      const share = async () =>
-        Number.parseFloat(await figure("Processor").locator("b").innerText());
+      const share = async () => Number.parseFloat(await figure("CPU").locator("b").innerText());
       await waitFor("the task's use", async () => (await share()) > 0);
       expect(await share()).toBeLessThan(20);
       await page.getByRole("link", { name: "h3" }).click();
       await figure("Disk").getByText("% full").waitFor();
-      await page
-        .getByText(/% of a processor/)
-        .first()
-        .waitFor();
+      await page.getByText(/% CPU/).first().waitFor();
       await figure("Network").locator("path.line").waitFor({ state: "attached", timeout: 200_000 });
       await page.keyboard.press("2");
       await page.getByRole("link", { name: /^h3: .* CPU \d/ }).waitFor();
@@ -188,7 +184,7 @@ describeLab(
       await page.keyboard.press("1");
       await lab.host(3).cutOff();
       const beganMs = performance.now();
-      await page.getByText(/h3 is (?:silent|down)/).waitFor({ timeout: 120_000 });
+      await page.getByText(/h3 is (?:disconnected|down)/).waitFor({ timeout: 120_000 });
       console.log(
         `A dead host is on the first page after ${Math.round(performance.now() - beganMs)} ms`,
       );

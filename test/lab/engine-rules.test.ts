@@ -172,7 +172,7 @@ describeLab("an engine that filters by nftables", { hosts: 1, agents: true, ...n
     expect(await message()).not.toContain(cure);
     await useNftables();
     await waitFor("the node to say so", async () => (await message()).includes(cure));
-    expect(host.agentLog()).toContain("filters by its nftables back-end");
+    expect(host.agentLog()).toContain("uses its nftables firewall backend");
     await useIptables();
     await waitFor("the node to be well", async () => !(await message()).includes(cure));
   });

@@ -405,7 +405,7 @@ describeLab("recovery from a backup", { hosts: 4 }, (made) => {
       ]);
     expect(said.code).toBe(0);
     expect(said.stderr).toContain("with 1 services");
-    expect(said.stderr).toContain("key of the cluster's CA");
+    expect(said.stderr).toContain("cluster's CA key");
     expect(statSync(path).mode & 0o777).toBe(0o600);
     expect(readFileSync(path).includes("PRIVATE KEY")).toBe(false);
     expect(await refusal(1, "shoal", "restore", path)).toContain("it is encrypted");

@@ -70,9 +70,7 @@ describeLab("shoal commands on another machine", { hosts: 1 }, (made) => {
     expect(JSON.parse((await shoal("net doctor --json")).stdout)).toHaveProperty("errors");
     await succeeds(`backup --output ${at("backup")}`);
     expect(existsSync(at("backup"))).toBe(true);
-    expect(await succeeds(`upgrade --dry-run --to ${binary}`)).toMatch(
-      /h1 +leader .* has it already/,
-    );
+    expect(await succeeds(`upgrade --dry-run --to ${binary}`)).toMatch(/h1 +leader .* up to date/);
   });
 
   test("a server that the context's CA did not sign is rejected", async () => {

@@ -191,7 +191,9 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
         return oldKeys.some((id) => text.includes(`${id}.`));
       };
       expect(await usesOldKey(1)).toBe(true);
-      expect(await rotate(1)).toMatch(/^Everything is sealed by data key [0-9a-f]{16}\.$/);
+      expect(await rotate(1)).toMatch(
+        /^All secrets are now encrypted with data key [0-9a-f]{16}\.$/,
+      );
       const { sealingKeyId } = await vault(2);
       expect(await usesOldKey(2)).toBe(false);
       const services = await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}");

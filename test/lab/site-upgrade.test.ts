@@ -98,7 +98,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     const planned = await upgrade(lab.host(2), "--to", files.next, "--dry-run");
     expect(planned).toMatchObject({ code: 0, stderr: "" });
     expect(planned.stdout).toMatch(
-      /h3 +worker .* 1\. is upgraded\nh2 +manager .* 2\..*\nh1 +leader .* 3\./,
+      /h3 +worker .* upgrade in step 1\nh2 +manager .* step 2\nh1 +leader .* step 3/,
     );
     expect(await levels()).toEqual([OWN_LEVEL, OWN_LEVEL, OWN_LEVEL]);
 
@@ -114,8 +114,8 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     const rest = await upgrade(lab.host(2), "--to", files.next);
     console.log(rest.stdout);
     expect(rest).toMatchObject({ code: 0, stderr: "" });
-    expect(rest.stdout).toMatch(/h3 +manager .* has it already/);
-    expect(rest.stdout).toMatch(/h2: has it\n[^]*h1: has it\n/);
+    expect(rest.stdout).toMatch(/h3 +manager .* up to date/);
+    expect(rest.stdout).toMatch(/h2: upgraded\n[^]*h1: upgraded\n/);
     expect(await levels()).toEqual([OWN_LEVEL + 1, OWN_LEVEL + 1, OWN_LEVEL + 1]);
     await expectUntouched();
   });
@@ -127,7 +127,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
       return stderr;
     };
     expect(await refusal("--to", "/no/such")).toContain('Cannot read --to "/no/such"');
-    expect(await refusal("--to", "/etc/hosts")).toContain("it is no program for Linux");
+    expect(await refusal("--to", "/etc/hosts")).toContain("it is not a Linux binary");
     expect(await refusal("--to", "/bin/true")).toContain("does not say its version as a shoal");
     expect(await refusal("--to", files.next, "--only", "h9")).toContain('no host "h9"');
   });
@@ -136,7 +136,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     const old = await versionOf(lab.host(3));
     const result = await upgrade(lab.host(1), "--to", files.exits, "--only", "h3");
     expect(result.code).toBe(1);
-    expect(result.stderr).toContain("Stopped at h3: it runs its old program again");
+    expect(result.stderr).toContain("Upgrade stopped at h3: the host rolled back");
     expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
     await expectUntouched();
   });
@@ -151,7 +151,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
       const tookMs = performance.now() - startedMs;
       console.log(`${result.stdout}back after ${(tookMs / 1_000).toFixed(0)} s: ${result.stderr}`);
       expect(result.code).toBe(1);
-      expect(result.stderr).toContain("Stopped at h3: it runs its old program again");
+      expect(result.stderr).toContain("Upgrade stopped at h3: the host rolled back");
       expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
       expect(tookMs).toBeLessThan(BACK_MS);
       await expectUntouched();

@@ -128,7 +128,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect(await docker("stack", "ls", "--format", "{{.Name}} {{.Services}}")).toBe("shop 2");
     expect((await shoal("ls")).stdout).toMatch(/shop +1 +2\/2 +running/);
     const again = await withFile("deploy");
-    expect(again.stdout).toContain("Nothing to change: revision 1 is as wanted.");
+    expect(again.stdout).toContain("No changes: revision 1 is up to date.");
   });
 
   test("a config and a secret with other data roll the services that use them", async () => {
@@ -171,7 +171,9 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect([code, stdout]).toEqual([0, expect.stringContaining("+ service shop_db")]);
     expect(await motd(2)).toBe("one");
     expect(await keyInContainer()).toBe("first key");
-    expect((await shoal("show", "shop")).stdout).toMatch(/4 +\d+ s ago +2 +current, as revision 1/);
+    expect((await shoal("show", "shop")).stdout).toMatch(
+      /4 +\d+ s ago +2 +current, same as revision 1/,
+    );
     expect((await shoal("show", "shop", "--files")).stdout).toBe(COMPOSE);
     const none = await shoal("rollback", "shop", "--revision", "77");
     expect(none.stderr).toContain(
@@ -277,7 +279,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     const ids = await docker("service", "ls", "-q");
     expect((await shoal("show", "shop")).stderr).toContain("to adopt them");
     const { code, stdout } = await shoal("deploy", "shop", "-c", plain, "--resolve-image", "never");
-    expect([code, stdout]).toEqual([0, expect.stringContaining("= 1 as it is")]);
+    expect([code, stdout]).toEqual([0, expect.stringContaining("= 1 unchanged")]);
     expect(await docker("service", "ls", "-q")).toBe(ids);
     expect((await shoal("rm", "shop")).code).toBe(0);
     await waitFor("its network to be gone", async () => (await names("network")).length === 0);

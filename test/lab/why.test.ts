@@ -40,7 +40,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     const said = await untilSaid("zoned", "no suitable node", 2);
     expect(said).toMatch(/h1 +constraint +node\.labels\.zone==a: it has none/);
     expect(said).toMatch(/h2 +ready +its availability is drain +docker node update --availability/);
-    const fix = /Nearest is h1: (docker node update --label-add zone=a h1)\./.exec(said)?.[1];
+    const fix = /Closest match is h1: (docker node update --label-add zone=a h1)\./.exec(said)?.[1];
     expect(await why(1, "zoned")).toContain(fix ?? "?");
     await lab.host(1).run((fix ?? "").split(" "));
     await untilSaid("zoned", "1 of 1 tasks of zoned running");

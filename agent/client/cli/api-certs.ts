@@ -1,17 +1,17 @@
 /**
- * `shoal api-certs DIR`: certificates for the API over TLS, laid out as docker wants them. The CA is one
- * of its own, not the cluster's: who may command the cluster and who belongs to it are two things.
+ * `shoal api-certs DIR`: creates TLS certificates for the API, in the layout that the Docker CLI expects. They have a
+ * separate CA, because API access and cluster membership are different permissions.
  *
- *   DIR/ca.pem, DIR/ca-key.pem               the CA, made when it is not there
- *   DIR/server-<first name>/{ca,cert,key}.pem   for --tlscacert, --tlscert, --tlskey
- *   DIR/client-<name>/{ca,cert,key}.pem         for DOCKER_CERT_PATH, or docker context create
+ * DIR/ca.pem, DIR/ca-key.pem                  the CA, created if missing
+ * DIR/server-<first name>/{ca,cert,key}.pem   for --tlscacert, --tlscert, --tlskey
+ * DIR/client-<name>/{ca,cert,key}.pem         for DOCKER_CERT_PATH, or docker context create
  */
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { certificateOfAccess, STACK_NAME } from "../../api/request/user-certificate.ts";
-import type { Access } from "../../specs/access.ts";
+import { type Access, ACCESSES, roleName } from "../../specs/access.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import {
   type CertificateAuthority,
@@ -24,34 +24,51 @@ const DAY_MS = 86_400_000;
 const DAYS_MAX = 3_650;
 const HOSTS_MAX = 16;
 const STACKS_MAX = 16;
-/** Names that can be a folder's and a certificate's. */
+/** Names that are valid both as a directory name and as a certificate's common name. */
 const NAME = /^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$/;
 
-/** @throws {ClusterError} invalid-argument, in-use when a certificate of that name is there already. */
-export async function makeApiCertificates(
-  dir: string,
-  flags: { host?: string[]; client?: string; days: string; access?: Access; stack?: string[] },
-): Promise<void> {
+export type ApiCertificateFlags = {
+  host?: string[];
+  client?: string;
+  days: string;
+  role?: string;
+  access?: Access;
+  stack?: string[];
+};
+
+/** @throws {ClusterError} invalid-argument; in-use if a certificate with that name exists. */
+export async function makeApiCertificates(dir: string, flags: ApiCertificateFlags): Promise<void> {
   const hosts = flags.host ?? [];
   const days = Number(flags.days);
   if (!Number.isInteger(days) || days < 1 || days > DAYS_MAX) {
-    throw invalid(`--days "${flags.days}"`, `give a whole number from 1 to ${DAYS_MAX}`);
+    throw invalid(
+      `a certificate with --days "${flags.days}"`,
+      `give a whole number from 1 to ${DAYS_MAX}`,
+    );
   }
-  if (hosts.length > HOSTS_MAX) throw invalid(`${hosts.length} hosts`, `give at most ${HOSTS_MAX}`);
+  if (hosts.length > HOSTS_MAX)
+    throw invalid(`a certificate for ${hosts.length} hosts`, `give at most ${HOSTS_MAX}`);
   const badHost = hosts.find((host) => !NAME.test(host) && isIP(host) === 0);
   if (badHost !== undefined)
-    throw invalid(`--host "${badHost}"`, "give host names and IP addresses");
+    throw invalid(`a certificate with --host "${badHost}"`, "give host names and IP addresses");
   if (flags.client !== undefined && !NAME.test(flags.client)) {
-    throw invalid(`--client "${flags.client}"`, "use letters, digits, dots, dashes, underscores");
+    throw invalid(
+      `a certificate with --client "${flags.client}"`,
+      "use letters, digits, dots, dashes, underscores",
+    );
   }
-  const { access = "all", stack: stacks = [] } = flags;
+  const access = accessOf(flags);
+  const { stack: stacks = [] } = flags;
   refuseStacks(stacks, access);
   const [firstHost, ...otherHosts] = hosts;
   const wanted: { kind: "server" | "client"; names: [string, ...string[]] }[] = [];
   if (firstHost !== undefined) wanted.push({ kind: "server", names: [firstHost, ...otherHosts] });
   if (flags.client !== undefined) wanted.push({ kind: "client", names: [flags.client] });
   if (wanted.length === 0) {
-    throw invalid("a certificate for nobody", "say --host for a server's, --client for a user's");
+    throw invalid(
+      "a certificate without a name",
+      "pass --host for a server certificate or --client for a user certificate",
+    );
   }
   const folderOf = (kind: string, name: string) =>
     join(dir, `${kind}-${name.replaceAll(":", "_")}`);
@@ -60,7 +77,7 @@ export async function makeApiCertificates(
     if (!existsSync(folder)) continue;
     throw new ClusterError(
       "in-use",
-      `Cannot make "${folder}": it is there already; remove it to have it made anew`,
+      `Cannot create "${folder}": it already exists. Remove it to issue a new certificate`,
     );
   }
   const nowMs = Date.now();
@@ -85,15 +102,31 @@ export async function makeApiCertificates(
   }
 }
 
-/** Who may do everything is root: a stack is no border to them. */
+/** Returns the access level that --role or its older form --access selects. */
+function accessOf({ role, access = "all", client }: ApiCertificateFlags): Access {
+  if (role === undefined) return access;
+  if (client === undefined) {
+    throw invalid(`a certificate with --role ${role}`, "a role needs a user; pass --client NAME");
+  }
+  const found = ACCESSES.find((level) => roleName(level) === role);
+  if (found !== undefined) return found;
+  throw invalid(`a certificate with --role ${role}`, `use ${ACCESSES.map(roleName).join(", ")}`);
+}
+
+/** Validates --stack. It cannot restrict an admin, who is equivalent to root on the hosts. */
 function refuseStacks(stacks: readonly string[], access: Access): void {
   if (stacks.length === 0) return;
   if (access === "all") {
-    throw invalid("--stack with --access all", "who may do everything may do it to all stacks");
+    throw invalid(
+      "an admin certificate with --stack",
+      "an admin has access to all stacks; pass --role viewer, operator or deployer",
+    );
   }
-  if (stacks.length > STACKS_MAX) throw invalid(`${stacks.length} stacks`, `give ${STACKS_MAX}`);
+  if (stacks.length > STACKS_MAX)
+    throw invalid(`a certificate for ${stacks.length} stacks`, `give at most ${STACKS_MAX}`);
   const bad = stacks.find((stack) => !STACK_NAME.test(stack));
-  if (bad !== undefined) throw invalid(`--stack "${bad}"`, "give the names of stacks");
+  if (bad !== undefined)
+    throw invalid(`a certificate with --stack "${bad}"`, "give a valid stack name");
 }
 
 async function authorityOf(dir: string, nowMs: number): Promise<CertificateAuthority> {
@@ -113,12 +146,12 @@ async function authorityOf(dir: string, nowMs: number): Promise<CertificateAutho
     }
   }
   const ca = await createRootCa({ nowMs, name: "shoal-api-ca" });
-  // The key first: without it the certificate would be of no use.
+  // Write the key first, because the certificate is useless without it.
   writeAtomically(keyPath, ca.keyPem, 0o600);
   writeAtomically(certificatePath, ca.certificatePem, 0o644);
   return ca;
 }
 
-function invalid(what: string, cure: string): ClusterError {
-  return new ClusterError("invalid-argument", `Cannot make ${what}: ${cure}`);
+function invalid(what: string, hint: string): ClusterError {
+  return new ClusterError("invalid-argument", `Cannot create ${what}: ${hint}`);
 }

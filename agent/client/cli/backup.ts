@@ -1,7 +1,6 @@
 /**
- * `shoal backup`: fetches the backup from a manager, proves it, encrypts it if asked to (the
- * passphrase never leaves this process) or if the cluster is locked (by the unlock key in it), and writes it
- * whole or not at all, readable by its owner only.
+ * `shoal backup`: fetches a backup from a manager, verifies it and writes it atomically with mode 0600. The backup is
+ * encrypted in this process, with the given passphrase or, if autolock is on, with the unlock key.
  */
 import {
   closeSync,
@@ -20,12 +19,15 @@ import { type Backup, decodeBackup, encodeBackup, unlockKeyIn } from "../../node
 
 export type BackupFlags = { output?: string; passphraseFile?: string };
 
-/** @throws {ClusterError} what the agent refused, or the file system. */
+/** @throws {ClusterError} if the agent rejects the request or the file cannot be written. */
 export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<void> {
   const passphrase = readPassphrase(flags.passphraseFile);
   const isToStdout = flags.output === "-";
   if (isToStdout && process.stdout.isTTY) {
-    throw new ClusterError("invalid-argument", "Cannot write a backup to a terminal: name a file");
+    throw new ClusterError(
+      "invalid-argument",
+      "Cannot write a backup to a terminal: pass --output FILE or redirect the output",
+    );
   }
   const response = await api.request("/shoal/v1/backup");
   const plain = new Uint8Array(await response.arrayBuffer());
@@ -38,22 +40,24 @@ export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<voi
   else writeWhole(path, bytes);
   say(`${isToStdout ? "Backup" : path}: ${summary(backup)}, ${bytes.length} bytes.`);
   say(
-    "It holds the key of the cluster's CA, the join tokens and all secrets: who can read it can be any node.",
+    "The backup contains the cluster's CA key, join tokens and all secrets. Anyone who can read it can impersonate any node.",
   );
   if (secret === undefined) {
-    say("It is not encrypted (--passphrase-file); only its owner may read the file.");
+    say(
+      "The backup is not encrypted and only its owner can read it. Use --passphrase-file to encrypt it.",
+    );
   }
   if (passphrase === undefined && secret !== undefined) {
     say(
-      'The cluster is locked: the passphrase of this file is the unlock key ("docker swarm unlock-key -q"). Keep it elsewhere.',
+      'Autolock is on, so the backup is encrypted with the unlock key ("docker swarm unlock-key -q"). Store the key separately.',
     );
   }
   if (backup.header.isStale) {
-    say("WARNING: there was no leader: the newest changes may be missing.");
+    say("WARNING: the cluster had no leader, so the backup may lack the latest changes.");
   }
 }
 
-/** The first line of the file. @throws {ClusterError} invalid-argument when it is empty or unreadable. */
+/** Returns the file's first line. @throws {ClusterError} invalid-argument if it is empty or unreadable. */
 export function readPassphrase(path: string | undefined): string | undefined {
   if (path === undefined) return undefined;
   let text: string;
@@ -102,7 +106,7 @@ function unusable(what: string, path: string, cause: unknown): ClusterError {
   return new ClusterError("invalid-argument", `Cannot ${what} ${path}: ${reason}`, { cause });
 }
 
-/** Standard output may be the backup itself. */
+/** Writes to standard error, because standard output may carry the backup. */
 function say(line: string): void {
   process.stderr.write(`${line}\n`);
 }

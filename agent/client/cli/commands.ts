@@ -1,6 +1,6 @@
-/** The client verbs of the binary: status, why, net doctor, vault, backup, …; each is loaded when used. */
+/** Defines the client commands (status, why, stack, backup and so on). Each implementation is loaded on use. */
 import { type Command, Option } from "commander";
-import { ACCESSES, type Access } from "../../specs/access.ts";
+import { ACCESSES, type Access, roleName } from "../../specs/access.ts";
 import { lastWord } from "./trailing-argument.ts";
 import type { KeeperFlags } from "../../socket/keeper.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
@@ -23,16 +23,15 @@ import type { WipeFlags } from "./wipe.ts";
 
 const WITH_REGISTRY_AUTH = [
   "--with-registry-auth",
-  "give the nodes the credentials of docker login",
+  'Send the registry credentials from "docker login" to the nodes',
 ] as const;
 
-/** Adds them to the program. */
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addGlobalEndpointOptions(program);
   program
     .helpCommand(false)
     .command("help")
-    .description("a page of the manual, or a command's options")
+    .description("Show a manual page or the options of a command")
     .argument("[topic or command...]")
     .action((words: string[]) =>
       orExit(async () => {
@@ -40,10 +39,10 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         printHelp(program, words);
       }),
     );
-  program.addHelpText("after", `\nManual: shoal help <topic>, of ${TOPICS.join(", ")}`);
+  program.addHelpText("after", `\nManual: shoal help <topic>. Topics: ${TOPICS.join(", ")}`);
 
   withEndpoint(program.command("status"))
-    .description("this node and its cluster, as JSON")
+    .description("Show the status of this node and its cluster as JSON")
     .action((_flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printStatus } = await import("./status.ts");
@@ -52,8 +51,8 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("why"))
-    .description("why a service or a task does not run: node by node, and its last failures")
-    .argument("<service or task>", "name, id or prefix of an id")
+    .description("Explain why a service or task is not running, with its recent failures")
+    .argument("<service or task>", "Name, ID or ID prefix")
     .action((ref: string, _flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printWhy } = await import("./why.ts");
@@ -62,11 +61,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("ui"))
-    .description(
-      "the cluster in a browser on this machine: what needs a look, logs, shells, buttons",
-    )
-    .option("--read-only", "only look: for a wall")
-    .option("--port <number>", "of 127.0.0.1 (default: any free one)", "0")
+    .description("Open the web console on this machine: alerts, logs, shells and actions")
+    .option("--read-only", "Disable all changes")
+    .option("--port <number>", "Port on 127.0.0.1; 0 selects a free port", "0")
     .action((flags: UiFlags, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { runConsole } = await import("./ui.ts");
@@ -76,13 +73,20 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
 
   withEndpoint(program.command("events"))
     .description(
-      "what has happened in the cluster: specs that changed, tasks that failed, nodes, leaders",
+      "Show the cluster's event log: spec changes, task failures, node and leader changes",
     )
-    .argument("[name]", "of a service, a node, a stack, …: only what is about it")
-    .option("--since <time>", "14:00, a date, or a time before now such as 90m", "24h")
-    .option("--until <time>", "as --since")
-    .option("--at <time>", "what services and nodes were like then, and what has changed since")
-    .option("--json", "as JSON")
+    .argument("[name]", "Show only events of this service, node, stack or other object")
+    .option(
+      "--since <time>",
+      "Show events since a time (14:00), a date or a duration ago (90m)",
+      "24h",
+    )
+    .option("--until <time>", "Show events until this time, in the same format as --since")
+    .option(
+      "--at <time>",
+      "Show services and nodes as they were at this time, and the changes since",
+    )
+    .option("--json", "Print JSON")
     .action((name: string | undefined, flags: EventFlags, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printEvents } = await import("./events.ts");
@@ -91,9 +95,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("top"))
-    .description(
-      "the cluster in a terminal: what needs a look, with keys to logs, shells and what helps",
-    )
+    .description("Show a live view of the cluster in the terminal, with alerts, logs and shells")
     .action((_flags: unknown, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { runTop } = await import("./top.ts");
@@ -102,9 +104,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("forward"))
-    .description("a port of this machine that leads to one of a task, on whichever host it runs")
-    .argument("<task>", "such as web.2")
-    .argument("<port:port>", "here and there, such as 8080:80")
+    .description("Forward a local port to a task on any node")
+    .argument("<task>", "Task name, such as web.2")
+    .argument("<port:port>", "Local port and task port, such as 8080:80")
     .action((task: string, ports: string, _flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { forwardPort } = await import("./forward.ts");
@@ -114,10 +116,10 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
 
   program
     .command("host-socket")
-    .description("make the engine's socket the cluster's, for who talks to it without DOCKER_HOST")
-    .option("--release", "give it back to the engine")
-    .option("--engine <path>", "the engine's socket", DEFAULT_ENGINE)
-    .option("--socket <path>", "shoal's socket", DEFAULT_SOCKET)
+    .description("Serve the cluster API on the default Docker socket")
+    .option("--release", "Return the socket to the Docker Engine")
+    .option("--engine <path>", "Path of the Docker Engine's socket", DEFAULT_ENGINE)
+    .option("--socket <path>", "Path of shoal's socket", DEFAULT_SOCKET)
     .action((flags: { release?: boolean; engine: string; socket: string }) =>
       orExit(async () => {
         const { giveHostSocketBack, takeHostSocket } = await import(
@@ -138,7 +140,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
       await keepSocket(flags);
     });
 
-  const net = program.command("net").description("the cluster's network");
+  const net = program.command("net").description("Diagnose the cluster network");
   net
     .command("ask", { hidden: true })
     .argument("<server>")
@@ -149,9 +151,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
       await printAsked(server, name, Number(timeoutMs));
     });
   withEndpoint(net.command("doctor"))
-    .description("look at the network of every node: what is wrong, and what to do (exit code 1)")
-    .option("--node <node>", "one node only: name, id or prefix of an id")
-    .option("--json", "the report as JSON")
+    .description("Check the network on every node and suggest fixes; exits with 1 on errors")
+    .option("--node <node>", "Check only this node (name, ID or ID prefix)")
+    .option("--json", "Print the report as JSON")
     .action((flags: { node?: string; json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { runDoctor } = await import("./net.ts");
@@ -160,10 +162,10 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("upgrade"))
-    .description("bring another version of shoal to the hosts, one by one; run it on a manager")
-    .requiredOption("--to <file>", "the new program")
-    .option("--only <host...>", "names or ids; the others stay as they are")
-    .option("--dry-run", "only say what would be done, in which order")
+    .description("Upgrade shoal on the cluster's hosts, in a rolling update; run it on a manager")
+    .requiredOption("--to <file>", "Path of the new shoal binary")
+    .option("--only <host...>", "Upgrade only these hosts (names or IDs)")
+    .option("--dry-run", "Print the upgrade order without changing anything")
     .action((flags: UpgradeFlags, command: Command) =>
       runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
         const { upgradeSite } = await import("./upgrade.ts");
@@ -173,10 +175,10 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
 
   const vault = program
     .command("vault")
-    .description("the keys by which secrets are sealed at rest");
+    .description("Manage the key that encrypts secrets at rest");
   withEndpoint(vault.command("rotate"))
-    .description("replace the key, and seal everything anew; run it on a manager")
-    .option("--detach", "do not wait for the end")
+    .description("Replace the key and re-encrypt all secrets; run it on a manager")
+    .option("--detach", "Do not wait for the rotation to finish")
     .action((flags: { detach?: boolean }, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { rotateVault } = await import("./vault.ts");
@@ -186,20 +188,23 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
 
   program
     .command("api-certs")
-    .description("certificates for the API over TLS (shoal agent --api-listen), of a CA of its own")
-    .argument("[dir]", "where the CA is, or is made: keep it to yourself")
-    .option("--host <name...>", "a server's, with the names and addresses by which clients call it")
-    .option("--client <name>", "a user's")
+    .description("Create TLS certificates for remote API access (shoal agent --api-listen)")
+    .argument("[dir]", "Directory of the CA, which is created if missing; keep it private")
+    .option("--host <name...>", "Create a server certificate for these host names and IP addresses")
+    .option("--client <name>", "Create a client certificate for this user")
     .addOption(
-      new Option("--access <what>", "of that user, from least to most: shoal help security")
-        .choices(ACCESSES)
-        .default("all"),
+      new Option("--role <role>", "Role of the user (default: admin); see shoal help security")
+        .choices(ACCESSES.map(roleName))
+        .conflicts("access"),
     )
-    .option(
-      "--stack <name...>",
-      "with another --access than all: for services of these stacks alone",
+    .addOption(
+      new Option(
+        "--access <level>",
+        "Older form of --role, with the roles in the same order",
+      ).choices(ACCESSES),
     )
-    .option("--days <number>", "how long they hold", "365")
+    .option("--stack <name...>", "Limit the user to these stacks (not for the admin role)")
+    .option("--days <number>", "Validity of the certificates in days", "365")
     .action(
       (
         given: string | undefined,
@@ -207,7 +212,8 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
           host?: string[];
           client?: string;
           days: string;
-          access: Access;
+          role?: string;
+          access?: Access;
           stack?: string[];
         },
       ) =>
@@ -220,14 +226,14 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("backup"))
-    .description("write the whole cluster into one file; run it on a manager")
+    .description("Back up the cluster state to one file; run it on a manager")
     .option(
       "--output <file>",
-      "where to; - is standard output (default: named by cluster and time)",
+      "Output file, or - for standard output (default: named after the cluster and time)",
     )
     .option(
       "--passphrase-file <file>",
-      "encrypt it; the first line of the file is the passphrase (default: of a locked cluster, its unlock key)",
+      "Encrypt the backup with the first line of this file (default with autolock: the unlock key)",
     )
     .action((flags: { output?: string; passphraseFile?: string }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
@@ -237,16 +243,22 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
 
   withEndpoint(program.command("restore"))
-    .description("make this node, which is in no cluster, the only manager of a backup's cluster")
-    .argument("<file>", "what shoal backup wrote; - is standard input")
+    .description("Restore a backup on a node that is not in a cluster, making it the only manager")
+    .argument("<file>", 'File written by "shoal backup", or - for standard input')
     .option(
       "--passphrase-file <file>",
-      "of an encrypted backup; of a locked cluster: its unlock key",
+      "File with the backup's passphrase, or with the unlock key if autolock was on",
     )
-    .option("--advertise-addr <address>", "as of docker swarm init")
-    .option("--listen-addr <address>", "as of docker swarm init")
-    .option("--data-path-addr <address>", "as of docker swarm init")
-    .option("--availability <kind>", "active, pause, drain", "active")
+    .option(
+      "--advertise-addr <address>",
+      'Address advertised to other nodes, as in "docker swarm init"',
+    )
+    .option("--listen-addr <address>", 'Listen address, as in "docker swarm init"')
+    .option(
+      "--data-path-addr <address>",
+      'Address for overlay network traffic, as in "docker swarm init"',
+    )
+    .option("--availability <kind>", "Availability of this node: active, pause or drain", "active")
     .action((file: string, flags: RestoreFlags, command: Command) =>
       runLocally(command, async (socket) => {
         const { runRestore } = await import("./restore.ts");
@@ -261,15 +273,17 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   acceptVersionEverywhere(program);
 }
 
-/** Of scripts/install.sh --uninstall. */
+/** Adds the hidden command that `scripts/install.sh --uninstall` runs. */
 function addWipeCommand(program: Command, spawn: SpawnWorker): void {
   program
     .command("wipe", { hidden: true })
-    .description("remove from this host what a node left that is in no cluster any more")
-    .option("--data-dir <dir>", "as of shoal agent", DEFAULT_DATA_DIR)
-    .option("--socket <path>", `as of shoal agent (default: ${DEFAULT_SOCKET})`)
-    .option("--engine <path>", "as of shoal agent", DEFAULT_ENGINE)
-    .option("--force", "also of a node that is in a cluster: its containers and state are gone")
+    .description(
+      "Remove the containers, networks and firewall rules that a former node left on this host",
+    )
+    .option("--data-dir <dir>", "The agent's data directory", DEFAULT_DATA_DIR)
+    .option("--socket <path>", `The agent's socket (default: ${DEFAULT_SOCKET})`)
+    .option("--engine <path>", "Path of the Docker Engine's socket", DEFAULT_ENGINE)
+    .option("--force", "Wipe the host even if it is in a cluster; deletes its containers and state")
     .action((flags: Omit<WipeFlags, "socket">, command: Command) =>
       runLocally(command, async (socket) => {
         const { wipeHost } = await import("./wipe.ts");
@@ -279,9 +293,9 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
 }
 
 function addSlotCommands(program: Command): void {
-  const slots = program.command("slots").description("the slots of a stateful service");
+  const slots = program.command("slots").description("Manage the slots of a stateful service");
   withEndpoint(slots.command("ls"))
-    .description("where each lives, and its addresses")
+    .description("List the slots with their pinned nodes and addresses")
     .argument("<service>")
     .action((service: string, _flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
@@ -290,11 +304,11 @@ function addSlotCommands(program: Command): void {
       }),
     );
   withEndpoint(slots.command("move"))
-    .description("give a slot another home; its volumes are not moved")
+    .description("Pin a slot to another node; its volumes are not moved")
     .argument("<service>")
-    .argument("<slot>", "its number")
-    .option("--node <node>", "name or id (default: the scheduler chooses)")
-    .option("--force", "also to a node that cannot take it now: the slot waits there")
+    .argument("<slot>", "Slot number")
+    .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
+    .option("--force", "Move the slot even if the node cannot run it now; the task then waits")
     .action(
       (
         service: string,
@@ -308,9 +322,9 @@ function addSlotCommands(program: Command): void {
         }),
     );
   withEndpoint(slots.command("forget"))
-    .description("forget home and addresses of a slot that the service was scaled below")
+    .description("Release the pinned node and addresses of a slot that was scaled down")
     .argument("<service>")
-    .argument("<slot>", "its number")
+    .argument("<slot>", "Slot number")
     .action((service: string, slot: string, _flags: unknown, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { forgetSlot } = await import("./slots.ts");
@@ -322,26 +336,29 @@ function addSlotCommands(program: Command): void {
 function addStackCommands(program: Command): void {
   const stack = program
     .command("stack")
-    .description("stacks as objects of the cluster: compose files with plan, revisions, rollback");
+    .description("Manage stacks: deploy Compose files with plans, revisions and rollback");
   const withFiles = (command: Command) =>
     withEndpoint(command)
-      .requiredOption("-c, --compose-file <path...>", "compose files; - is standard input")
-      .option("--env-file <path>", "variables of the files (default: .env beside the first one)")
-      .option("--no-prune", "leave services that the files lack")
+      .requiredOption("-c, --compose-file <path...>", "Compose files, or - for standard input")
+      .option(
+        "--env-file <path>",
+        "File with variables for interpolation (default: .env next to the first file)",
+      )
+      .option("--no-prune", "Keep services that are no longer in the files")
       .addOption(
-        new Option("--resolve-image <when>", "ask the registries for the images' digests")
+        new Option("--resolve-image <when>", "When to query the registries for image digests")
           .choices(["always", "changed", "never"])
           .default("always"),
       )
       .option(...WITH_REGISTRY_AUTH);
   const withWait = (command: Command) =>
     command
-      .option("-d, --detach", "do not wait until it runs")
-      .option("--timeout <seconds>", "wait so long", "600");
+      .option("-d, --detach", "Do not wait for the services to converge")
+      .option("--timeout <seconds>", "Maximum time to wait for the services", "600");
 
-  withFiles(stack.command("plan").description("what a deployment would change; changes nothing"))
+  withFiles(stack.command("plan").description("Show the changes that a deployment would make"))
     .argument("[name]")
-    .option("--json", "as JSON")
+    .option("--json", "Print JSON")
     .action((given: string | undefined, flags: FileFlags & { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const name = lastWord(given, flags.composeFile, "name");
@@ -349,9 +366,13 @@ function addStackCommands(program: Command): void {
         await planDeployment(api, name, flags);
       }),
     );
-  withWait(withFiles(stack.command("deploy").description("make it so, and wait until it runs")))
+  withWait(
+    withFiles(
+      stack.command("deploy").description("Deploy or update a stack and wait for its services"),
+    ),
+  )
     .argument("[name]")
-    .option("--token <token>", "of a plan: do what it says, or nothing")
+    .option("--token <token>", 'Token from "stack plan": apply exactly that plan, or fail')
     .action(
       (
         given: string | undefined,
@@ -366,12 +387,15 @@ function addStackCommands(program: Command): void {
     );
   withWait(
     withEndpoint(stack.command("rollback")).description(
-      "back to an earlier revision, as a new one",
+      "Roll back to an earlier revision, recorded as a new revision",
     ),
   )
     .argument("<name>")
-    .option("--revision <number>", "which one (default: the last that differs)")
-    .option("--plan", "only say what it would change")
+    .option(
+      "--revision <number>",
+      "Revision to restore (default: the latest that differs from the current)",
+    )
+    .option("--plan", "Show the changes without applying them")
     .option(...WITH_REGISTRY_AUTH)
     .action((name: string, flags: WaitFlags & RollbackFlags, command: Command) =>
       runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
@@ -380,7 +404,7 @@ function addStackCommands(program: Command): void {
       }),
     );
   withEndpoint(stack.command("ls"))
-    .description("all stacks")
+    .description("List stacks")
     .action((_flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { listStacks } = await import("./stack.ts");
@@ -388,11 +412,11 @@ function addStackCommands(program: Command): void {
       }),
     );
   withEndpoint(stack.command("show"))
-    .description("services, states and revisions of a stack")
+    .description("Show a stack's services, states and revisions")
     .argument("<name>")
-    .option("--files", "the compose files as they were given")
-    .option("--revision <number>", "whose files")
-    .option("--json", "as JSON")
+    .option("--files", "Print the Compose files as they were deployed")
+    .option("--revision <number>", "With --files: the revision to print")
+    .option("--json", "Print JSON")
     .action(
       (
         name: string,
@@ -405,7 +429,7 @@ function addStackCommands(program: Command): void {
         }),
     );
   withEndpoint(stack.command("rm"))
-    .description("remove a stack and all that is its")
+    .description("Remove a stack with its services, networks, secrets and configs")
     .argument("<name>")
     .action((name: string, _flags: unknown, command: Command) =>
       runWithClient(command, "changes", async (api) => {

@@ -6,7 +6,7 @@ import { DEFAULT_SOCKET } from "../../host/default-paths.ts";
 import { plainText } from "../../host/plain-text.ts";
 
 /**
- * `changes`: the command changes the cluster, so any target but this host is named first, on standard error.
+ * Creates the client. If the command changes a remote cluster, first prints the target on standard error.
  * @throws {ClusterError} invalid-argument, unavailable
  */
 export async function connect(

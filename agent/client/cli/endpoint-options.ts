@@ -41,7 +41,7 @@ export function withEndpoint(command: Command): Command {
     .option("--context <name>", CONTEXT_HELP)
     .option(
       "--socket <path>",
-      `shoal's socket, such as ${DEFAULT_SOCKET}; overrides every other endpoint`,
+      `Path of shoal's socket, such as ${DEFAULT_SOCKET}; overrides every other endpoint`,
     );
 }
 

@@ -1,9 +1,9 @@
 /**
- * `.env` files as `docker compose` reads them, since the same file is given to both.
+ * Parses `.env` files the way `docker compose` does, because users give the same file to both tools.
  *
- * NAME=value or NAME: value, with or without `export`; NAME alone is that of the environment. Without quotes a value
- * ends with its line or before ` #`; in single quotes it is taken as it is; in double quotes escapes have a
- * meaning. Variables are replaced but for single quotes; those of the environment come before those of the file.
+ * A line is NAME=value or NAME: value, with an optional `export`. A bare NAME takes its value from the environment. An
+ * unquoted value ends at the end of the line or at ` #`. Single quotes are literal; double quotes allow escapes.
+ * Variables are expanded except in single quotes, and the environment takes precedence over the file.
  *
  * Source: compose-go, dotenv.
  */
@@ -12,14 +12,14 @@ import { interpolate } from "../../stacks/compose/interpolate.ts";
 
 export type EnvFile = { variables: Record<string, string>; warnings: string[] };
 
-/** Blanks that do not end a line. */
+/** Whitespace other than a newline. */
 const BLANK = "[\\t\\v\\f\\r \\u0085\\u00a0]";
 const NAME = new RegExp(
   `^(?:export${BLANK}+)?([\\p{L}\\p{N}_.\\-[\\]]*)${BLANK}*(?:([=:])${BLANK}*|\\n|$)`,
   "u",
 );
 
-/** @throws {ClusterError} invalid-argument with the line; values are not quoted, for they may be passwords. */
+/** @throws {ClusterError} invalid-argument with the line number. Errors omit values, which may be passwords. */
 export function parseEnvFile(
   text: string,
   { path, env }: { path: string; env: Readonly<Record<string, string | undefined>> },
@@ -39,7 +39,7 @@ export function parseEnvFile(
     const result = interpolate(value, { ...Object.fromEntries(found), ...outside });
     if ("problem" in result) return refuse(`${name}: ${result.problem}`);
     for (const unset of result.unset) {
-      warnings.add(`${path}: the variable ${unset} is not set: a blank text takes its place`);
+      warnings.add(`${path}: the variable ${unset} is not set; using an empty string`);
     }
     return result.text;
   };
@@ -51,7 +51,7 @@ export function parseEnvFile(
     const [, name = "", sign] = match ?? [];
     if (!match || name === "") {
       return refuse(
-        "it does not begin with NAME=value: names have letters, digits, _ . - and no blanks",
+        "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces",
       );
     }
     const after = rest.slice(match[0].length);
@@ -61,8 +61,7 @@ export function parseEnvFile(
       const quote = after[0];
       if (quote === '"' || quote === "'") {
         const quoted = readQuoted(after, quote);
-        if (!quoted)
-          return refuse(`the value of ${name} begins with ${quote} and has no second one`);
+        if (!quoted) return refuse(`the value of ${name} has no closing ${quote}`);
         value = quote === "'" ? quoted.text : expand(name, withEscapes(quoted.text));
         next = after.slice(quoted.length);
       } else {
@@ -72,13 +71,13 @@ export function parseEnvFile(
       }
     }
     rest = next;
-    // Such a name is of no variable.
+    // A name that starts with a digit is not a valid variable, so it is ignored.
     if (value !== undefined && !/^\d/.test(name)) found.set(name, value);
   }
   return { variables: Object.fromEntries(found), warnings: [...warnings] };
 }
 
-/** What stands between the quotes; a backslash before a quote is no part of it. */
+/** Reads a quoted value and unescapes the quote character. Returns undefined if the closing quote is missing. */
 function readQuoted(text: string, quote: string): { text: string; length: number } | undefined {
   let inner = "";
   for (let at = 1; at < text.length; at += 1) {
@@ -105,7 +104,7 @@ const ESCAPES: Record<string, string> = {
   v: "\v",
   '"': '"',
   "\\": "\\",
-  // A dollar that begins no variable, in the words of the next step.
+  // The interpolation step that follows turns `$$` into a literal dollar sign.
   $: "$$",
 };
 

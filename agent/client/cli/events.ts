@@ -1,4 +1,4 @@
-/** `shoal events`: the cluster's journal as lines for people. */
+/** `shoal events`: prints the cluster's event log. */
 import { type Facts, type JournalEntry, sentenceOf } from "../../event-log/entry.ts";
 import type { PastCluster, PastObject } from "../../event-log/history.ts";
 import { momentOf } from "../../specs/parse-time.ts";
@@ -13,7 +13,7 @@ export type EventFlags = {
   json?: boolean;
 };
 
-/** @throws {ClusterError} unavailable, docker with what the cluster answered. */
+/** @throws {ClusterError} unavailable; docker, with the cluster's error message. */
 export async function printEvents(
   api: ClusterApi,
   name: string | undefined,
@@ -36,28 +36,30 @@ export async function printEvents(
 }
 
 export function renderEvents(entries: readonly JournalEntry[]): string {
-  if (entries.length === 0) return "Nothing has happened.";
+  if (entries.length === 0) return "No events.";
   const rows = entries.map((entry) => [
     localTime(entry.atMs),
     entry.type,
     entry.name,
     sentenceOf(entry),
   ]);
-  return table(["TIME", "WHAT", "NAME", "HAPPENED"], rows);
+  return table(["TIME", "TYPE", "NAME", "EVENT"], rows);
 }
 
-/** `name`: of one alone. */
+/** Renders the cluster's state at an earlier time. `name` restricts the output to one service or node. */
 export function renderPast({ atMs, beginMs, nodes, services }: PastCluster, name?: string): string {
   if (beginMs === undefined || atMs < beginMs) {
     const begin = beginMs === undefined ? "is empty" : `begins at ${localTime(beginMs)}`;
-    return `The journal of this manager ${begin}: of the time before nothing is known.`;
+    return `No data for that time: this manager's event log ${begin}.`;
   }
   const rowsOf = (type: string, objects: readonly PastObject[]) =>
     objects
       .filter((one) => name === undefined || one.name === name || one.id === name)
       .map((one) => [type, one.name, ...factTexts(one)]);
   const rows = [...rowsOf("service", services), ...rowsOf("node", nodes)];
-  return rows.length === 0 ? "There was none." : table(["WHAT", "NAME", "THEN", "NOW"], rows);
+  return rows.length === 0
+    ? "No matching service or node existed at that time."
+    : table(["TYPE", "NAME", "THEN", "NOW"], rows);
 }
 
 function factTexts({ was, is }: PastObject): [string, string] {
@@ -66,12 +68,12 @@ function factTexts({ was, is }: PastObject): [string, string] {
   const names = Object.keys(was);
   const changed = Object.keys(is ?? {}).filter((fact) => is?.[fact] !== was[fact]);
   return [
-    names.length === 0 ? "not known" : text(was, names),
-    is ? text(is, changed) || "the same" : "removed",
+    names.length === 0 ? "unknown" : text(was, names),
+    is ? text(is, changed) || "unchanged" : "removed",
   ];
 }
 
-/** `2026-12-23 14:05:09`, in this machine's zone. */
+/** Formats a time as `2026-12-23 14:05:09` in the local time zone. */
 function localTime(atMs: number): string {
   const at = new Date(atMs);
   const local = new Date(atMs - at.getTimezoneOffset() * 60_000);

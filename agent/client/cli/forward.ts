@@ -1,4 +1,4 @@
-/** `shoal forward`: connections to a port of 127.0.0.1 go on to a port of a task, wherever it runs. */
+/** `shoal forward`: forwards connections from a port on 127.0.0.1 to a task's port on any node. */
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { plainText } from "../../host/plain-text.ts";
@@ -7,7 +7,7 @@ import { print } from "./print.ts";
 
 const CONNECTIONS_MAX = 500;
 
-/** Goes on until it is ended. @throws {ClusterError} invalid-argument, unavailable when the port is taken. */
+/** Starts listening. @throws {ClusterError} invalid-argument; unavailable if the port is in use. */
 export async function forwardPort(api: ClusterApi, task: string, ports: string): Promise<void> {
   const [here, there] = parsePorts(ports);
   const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${there}`;
@@ -22,7 +22,7 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
       stream.on("error", () => client.destroy());
       client.on("close", () => stream.destroy());
       stream.on("close", () => client.end());
-      // Each side may end before the other.
+      // Either direction may close first (half-close).
       client.pipe(stream);
       stream.pipe(client);
     } catch (error) {
@@ -45,10 +45,10 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
   });
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : here;
-  print(`127.0.0.1:${port} leads to port ${there} of ${task}. Ctrl-C to end.`);
+  print(`Forwarding 127.0.0.1:${port} to port ${there} of ${task}. Press Ctrl-C to stop.`);
 }
 
-/** `8080:80`, or `80` for the same on both sides; 0 here is any free one. */
+/** Parses `8080:80`, or `80` for the same port on both sides. Local port 0 selects a free port. */
 export function parsePorts(text: string): [number, number] {
   const match = /^(?:(\d{1,5}):)?(\d{1,5})$/.exec(text);
   const there = Number(match?.[2]);
@@ -56,7 +56,7 @@ export function parsePorts(text: string): [number, number] {
   if (!match || there < 1 || there > 65_535 || here > 65_535) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot forward "${text}": give <port here>:<port of the task>, such as 8080:80`,
+      `Invalid ports "${text}": expected <local port>:<task port>, such as 8080:80`,
     );
   }
   return [here, there];

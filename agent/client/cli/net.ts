@@ -1,4 +1,4 @@
-/** `shoal net`: the doctor's report as text or as it is; and a question to a DNS server for the doctor itself. */
+/** `shoal net`: prints the network doctor's report, and runs DNS queries on the doctor's behalf. */
 import type { NetReport } from "../../../net/rpc/methods.ts";
 import { askDns } from "../../doctor/probes.ts";
 import { renderReport } from "../../doctor/render.ts";
@@ -6,7 +6,7 @@ import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 
 /**
- * GET /shoal/v1/net/doctor. Exit code 1 when there is an error; warnings alone are none.
+ * Runs GET /shoal/v1/net/doctor. Sets exit code 1 if the report has errors, but not for warnings.
  * @throws {ClusterError} unavailable, docker.
  */
 export async function runDoctor(
@@ -24,7 +24,7 @@ export async function runDoctor(
   if (report.errors > 0) process.exitCode = 1;
 }
 
-/** What the doctor runs in the network namespace of a container. */
+/** Runs one DNS query and prints the result. The doctor starts this in a container's network namespace. */
 export async function printAsked(server: string, name: string, timeoutMs: number): Promise<void> {
   const outcome = await askDns(server, { type: "A", name }, timeoutMs);
   process.stdout.write(`${JSON.stringify(outcome)}\n`);

@@ -1,6 +1,6 @@
 import { plainText } from "../../host/plain-text.ts";
 
-/** Writes for people. What is for programs or files (JSON, a user's own text) is written as it is. */
+/** Prints text with control characters made harmless. Do not use it for JSON or file content. */
 export function print(text: string): void {
   process.stdout.write(`${plainText(text)}\n`);
 }

@@ -17,9 +17,9 @@ import {
 import { DOCKER_HUB, registryOfImage } from "../../images/image-name.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
 
-/** How long a credential helper may take: somebody may have to type a passphrase. */
+/** Generous, because a credential helper may prompt for a passphrase. */
 const HELPER_TIMEOUT_MS = 120_000;
-/** The name with which a helper says that it has a token and no password. */
+/** The user name that a credential helper returns when the secret is an identity token. */
 const TOKEN_NAME = "<token>";
 /** The key under which `docker login` stores Docker Hub credentials. */
 const HUB_SERVER = "https://index.docker.io/v1/";
@@ -126,7 +126,7 @@ function storedCredentials(auths: Auths, registry: string): Credentials | undefi
 
 const answerSchema = z.object({ Username: z.string(), Secret: z.string() });
 
-/** `undefined` when the helper has none for it. */
+/** Returns undefined if the helper has no credentials for the server. */
 function helperCredentials(path: string, helper: string, server: string): Credentials | undefined {
   const answer = answerSchema.safeParse(runHelper(path, helper, server)).data;
   if (!answer) return undefined;
@@ -141,7 +141,7 @@ function runHelper(path: string, helper: string, server: string): unknown {
   const fail = (why: string) =>
     new ClusterError(
       "invalid-argument",
-      `Cannot use --with-registry-auth: ${path} keeps credentials with ${program}, ${why}`,
+      `Cannot use --with-registry-auth: ${path} stores credentials in ${program}, ${why}`,
     );
   const found = /^[\w.-]+$/.test(helper)
     ? Bun.which(program, { PATH: process.env["PATH"] ?? "" })
@@ -160,12 +160,12 @@ function runHelper(path: string, helper: string, server: string): unknown {
   try {
     return JSON.parse(text || "null");
   } catch (error) {
-    if (error instanceof SyntaxError) throw fail("whose answer is no JSON");
+    if (error instanceof SyntaxError) throw fail("which did not return valid JSON");
     throw error;
   }
 }
 
-/** As images name it. */
+/** Converts a server address from config.json to the registry name used in image references. */
 function registryOf(server: string): string {
   const host = server.replace(/^https?:\/\//, "").split("/")[0] ?? "";
   return host === "index.docker.io" ? DOCKER_HUB : host;

@@ -1,6 +1,6 @@
 /**
- * `shoal restore`: reads and proves the file here, decrypts it here, and gives it to the local agent,
- * which makes a cluster of it or refuses with nothing made.
+ * `shoal restore`: verifies and decrypts the backup file in this process and sends it to the local agent, which either
+ * restores the cluster or changes nothing.
  */
 import { readFileSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
@@ -16,7 +16,7 @@ export type RestoreFlags = {
   availability: string;
 };
 
-/** @throws {ClusterError} what is wrong with the file, or what the agent refused. */
+/** @throws {ClusterError} if the file is invalid or the agent rejects it. */
 export async function runRestore(api: ApiClient, file: string, flags: RestoreFlags): Promise<void> {
   const bytes = await read(file);
   const backup = decodeBackup(bytes, readPassphrase(flags.passphraseFile));
@@ -34,8 +34,8 @@ export async function runRestore(api: ApiClient, file: string, flags: RestoreFla
   const { header } = backup;
   process.stdout.write(
     `Restored cluster ${result["clusterId"]} as of ${header.createdAt} (index ${header.index}): ${result["services"]} services. This node, ${result["nodeId"]}, is its only manager.
-Workers of it (${result["workers"]}) come back by themselves if this host has an address of a manager they knew; others leave and join again.
-Its other managers (${result["formerManagers"]}) are listed as workers that are down: keep them off the network, then "docker swarm leave --force" on each and join it again; "docker node rm" takes the old entry off the list.
+Workers (${result["workers"]}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.
+Former managers (${result["formerManagers"]}) are listed as down workers. Keep them off the network, run "docker swarm leave --force" on each and join it again. Remove the old entries with "docker node rm".
 `,
   );
 }

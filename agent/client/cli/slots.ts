@@ -1,4 +1,4 @@
-/** `shoal slots`: where the slots of a stateful service live, moving and forgetting them. */
+/** `shoal slots`: lists, moves and releases the slots of a stateful service. */
 import type { SlotLine } from "../../api/routes/slots.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
@@ -8,7 +8,6 @@ const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(ser
 const slotPath = (service: string, slot: string) =>
   `${pathOf(service)}/${encodeURIComponent(slot)}`;
 
-/** @throws {ClusterError} what the agent refused. */
 export async function listSlots(api: ApiClient, service: string): Promise<void> {
   const answer = await api.request(pathOf(service));
   const slots = (await answer.json()) as SlotLine[];
@@ -21,10 +20,10 @@ export async function listSlots(api: ApiClient, service: string): Promise<void> 
       .map(([network, address]) => `${network} ${address}`)
       .join(", "),
   ]);
-  print(table(["SLOT", "HOME", "NODE", "TASK", "ADDRESSES"], rows));
+  print(table(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows));
 }
 
-/** Without a node the scheduler chooses. @throws {ClusterError} as listSlots. */
+/** Pins a slot to `flags.node`, or to a node that the scheduler chooses. */
 export async function moveSlot(
   api: ApiClient,
   service: string,
@@ -35,16 +34,15 @@ export async function moveSlot(
     method: "POST",
     body: { Node: flags.node ?? "", Force: flags.force === true },
   });
-  const where = flags.node === undefined ? "the next node that can have it" : flags.node;
+  const where = flags.node === undefined ? "the next suitable node" : flags.node;
   process.stdout.write(
-    `Slot ${slot} of ${service} lives on ${where} now; its volumes stay where they were.\n`,
+    `Slot ${slot} of ${service} is now pinned to ${where}. Its volumes were not moved.\n`,
   );
 }
 
-/** @throws {ClusterError} as listSlots. */
 export async function forgetSlot(api: ApiClient, service: string, slot: string): Promise<void> {
   await api.request(slotPath(service, slot), { method: "DELETE" });
   process.stdout.write(
-    `Slot ${slot} of ${service} has no home and no addresses any more; its volumes stay where they are.\n`,
+    `Released the pinned node and addresses of slot ${slot} of ${service}. Its volumes were not removed.\n`,
   );
 }

@@ -1,4 +1,4 @@
-/** `shoal stack …`: compose files as stacks of the cluster, by the agent's /shoal/v1/stacks. */
+/** `shoal stack`: deploys and manages stacks through the agent's /shoal/v1/stacks routes. */
 import { existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { basename, dirname, join, resolve } from "node:path";
@@ -33,7 +33,7 @@ export type FileFlags = {
 export type RollbackFlags = { revision?: string; plan?: boolean; withRegistryAuth?: boolean };
 export type WaitFlags = { detach?: boolean; timeout?: string };
 
-/** @throws {ClusterError} as the other verbs here: what the agent refused, or what cannot be read. */
+/** @throws {ClusterError} if a file cannot be read or the agent rejects the request. */
 export async function planDeployment(
   api: ApiClient,
   name: string,
@@ -152,8 +152,8 @@ async function rollbackImages(api: ApiClient, name: string, revision?: string): 
 }
 
 /**
- * The files, and what they need from here: variables, of the environment and of `.env` beside the first file (or
- * of --env-file), and the files that they name, found beside the first file too.
+ * Builds the request: the Compose files, the variables (from the environment and from `.env` or --env-file), and the
+ * files that they reference. Relative paths are resolved against the first Compose file's directory.
  */
 function requestOf(flags: FileFlags): StackRequestBody {
   const [first = ""] = flags.composeFile;
@@ -169,14 +169,14 @@ function requestOf(flags: FileFlags): StackRequestBody {
     : { variables: {}, warnings: [] };
   for (const warning of given.warnings) process.stderr.write(`${plainText(warning)}\n`);
   const env: Record<string, string> = {};
-  // Relative sources of binds are beside the first file, too.
+  // PWD makes relative bind mount sources resolve against the first file's directory.
   for (const [key, value] of Object.entries({ ...given.variables, ...process.env, PWD: dir })) {
     if (value !== undefined) env[key] = value;
   }
   const Contents: Record<string, string> = {};
   for (const path of neededContents({ files, env })) {
     const found = resolve(dir, path.replace(/^~(?=\/)/, homedir()));
-    // What is not there may be optional: who needs it says so, with its place in the file.
+    // A missing file may be optional. If it is required, the manager reports the error with its position.
     if (existsSync(found)) Contents[path] = readNamed(found).toString("base64");
   }
   return {
@@ -211,13 +211,13 @@ function waitSecondsOf({ timeout }: WaitFlags): number {
   if (seconds > 0) return seconds;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot wait for ${JSON.stringify(timeout)}: give seconds`,
+    `Invalid --timeout ${JSON.stringify(timeout)}: expected a positive number of seconds`,
   );
 }
 
 const SETTLED = ["scheduled", "completed", "running"];
 
-/** @throws {ClusterError} failed-precondition when an update was given up, deadline when it takes too long. */
+/** Waits for the stack to converge. @throws {ClusterError} failed-precondition if an update failed; deadline. */
 async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
   if (flags.detach === true) return;
   const waitS = waitSecondsOf(flags);
@@ -237,13 +237,13 @@ async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Pro
     if (["failed", "paused", "rolled-back", "missing"].includes(state)) {
       throw new ClusterError(
         "failed-precondition",
-        `Stack ${name} is not as it was to be:\n${tell}\nshoal why <service> tells more; shoal stack rollback ${name} goes back`,
+        `Stack ${name} did not converge:\n${tell}\nRun "shoal why <service>" for details, or "shoal stack rollback ${name}" to roll back`,
       );
     }
     if (performance.now() > endsAtMs) {
       throw new ClusterError(
         "deadline",
-        `Stack ${name} is not there after ${waitS} s, and goes on by itself:\n${tell}\nshoal why <service> tells more`,
+        `Timed out after ${waitS} s; the deployment of stack ${name} continues:\n${tell}\nRun "shoal why <service>" for details`,
       );
     }
     await Bun.sleep(POLL_MS);
@@ -259,12 +259,12 @@ function progressOf(one: StackDetails["Services"][number]): string {
 }
 
 const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
-/** How much of a value is shown: the rest is in the file. What values differ in is shown. */
+/** Longer values are shortened to the part where the old and new value differ. */
 const VALUE_LENGTH_MAX = 80;
-/** How much a cut value shows of its beginning, and how much before a difference. */
+/** Characters kept at the start of a shortened value, and before the first difference. */
 const VALUE_HEAD_LENGTH = 20;
 
-/** A plan, or what a deployment has done. */
+/** Renders a plan, or with `isDone` the changes that a deployment applied. */
 export function renderPlan(answer: PlanAnswer, isDone = false): string {
   const lines = answer.Warnings.map((text) => `warning: ${text}`);
   for (const change of answer.Changes) {
@@ -273,7 +273,7 @@ export function renderPlan(answer: PlanAnswer, isDone = false): string {
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
     const fields = change.Fields ?? [];
     for (const { Path, From, To } of fields) {
-      // A changed item of a list is one that went, and one that came.
+      // A changed list item appears as one removal and one addition with the same path.
       const beside = fields.filter((other) => other.Path === Path);
       const texts = beside.flatMap((other) => [other.From, other.To]).map(textOf);
       const shown = arrow(shortened(textOf(From), texts), shortened(textOf(To), texts));
@@ -281,10 +281,13 @@ export function renderPlan(answer: PlanAnswer, isDone = false): string {
     }
   }
   const kept = answer.Changes.filter(({ Action }) => Action === "keep").length;
-  if (kept > 0) lines.push(`= ${kept} as ${kept === 1 ? "it is" : "they are"}`);
-  if (!answer.IsChange) lines.push(`Nothing to change: revision ${answer.Revision} is as wanted.`);
-  else if (isDone) lines.push(`Revision ${answer.Revision}.`);
-  else lines.push(`Would be revision ${answer.Revision}. To do just this: --token ${answer.Token}`);
+  if (kept > 0) lines.push(`= ${kept} unchanged`);
+  if (!answer.IsChange) lines.push(`No changes: revision ${answer.Revision} is up to date.`);
+  else if (isDone) lines.push(`Created revision ${answer.Revision}.`);
+  else
+    lines.push(
+      `This would create revision ${answer.Revision}. To apply exactly this plan, deploy with --token ${answer.Token}`,
+    );
   return lines.join("\n");
 }
 
@@ -321,7 +324,6 @@ function sharedLength(a: string, b: string): number {
   return length;
 }
 
-/** A stack with its services and revisions. */
 export function renderStack(stack: StackDetails, nowMs: number): string {
   const services = stack.Services.map((one) => [
     one.Name,
@@ -334,7 +336,10 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     String(one.Number),
     ago(one.At, nowMs),
     String(one.Services),
-    [index === 0 ? "current" : "", one.Repeats === undefined ? "" : `as revision ${one.Repeats}`]
+    [
+      index === 0 ? "current" : "",
+      one.Repeats === undefined ? "" : `same as revision ${one.Repeats}`,
+    ]
       .filter(Boolean)
       .join(", "),
   ]);
@@ -349,6 +354,6 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     ...others.flatMap(([kind, names]) =>
       names.length === 0 ? [] : [`${kind}: ${names.join(", ")}`],
     ),
-    table(["REVISION", "MADE", "SERVICES", ""], revisions),
+    table(["REVISION", "CREATED", "SERVICES", ""], revisions),
   ].join("\n\n");
 }

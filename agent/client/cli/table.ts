@@ -1,7 +1,7 @@
-/** Text for people: tables and times. */
+/** Formats tables and times for the terminal. */
 import { plainLine } from "../../host/plain-text.ts";
 
-/** Columns as wide as their widest cell, two blanks between them. */
+/** Pads each column to its widest cell and separates columns with two spaces. */
 export function table(head: string[], rows: string[][]): string {
   const all = [head, ...rows.map((row) => row.map(plainLine))];
   const widths = head.map((_, i) => Math.max(...all.map((row) => row[i]?.length ?? 0)));
@@ -15,7 +15,7 @@ export function table(head: string[], rows: string[][]): string {
     .join("\n");
 }
 
-/** How long ago an RFC 3339 time is. */
+/** Formats an RFC 3339 time as an age, such as `5 min ago`. */
 export function ago(time: string, nowMs: number): string {
   const seconds = Math.max(0, Math.round((nowMs - Date.parse(time)) / 1000));
   if (seconds < 120) return `${seconds} s ago`;

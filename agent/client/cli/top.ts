@@ -1,4 +1,4 @@
-/** `shoal top`: the cluster in a terminal, with keys to logs, shells and what helps. */
+/** `shoal top`: a live terminal view of the cluster, with keys for logs, shells and actions. */
 import { emitKeypressEvents } from "node:readline";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeUse } from "../../../net/rpc/methods.ts";
@@ -26,9 +26,9 @@ const USE_PERIOD_MS = 2_000;
 
 type Key = { name?: string; ctrl?: boolean };
 
-/** Goes on until q; where there is no terminal it says once what needs a look. */
+/** Runs until the user presses q. Without a terminal, prints the current alerts once. */
 export async function runTop(api: ClusterApi): Promise<void> {
-  // Says why there is nothing to see, while that can be read.
+  // Fail before switching to the alternate screen, so that a connection error stays visible.
   await api.json("/shoal/v1/picture");
   const known = nothingKnown();
   const { stdin, stdout } = process;
@@ -45,7 +45,7 @@ export async function runTop(api: ClusterApi): Promise<void> {
   }
 
   let state = FIRST_STATE;
-  /** Has the terminal while a log or a shell is shown. */
+  /** Receives the keyboard input while a log or shell is open. */
   let guest: ((bytes: Uint8Array) => void) | undefined;
   let uses: UseSeen | undefined;
   const rows = () => rowsOf(state, seenOf(known), Date.now(), uses);
@@ -85,7 +85,7 @@ export async function runTop(api: ClusterApi): Promise<void> {
       .finally(draw);
   };
 
-  // Before the keys are made of them: the key that lets a guest in is not the guest's.
+  // Registered before the keypress decoder, so that the key that opens a log or shell is not passed to it.
   stdin.on("data", (bytes: Uint8Array) => guest?.(bytes));
   emitKeypressEvents(stdin);
   stdin.setRawMode(true);
@@ -97,8 +97,8 @@ export async function runTop(api: ClusterApi): Promise<void> {
     draw();
   });
   const lookAtUse = async () => {
-    // The first list has none of it.
-    if (!guest && state.list !== "needs") uses = await usesOf(api);
+    // The alerts list shows no resource usage.
+    if (!guest && state.list !== "alerts") uses = await usesOf(api);
     draw();
   };
   const looking = setInterval(() => void lookAtUse(), USE_PERIOD_MS);
@@ -110,7 +110,7 @@ export async function runTop(api: ClusterApi): Promise<void> {
   stdout.write(USUAL_SCREEN);
 }
 
-/** Undefined where the cluster cannot say: that of its managers is told by the rest of the screen. */
+/** Returns undefined if usage is unavailable. The rest of the screen already reports manager problems. */
 async function usesOf(api: ClusterApi): Promise<UseSeen | undefined> {
   try {
     return useSeen((await api.json("/shoal/v1/use")) as NodeUse[]);
@@ -122,7 +122,7 @@ async function usesOf(api: ClusterApi): Promise<UseSeen | undefined> {
 
 type Shown = { input(bytes: Uint8Array): void; ended: Promise<void> };
 
-/** Follows until a key is pressed. */
+/** Follows a log until a key is pressed. */
 function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): Shown {
   const abort = new AbortController();
   const ended = Promise.withResolvers<void>();
@@ -131,10 +131,11 @@ function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): S
     for await (const lines of log) {
       for (const { at, text } of lines) process.stdout.write(`${at.slice(11, 19)} ${text}\r\n`);
     }
-    process.stdout.write("The log has ended: press a key\r\n");
+    process.stdout.write("End of log. Press any key to return\r\n");
   };
   run().catch((error: unknown) => {
-    if (!abort.signal.aborted) process.stdout.write(`${String(error)}: press a key\r\n`);
+    if (!abort.signal.aborted)
+      process.stdout.write(`${String(error)}. Press any key to return\r\n`);
   });
   return {
     input: () => {
@@ -145,7 +146,7 @@ function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): S
   };
 }
 
-/** Until the shell ends. */
+/** Attaches the terminal to a shell in the container until the shell exits. */
 function showShell(api: ClusterApi, container: string): Shown {
   const ended = Promise.withResolvers<void>();
   const { stdout } = process;

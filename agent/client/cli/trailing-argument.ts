@@ -1,10 +1,10 @@
-/** Arguments that stand behind an option which takes several values, as in `shoal stack deploy -c FILE NAME`. */
+/** Handles a positional argument that follows a variadic option, as in `shoal stack deploy -c FILE NAME`. */
 import { ClusterError } from "../../../core/errors.ts";
 
 /**
- * The argument, or the last of the option's values where that is missing: the option has taken all words that follow,
- * and `docker` has taught people to write the name last. Takes it out of `values` then.
- * @throws {ClusterError} invalid-argument when there is none to take.
+ * Returns the positional argument. If it is missing, removes and returns the option's last value: a variadic option
+ * consumes all following words, and Docker users write the name last.
+ * @throws {ClusterError} invalid-argument if the option has no spare value.
  */
 export function lastWord(given: string | undefined, values: string[], what: string): string {
   if (given !== undefined) return given;

@@ -1,6 +1,6 @@
 /**
- * `shoal upgrade`: brings a program to the hosts, and has each exchange its own (../../upgrade/DESIGN.md). What is done
- * is known by the hosts alone, so a repeated call goes on where the last one was.
+ * `shoal upgrade`: uploads a binary to each host and activates it (agent/upgrade/DESIGN.md). Only the hosts record
+ * progress, so running the command again resumes an interrupted upgrade.
  */
 import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
@@ -24,9 +24,9 @@ import { table } from "./table.ts";
 
 export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
 
-/** The new program's trial, the old one's return, and a line that is broken for some minutes. */
+/** Covers the new binary's probation period, a rollback and a network outage of a few minutes. */
 const BACK_WITHIN_MS = 10 * 60_000;
-/** What is in the way for so long is more than a restart. */
+/** A problem that lasts this long is more than an agent restart, so it is reported. */
 const TROUBLE_TOLD_MS = 30_000;
 const LIST_TIMEOUT_MS = 30_000;
 const EXCHANGE_TIMEOUT_MS = 300_000;
@@ -36,9 +36,9 @@ const PROGRESS_MS = 10_000;
 const SURVEYS_AT_ONCE = 8;
 const REPORT_TRIES_MAX = 10;
 const REPORT_PAUSE_MS = 2_000;
-const BY_HAND = "install the new one there by hand (install.sh --binary FILE)";
+const BY_HAND = "install the new binary on that host manually (install.sh --binary FILE)";
 
-/** Docker's API, as far as it is read. */
+/** The fields of Docker's node object that this command reads. */
 type ApiNode = {
   ID: string;
   Spec: { Role: "worker" | "manager" };
@@ -47,7 +47,7 @@ type ApiNode = {
   ManagerStatus?: { Leader?: boolean; Reachability?: string };
 };
 type Node = Host & { state: string; isReachable: boolean };
-/** `obstacle`: why it is left out. */
+/** `obstacle` is the reason why the host is skipped. */
 type Surveyed = Node & { report?: ProgramReport; obstacle?: string };
 
 type Site = {
@@ -55,11 +55,11 @@ type Site = {
   calls: NodeCalls;
   program: Program;
   level: number;
-  /** Managers start locked: somebody has to give the key. */
+  /** Autolock is on: restarted managers wait for the unlock key. */
   isLocking: boolean;
 };
 
-/** @throws {ClusterError} naming the first host that failed, and why; the others stay as they are. */
+/** @throws {ClusterError} naming the first host that failed and the reason. Later hosts are not changed. */
 export async function upgradeSite(api: ApiClient, flags: UpgradeFlags): Promise<void> {
   const program = await readProgram(flags.to);
   const level = await clusterLevelOf(api);
@@ -75,7 +75,10 @@ export async function upgradeSite(api: ApiClient, flags: UpgradeFlags): Promise<
     const left = hosts.filter(({ obstacle }) => obstacle !== undefined);
     if (left.length === 0 || flags.dryRun === true) return;
     const names = left.map(({ name }) => name).join(", ");
-    throw new ClusterError("unavailable", `Not upgraded, for the reasons above: ${names}`);
+    throw new ClusterError(
+      "unavailable",
+      `These hosts were not upgraded, for the reasons above: ${names}`,
+    );
   } finally {
     calls.close();
   }
@@ -91,20 +94,22 @@ async function readProgram(path: string): Promise<Program> {
   }
 }
 
-/** What can be found out here is not carried anywhere first. Programs for other machines are run by these alone. */
+/** Checks the binary locally before any upload. A binary for another architecture is checked by its target hosts. */
 async function checkHere(path: string, { bytes }: Program, level: number): Promise<void> {
   const refuse = (why: string) => {
     throw new ClusterError("invalid-argument", `Cannot upgrade to "${path}": ${why}`);
   };
   const architecture = architectureOf(bytes);
-  if (architecture === undefined) refuse("it is no program for Linux on x86-64 or arm64");
+  if (architecture === undefined) refuse("it is not a Linux binary for x86-64 or arm64");
   if (architecture !== ownArchitecture()) return;
   const version = await askVersion(resolve(path)).catch((error: unknown) => {
     if (error instanceof ClusterError) return refuse(error.message);
     throw error;
   });
   if (version && version.level < level) {
-    refuse(`it understands feature level ${version.level}, the cluster has ${level} already`);
+    refuse(
+      `it supports feature level ${version.level}, but the cluster is already at level ${level}`,
+    );
   }
 }
 
@@ -116,7 +121,6 @@ async function clusterLevelOf(api: ApiClient): Promise<number> {
 
 async function isAutoLocked(api: ApiClient): Promise<boolean> {
   const answer = await api.request("/swarm");
-  // Docker's API, as far as it is read.
   const swarm = (await answer.json()) as {
     Spec?: { EncryptionConfig?: { AutoLockManagers?: boolean } };
   };
@@ -141,7 +145,10 @@ function chooseNodes(nodes: Node[], only: readonly string[] | undefined): Node[]
   for (const wanted of only) {
     if (nodes.some(({ id, name }) => id === wanted || name === wanted)) continue;
     const names = nodes.map(({ name }) => name).join(", ");
-    throw new ClusterError("not-found", `There is no host "${wanted}" for --only: ${names}`);
+    throw new ClusterError(
+      "not-found",
+      `Host "${wanted}" in --only was not found. The hosts are: ${names}`,
+    );
   }
   return nodes.filter(({ id, name }) => only.includes(id) || only.includes(name));
 }
@@ -150,26 +157,30 @@ async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Pr
   const architecture = architectureOf(program.bytes);
   const withoutEngine = await nodesWithoutEngine(api, nodes);
   const look = async (node: Node): Promise<Surveyed> => {
-    if (node.state === "down") return { ...node, obstacle: "it is down" };
-    // It would never become ready, and so would hold up the hosts after it.
-    if (withoutEngine.has(node.id)) return { ...node, obstacle: "its Docker Engine is down" };
+    if (node.state === "down") return { ...node, obstacle: "skipped: the node is down" };
+    // The node would never become ready, and so would block the hosts after it.
+    if (withoutEngine.has(node.id))
+      return { ...node, obstacle: "skipped: its Docker Engine is down" };
     try {
       const report = await firstReport(calls, node);
       if (report.architecture === architecture) return { ...node, report };
-      const obstacle = `it needs a program for ${report.architecture}: give it by --only`;
+      const obstacle = `skipped: needs a binary for ${report.architecture}; upgrade it separately with --only`;
       return { ...node, report, obstacle };
     } catch (error) {
       const tooOld = error instanceof NodeRefusal ? error.tooOld : undefined;
       if (tooOld === "here") {
         throw new ClusterError(
           "failed-precondition",
-          `The agent at ${api.name} is too old to upgrade others: install the new one there by hand (install.sh --binary FILE), or ask another manager`,
+          `The agent at ${api.name} is too old to upgrade other hosts: install the new binary there manually (install.sh --binary FILE), or use another manager`,
           { cause: error },
         );
       }
       if (tooOld !== undefined) {
         const whose = tooOld === "leader" ? "the leader's" : "its";
-        return { ...node, obstacle: `${whose} shoal is too old for this: ${BY_HAND}` };
+        return {
+          ...node,
+          obstacle: `${whose} shoal version is too old for a remote upgrade: ${BY_HAND}`,
+        };
       }
       if (error instanceof NodeRefusal || error instanceof ClusterError) {
         return { ...node, obstacle: error.message };
@@ -192,7 +203,7 @@ async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promi
   return new Set(overview.nodes.flatMap(({ id, isEngineDown }) => (isEngineDown ? [id] : [])));
 }
 
-/** A host that is here, but cannot be reached, may just be restarting or changing its role. */
+/** Retries, because an unreachable host may just be restarting or changing its role. */
 async function firstReport(calls: NodeCalls, { id }: Node): Promise<ProgramReport> {
   for (let tries = 1; ; tries += 1) {
     try {
@@ -219,10 +230,10 @@ function planRows(hosts: Surveyed[], program: Program): string[][] {
   const willBe = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
   const steps = groupsOf(willBe).flatMap((group) => {
     step += 1;
-    return group.map((host) => rowOf(host, `${step}. is upgraded`));
+    return group.map((host) => rowOf(host, `upgrade in step ${step}`));
   });
   const others = hosts.filter((host) => !willBe.includes(host));
-  return [...steps, ...others.map((host) => rowOf(host, host.obstacle ?? "has it already"))];
+  return [...steps, ...others.map((host) => rowOf(host, host.obstacle ?? "up to date"))];
 }
 
 async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void> {
@@ -242,7 +253,7 @@ async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void>
       if (!(reason instanceof ClusterError) && !(reason instanceof NodeRefusal)) throw reason;
       throw new ClusterError(
         "failed-precondition",
-        `Stopped at ${group[index]?.name}: ${reason.message}. The hosts after it stay as they are`,
+        `Upgrade stopped at ${group[index]?.name}: ${reason.message}. The remaining hosts were not changed`,
       );
     }
   }
@@ -253,28 +264,28 @@ async function upgradeHost(site: Site, carrier: Carrier, host: Surveyed): Promis
   const { id, name, report } = host;
   if (!report) return;
   let wish: Exchange | undefined;
-  // Else an earlier call was ended while it was on trial.
+  // Skip the upload if an earlier, interrupted run already started this binary's probation period.
   if (!isTrying(report) || report.trial?.sha256 !== program.sha256) {
     wish = { ...(await carrier.carry(id, report, progressOf(name))), level };
     if (host.role === "manager") await mayLeave(site, host);
-    print(`${name}: tries the new program`);
+    print(`${name}: starting the new binary`);
   }
   if (site.isLocking && host.role === "manager") {
-    print(`${name}: will start locked, and wait for you: run "docker swarm unlock" there`);
+    print(`${name}: will restart locked; run "docker swarm unlock" on it to continue`);
   }
   await tryProgram(site, host, wish);
   await untilIn(site, host);
-  print(`${name}: has it`);
+  print(`${name}: upgraded`);
 }
 
 /**
- * Resolves when the host runs the new program for good. The request for it, or its answer, may be lost by a poor line
- * or with the agent that gives way: it is made again when the host knows of none.
- * @throws {NodeRefusal} when the new program failed.
+ * Activates the new binary and resolves once the host has committed the upgrade. The request or its response can be
+ * lost on a poor link or when the agent restarts, so it is repeated if the host reports no upgrade in progress.
+ * @throws {NodeRefusal} if the new binary failed.
  */
 async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Exchange) {
   let tries = 0;
-  await until(host, "it did not come back", async () => {
+  await until(host, "the host did not come back", async () => {
     const report = await calls.report(host.id);
     if (isTrying(report)) return false;
     if (report.sha256 === program.sha256) return true;
@@ -282,16 +293,18 @@ async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Excha
     const isNew = isTrying(host.report) || trial?.atMs !== host.report?.trial?.atMs;
     if (trial?.failure !== undefined && isNew) {
       throw new NodeRefusal(
-        `it runs its old program again, since the new one failed there: ${trial.failure} (its log may say more: journalctl -u shoal)`,
+        `the host rolled back because the new binary failed: ${trial.failure} (see "journalctl -u shoal" on that host)`,
       );
     }
     if (!wish) {
       throw new NodeRefusal(
-        "its old program goes on, and it does not say how the trial ended: run this again",
+        "the host still runs the old binary and did not report the result of the upgrade; run this command again",
       );
     }
     if (tries >= EXCHANGE_TRIES_MAX) {
-      throw new NodeRefusal(`its old program goes on, after ${tries} requests`);
+      throw new NodeRefusal(
+        `the host still runs the old binary after ${tries} activation requests`,
+      );
     }
     tries += 1;
     await calls.call(host.id, {
@@ -304,7 +317,7 @@ async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Excha
   });
 }
 
-/** A line when it begins, and one now and then. */
+/** Returns a callback that prints a line when the upload starts and then periodically. */
 function progressOf(name: string): (received: number, total: number) => void {
   let saidAtMs: number | undefined;
   return (received, total) => {
@@ -313,12 +326,15 @@ function progressOf(name: string): (received: number, total: number) => void {
     const percent = Math.floor((received / total) * 100);
     if (saidAtMs !== undefined && performance.now() - saidAtMs < PROGRESS_MS) return;
     const isNew = saidAtMs === undefined && received === 0;
-    print(isNew ? `${name}: is sent ${mb}` : `${name}: has ${percent} % of ${mb}`);
+    print(isNew ? `${name}: uploading ${mb}` : `${name}: uploaded ${percent}% of ${mb}`);
     saidAtMs = performance.now();
   };
 }
 
-/** @throws {ClusterError} deadline with the last trouble. What is in the way for long is printed meanwhile. */
+/**
+ * Polls until `isSo` returns true, and prints a persistent error once.
+ * @throws {ClusterError} deadline, with the last error.
+ */
 async function until(host: Node, what: string, isSo: () => Promise<boolean>): Promise<void> {
   const startedMs = performance.now();
   let trouble: string | undefined;
@@ -333,7 +349,7 @@ async function until(host: Node, what: string, isSo: () => Promise<boolean>): Pr
     }
     if (trouble !== undefined && !told && performance.now() - startedMs > TROUBLE_TOLD_MS) {
       told = trouble;
-      print(`${host.name}: is waited for: ${trouble}`);
+      print(`${host.name}: still waiting: ${trouble}`);
     }
     await Bun.sleep(POLL_MS);
   }
@@ -341,9 +357,9 @@ async function until(host: Node, what: string, isSo: () => Promise<boolean>): Pr
   throw new ClusterError("deadline", `${what} within ${BACK_WITHIN_MS / 60_000} min${why}`);
 }
 
-/** Managers are only taken away while the others can do without. */
+/** Waits until the other managers can keep quorum while this manager restarts. */
 async function mayLeave({ api }: Site, host: Surveyed): Promise<void> {
-  await until(host, "the managers were not complete", async () => {
+  await until(host, "the other managers did not become reachable", async () => {
     const managers = (await listNodes(api)).filter(({ role }) => role === "manager");
     const problem = quorumProblem(managers, host.id);
     if (problem !== undefined) throw new ClusterError("unavailable", problem);
@@ -352,7 +368,7 @@ async function mayLeave({ api }: Site, host: Surveyed): Promise<void> {
 }
 
 async function untilIn({ api }: Site, host: Surveyed): Promise<void> {
-  await until(host, "the managers do not see it", async () => {
+  await until(host, "the node did not become ready", async () => {
     const node = (await listNodes(api)).find(({ id }) => id === host.id);
     return node?.state === "ready" && (host.role === "worker" || node.isReachable);
   });

@@ -1,15 +1,13 @@
-/** `shoal vault rotate`: begins the rotation (agent/sealing/data-keys.ts) and waits for its end. */
+/** `shoal vault rotate`: starts a key rotation (agent/sealing/data-keys.ts) and waits for it to finish. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { VaultStatus } from "../../sealing/data-keys.ts";
 
 const POLL_MS = 250;
-/**
- * How long the command waits for the rotation. A manager that does not get the key holds it up; it goes on by itself.
- */
+/** How long to wait. An unreachable manager delays the rotation, which then continues in the background. */
 const WAIT_MS = 120_000;
 
-/** @throws {ClusterError} what the agent refused; deadline when it has not ended in time. */
+/** @throws {ClusterError} if the agent rejects the request; deadline if the rotation does not finish in time. */
 export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
   await api.request("/shoal/v1/vault/rotate", { method: "POST" });
   if (flags.detach === true) return;
@@ -18,7 +16,9 @@ export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): 
     const answer = await api.request("/shoal/v1/vault");
     const status = (await answer.json()) as VaultStatus;
     if (status.nextKeyId === undefined && status.staleCount === 0) {
-      process.stdout.write(`Everything is sealed by data key ${status.sealingKeyId ?? ""}.\n`);
+      process.stdout.write(
+        `All secrets are now encrypted with data key ${status.sealingKeyId ?? ""}.\n`,
+      );
       return;
     }
     if (performance.now() > endsAtMs) throw new ClusterError("deadline", unfinished(status));
@@ -29,7 +29,7 @@ export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): 
 function unfinished({ nextKeyId, lateManagers, staleCount }: VaultStatus): string {
   const what =
     nextKeyId === undefined
-      ? `${staleCount} objects are still to be sealed anew`
+      ? `${staleCount} objects are not re-encrypted yet`
       : `managers without the new key: ${lateManagers.join(", ")}`;
-  return `The rotation has not ended within ${WAIT_MS / 1_000} s, and goes on: ${what}; shoal vault rotate begins it again with another key`;
+  return `The key rotation did not finish within ${WAIT_MS / 1_000} s and continues in the background: ${what}. Run "shoal vault rotate" again to restart it with a new key`;
 }

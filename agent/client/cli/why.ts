@@ -1,20 +1,19 @@
-/** `shoal why`: the answer of GET /shoal/v1/why as text for people. */
+/** `shoal why`: renders the response of GET /shoal/v1/why as text. */
 import type { WhyReport } from "../../api/routes/why.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 import { ago, table } from "./table.ts";
 
-/** @throws {ClusterError} unavailable, docker with what the agent answered. */
+/** @throws {ClusterError} unavailable; docker, with the agent's error message. */
 export async function printWhy(api: ApiClient, ref: string): Promise<void> {
   const response = await api.request(`/shoal/v1/why/${encodeURIComponent(ref)}`);
   const report = (await response.json()) as WhyReport;
   print(renderWhy(report, Date.now()));
 }
 
-/** How many names of tasks are written out; the rest is counted. */
+/** Maximum number of task names to list; the others are only counted. */
 const NAMES_MAX = 3;
 
-/** The report as paragraphs and tables. */
 export function renderWhy(report: WhyReport, nowMs: number): string {
   const blocks = [`${report.summary}.`];
   if (report.notes.length > 0) blocks.push(report.notes.map((note) => `- ${note}`).join("\n"));
@@ -57,14 +56,14 @@ function renderPending(group: WhyReport["pending"][number]): string {
   if (group.nodes.length === 0) return head;
   const rows = group.nodes.flatMap(({ hostname, reasons }) =>
     reasons.length === 0
-      ? [[hostname, "", "it could take the task: the scheduler is about to", ""]]
+      ? [[hostname, "", "suitable; the task is about to be scheduled", ""]]
       : reasons.map(({ filter, text, fix }, i) => [i === 0 ? hostname : "", filter, text, fix]),
   );
   const lines = [head, table(["NODE", "FILTER", "REASON", "FIX"], rows)];
   const [nearest] = group.nodes;
   if (nearest && nearest.reasons.length > 0) {
     lines.push(
-      `Nearest is ${nearest.hostname}: ${nearest.reasons.map(({ fix }) => fix).join("; ")}.`,
+      `Closest match is ${nearest.hostname}: ${nearest.reasons.map(({ fix }) => fix).join("; ")}.`,
     );
   }
   return lines.join("\n");

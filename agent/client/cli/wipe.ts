@@ -1,6 +1,6 @@
 /**
- * `shoal wipe`: what `scripts/install.sh --uninstall` leaves to the binary, which knows what it has made. Removes
- * containers, networks and kernel objects of a node that is in no cluster any more, while no agent runs.
+ * `shoal wipe`: removes the containers, networks and kernel objects of a former node while no agent runs.
+ * `scripts/install.sh --uninstall` calls it, because only the binary knows which objects it created.
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -15,8 +15,8 @@ export type WipeFlags = { dataDir: string; socket: string; engine: string; force
 const NOTHING: Leftovers = { containers: [], networks: [] };
 
 /**
- * Says on standard error what had to stay.
- * @throws {ClusterError} failed-precondition, with nothing changed, when something may still be wanted.
+ * Wipes the host and lists on standard error the objects that could not be removed.
+ * @throws {ClusterError} failed-precondition, before any change, if something may still be in use.
  */
 export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<void> {
   const { dataDir, socket, engine } = flags;
@@ -25,19 +25,19 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
     () => true,
     () => false,
   );
-  if (isServed) refuse(`An agent answers on ${socket}: stop it first`);
+  if (isServed) refuse(`An agent is running on ${socket}: stop it first`);
   if (existsSync(join(dataDir, "node.json")) && !isForced) {
     refuse(
-      `This host is in a cluster (${dataDir}/node.json): leave it first, or give --force, which removes its containers and its part of the cluster's state`,
+      `This host is in a cluster (${dataDir}/node.json). Leave the cluster first, or pass --force to delete the host's containers and cluster state`,
     );
   }
-  // Without a journal nobody has said that these may go.
+  // Without the local task store there is no record that these containers may be removed.
   const hasJournal = existsSync(join(dataDir, "node"));
   const before = hasJournal ? NOTHING : await found(engine);
   if (before.containers.length > 0 && !isForced) {
     const names = before.containers.map(({ name }) => name).join(" ");
     refuse(
-      `Containers of a cluster that this host knows nothing of any more are still here; --force removes them, or: docker -H unix://${engine} rm -f ${names}`,
+      `This host still has containers from a cluster of which it has no record. Pass --force to remove them, or run: docker -H unix://${engine} rm -f ${names}`,
     );
   }
   const log = createLogger("error");
@@ -59,7 +59,7 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
     const kept = await removeLeftovers(engine, await findLeftovers(engine));
     if (kept.length === 0) return;
     problems.push(
-      `Containers of yours are on networks of the cluster, which therefore stay: ${kept.join(", ")}. When they are off: docker -H unix://${engine} network rm ${kept.join(" ")}`,
+      `These cluster networks were kept because standalone containers are attached to them: ${kept.join(", ")}. Disconnect the containers, then run: docker -H unix://${engine} network rm ${kept.join(" ")}`,
     );
   });
   for (const problem of problems) process.stderr.write(`${problem}\n`);
@@ -69,7 +69,7 @@ function refuse(message: string): never {
   throw new ClusterError("failed-precondition", message);
 }
 
-/** An engine that is away, or gone for good, has nothing to ask for. */
+/** Lists leftover containers and networks. Returns none if the engine is stopped or uninstalled. */
 async function found(engine: string): Promise<Leftovers> {
   try {
     return await findLeftovers(engine);

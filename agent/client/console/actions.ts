@@ -1,4 +1,4 @@
-/** What the console's buttons do, in calls of the Docker API: as the docker CLI would. */
+/** Implements the console's buttons with the same Docker API requests that the Docker CLI would send. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ClusterApi } from "../api-client.ts";
@@ -6,7 +6,7 @@ import type { StackRequestBody } from "../../api/routes/stacks.ts";
 import type { Action, StackWish } from "./messages.ts";
 
 const name = z.string().min(1).max(256);
-/** How long a compose file may be here; `shoal stack deploy` takes longer ones. */
+/** Maximum length of a Compose file in the console. `shoal stack deploy` accepts longer files. */
 const TEXT_LENGTH_MAX = 1_000_000;
 const wishFields = {
   text: z.string().min(1).max(TEXT_LENGTH_MAX),
@@ -40,11 +40,11 @@ function parse<T>(schema: z.ZodType<T>, body: unknown): T {
   const [issue] = parsed.error.issues;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot do that: ${issue?.path.join(".") ?? ""}: ${issue?.message ?? ""}`,
+    `Invalid request: ${issue?.path.join(".") ?? ""}: ${issue?.message ?? ""}`,
   );
 }
 
-/** An object of Docker's API, as far as it is read; all else in it goes back as it came. */
+/** The fields of a Docker API object that are read here. Other spec fields are sent back unchanged. */
 type Versioned<S> = { ID: string; Version: { Index: number }; Spec: S };
 type ServiceSpec = {
   Mode: { Replicated?: { Replicas?: number } };
@@ -52,7 +52,7 @@ type ServiceSpec = {
 };
 type NodeSpec = { Availability: string; Role: string };
 
-/** @throws {ClusterError} what the cluster refuses. */
+/** @throws {ClusterError} if the cluster rejects the action. */
 export async function act(api: ClusterApi, action: Action): Promise<void> {
   switch (action.do) {
     case "scale":
@@ -89,12 +89,12 @@ export async function act(api: ClusterApi, action: Action): Promise<void> {
   }
 }
 
-/** What the cluster is asked, for a plan or to do it. */
+/** Builds the request body for planning or deploying a stack. */
 export function requestOf({ text, env }: StackWish): StackRequestBody {
   return { Files: [{ Name: "compose.yaml", Text: text }], Env: env };
 }
 
-/** Of a stack's way back to that revision. */
+/** Returns the API path that rolls a stack back to `revision`. */
 export function rollbackPath(stack: string, revision: number): string {
   return `/shoal/v1/stacks/${encodeURIComponent(stack)}/rollback?revision=${revision}`;
 }

@@ -1,4 +1,4 @@
-/** What in the cluster needs a look, worst first, each with a sentence that says why. Pure; pages use it. */
+/** Computes the cluster's alerts, most severe first, each with its reason. Pure, because the browser runs it too. */
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { outageRemedy } from "../../../core/objects/engine-outage.ts";
 import { majority } from "../../../core/raft/quorum.ts";
@@ -7,17 +7,17 @@ import type { ClusterState } from "./messages.ts";
 import { type Severity, silentHosts, STARTING_MS } from "./severity.ts";
 
 export type Need = {
-  /** The same one later has the same. */
+  /** Stable across updates for the same problem. */
   id: string;
   severity: Severity;
   title: string;
   why: string;
-  /** What it is about. */
+  /** The service or node that the alert is about. */
   service?: string;
   node?: string;
-  /** Whose log says more. */
+  /** The task whose log has the details. */
   failedTask?: string;
-  /** What would help, beside what `shoal why` knows. */
+  /** A suggested fix, in addition to those of `shoal why`. */
   help?: string;
 };
 export type Seen = {
@@ -27,7 +27,7 @@ export type Seen = {
   cluster: ClusterState | undefined;
 };
 
-/** How many failures, and within which time, are news of a service that runs now. */
+/** A running service raises an alert after this many failures within FAILURES_WITHIN_MS. */
 const FAILURES = 3;
 const FAILURES_WITHIN_MS = 600_000;
 const RANK: Record<Severity, number> = { bad: 0, warning: 1, good: 2 };
@@ -43,11 +43,11 @@ export function needsOf(seen: Seen, nowMs: number): Need[] {
     ...seen.nodes.flatMap((node) => nodeNeed(node, seen.tasks)),
     ...fullNeeds(seen),
   ];
-  // The order of the kinds stays within a severity.
+  // The sort is stable, so alerts of the same severity keep the order above.
   return needs.sort((one, other) => RANK[one.severity] - RANK[other.severity]);
 }
 
-/** How many managers may fail before nothing can be changed any more; below 0: that is so now. */
+/** Returns how many more managers can fail without losing quorum. Negative if quorum is already lost. */
 export function sparesOf({ managers }: ClusterState): number {
   return managers.filter(({ isReachable }) => isReachable).length - majority(managers.length);
 }
@@ -57,7 +57,7 @@ function managerNeeds({ cluster, nodes }: Seen): Need[] {
   const needs: Need[] = cluster.troubles.map((why) => ({
     id: `trouble ${why}`,
     severity: "bad",
-    title: "The managers",
+    title: "Manager problem",
     why,
   }));
   const spares = sparesOf(cluster);
@@ -70,15 +70,17 @@ function managerNeeds({ cluster, nodes }: Seen): Need[] {
     needs.push({
       id: "quorum",
       severity: isLost ? "bad" : "warning",
-      title: isLost ? "Nothing can be changed" : "No other manager may fail",
-      why: `${names.join(", ")} cannot be reached, of ${managers.length} managers`,
-      help: "Start what is missing, or promote another node. What runs goes on running.",
+      title: isLost
+        ? "Quorum lost: the cluster cannot be changed"
+        : "Losing one more manager loses quorum",
+      why: `Unreachable: ${names.join(", ")} (${names.length} of ${managers.length} managers)`,
+      help: "Start the missing managers or promote another node. Running tasks are not affected.",
     });
   }
   return needs;
 }
 
-/** A disk without room, or a host without memory, is no trouble yet: it is one soon, for all that runs there. */
+/** Warns about nearly full disks and memory, which will soon affect every task on the host. */
 function fullNeeds({ cluster, nodes }: Seen): Need[] {
   return (cluster?.full ?? []).flatMap(({ nodeId, what, share }) => {
     const node = nodes.find(({ id }) => id === nodeId);
@@ -91,19 +93,19 @@ function fullNeeds({ cluster, nodes }: Seen): Need[] {
         severity: "warning",
         title: `The ${what} of ${node.name} is ${percent} % ${isDisk ? "full" : "used"}`,
         why: isDisk
-          ? "Without room no image can be pulled, and programs that write fail"
-          : "When none is left, the kernel ends programs",
+          ? "When the disk is full, image pulls and writes fail"
+          : "When memory runs out, the kernel kills processes",
         node: nodeId,
         help: isDisk
-          ? "There: docker system df says what takes room, docker image prune -a removes images that nobody uses"
-          : "See which task uses it on the host's page; docker service update --limit-memory keeps it within bounds",
+          ? 'On that host, run "docker system df" to see disk usage and "docker image prune -a" to remove unused images'
+          : 'Find the task on the host\'s page, and limit it with "docker service update --limit-memory"',
       },
     ];
   });
 }
 
 function silenceOf({ state }: PictureNode): string {
-  return state === "down" ? "down" : "silent";
+  return state === "down" ? "down" : "disconnected";
 }
 
 function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
@@ -119,7 +121,7 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
       },
     ];
   }
-  // All that there is to say of one that is heard (core/dispatcher/sessions.ts).
+  // A ready node has a message only for a wrong clock or unreachable tasks (core/dispatcher/sessions.ts).
   if (node.state === "ready" && node.message !== "") {
     const isClock = node.message.startsWith(STATUS_TEXTS.clockSkewPrefix);
     return [
@@ -128,12 +130,12 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
         severity: isClock ? "warning" : "bad",
         title: isClock
           ? `The clock of ${node.name} is wrong`
-          : `Other hosts do not reach the tasks of ${node.name}`,
+          : `Other hosts cannot reach the tasks on ${node.name}`,
         why: node.message,
         node: node.id,
         help: isClock
-          ? "The node works all the same, by its cluster's time."
-          : `Until then, have its tasks elsewhere: docker node update --availability drain ${node.name}`,
+          ? "The node keeps working, using the cluster's time."
+          : `Until this is fixed, move its tasks: docker node update --availability drain ${node.name}`,
       },
     ];
   }
@@ -147,16 +149,19 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
       id: `node ${node.id}`,
       severity: isDown ? "bad" : "warning",
       title: `${node.name} is ${silenceOf(node)}`,
-      why: node.message || "it does not answer the managers",
+      why: node.message || "the node is not responding to the managers",
       node: node.id,
       help: isDown
-        ? `Its tasks run elsewhere where they may. Start the host, or remove it: docker node rm ${node.name}`
-        : `${here} tasks there get no requests until it answers, or is given up`,
+        ? `Its tasks are rescheduled where possible. Start the host, or remove it: docker node rm ${node.name}`
+        : `Its ${here} tasks get no requests until the node reconnects or is marked down`,
     },
   ];
 }
 
-/** Tasks that are to run, and do not as far as is heard; `unheard`: on silent hosts, and nobody has their place. */
+/**
+ * Finds the desired tasks that are not known to be running. `unheard` lists tasks on unreachable hosts that have no
+ * replacement.
+ */
 function missingOf(
   tasks: readonly PictureTask[],
   silent: ReadonlyMap<string, PictureNode>,
@@ -187,9 +192,9 @@ function serviceNeed(
       {
         ...about,
         severity: running === 0 && wanted > 0 ? "bad" : "warning",
-        title: `The update of ${name} has stopped`,
+        title: `The update of ${name} is paused`,
         why: lastWords ?? update.message,
-        help: "Undo it, or update again with what is mended",
+        help: "Roll back, or fix the cause and update again",
       },
     ];
   }
@@ -200,7 +205,10 @@ function serviceNeed(
     if (recent.length === 0 && nowMs - oldest < STARTING_MS) return [];
     const rank = {
       severity: running === 0 ? "bad" : "warning",
-      title: running === 0 ? `${name} does not run` : `${name} runs ${running} of ${wanted}`,
+      title:
+        running === 0
+          ? `${name} is not running`
+          : `${name} has ${running} of ${wanted} tasks running`,
     } as const;
     const [lost] = unheard;
     const host = silent.get(lost?.nodeId ?? "");
@@ -225,7 +233,7 @@ function serviceNeed(
     {
       ...about,
       severity: "warning",
-      title: `${name} fails again and again`,
+      title: `${name} is failing repeatedly`,
       why: lastWords ?? "",
     },
   ];

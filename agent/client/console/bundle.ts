@@ -1,13 +1,13 @@
 /**
- * What browsers load: the page's programs and styles, each one file, compressed. The compiler puts them into the binary
- * (scripts/build.ts); from source they are made when they are first needed.
+ * Bundles and compresses the console's scripts and styles. The build embeds them in the binary (scripts/build.ts); when
+ * running from source they are bundled on first use.
  */
 import { basename, extname, join } from "node:path";
 
 declare const SHOAL_PAGE: Record<string, string> | undefined;
 
 const ENTRIES = ["main.tsx", "terminal.ts", "style.css"];
-/** Files that are served as they are. */
+/** Files that are served without bundling. */
 const FILES = ["icon.svg"];
 const TYPES: Record<string, string> = {
   ".js": "text/javascript; charset=utf-8",
@@ -17,7 +17,7 @@ const TYPES: Record<string, string> = {
 
 export type Asset = { type: string; gzip: Uint8Array<ArrayBuffer> };
 
-/** By their names: `main.js`, `style.css`. */
+/** Returns the assets by file name, such as `main.js` and `style.css`. */
 export async function loadAssets(): Promise<Map<string, Asset>> {
   const files = typeof SHOAL_PAGE === "object" ? SHOAL_PAGE : await bundlePage();
   return new Map(
@@ -28,7 +28,7 @@ export async function loadAssets(): Promise<Map<string, Asset>> {
   );
 }
 
-/** Gzip in base64, by file name. @throws {Error} with the compiler's messages. */
+/** Returns each asset as base64-encoded gzip, by file name. @throws {Error} with the bundler's messages. */
 export async function bundlePage(): Promise<Record<string, string>> {
   const root = join(import.meta.dir, "page");
   const result = await Bun.build({
@@ -39,7 +39,7 @@ export async function bundlePage(): Promise<Record<string, string>> {
   });
   if (!result.success) {
     throw new Error(
-      `Cannot bundle the console's page; packages that are missing scripts/setup.sh installs:\n${result.logs.map(String).join("\n")}`,
+      `Failed to bundle the console. If packages are missing, run scripts/setup.sh:\n${result.logs.map(String).join("\n")}`,
     );
   }
   const files: Record<string, string> = {};

@@ -1,4 +1,4 @@
-/** What a page or a terminal knows of the cluster, and how updates change it. Pure. */
+/** The cluster state held by the browser or by `shoal top`, and how updates are applied to it. Pure. */
 import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
 import type { ClusterState, Update } from "./messages.ts";
 import type { Seen } from "./alerts.ts";
@@ -9,7 +9,7 @@ export type Known = {
   services: Map<string, PictureService>;
   tasks: Map<string, PictureTask>;
   cluster: ClusterState | undefined;
-  /** Why what is shown may be old; empty when it is not. */
+  /** Why the displayed state may be stale. Empty if it is current. */
   failure: string;
 };
 
@@ -47,12 +47,12 @@ export function seenOf({ nodes, services, tasks, cluster }: Known): Seen {
   };
 }
 
-/** `1 task`, `3 tasks` */
+/** Formats a count with its noun: `1 task`, `3 tasks`. */
 export function count(number: number, one: string): string {
   return `${number} ${one}${number === 1 ? "" : "s"}`;
 }
 
-/** `30 hosts, 3 services, 7 running tasks` */
+/** Summarizes the cluster: `30 hosts, 3 services, 7 running tasks`. */
 export function summaryOf({ nodes, services, tasks }: Seen): string {
   const silent = silentHosts(nodes);
   const running = tasks.filter(

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx */
 import type { Access } from "../../specs/access.ts";
 
-/** The one document of the console; all in it is made by page/main.tsx. */
+/** The console's only HTML document. page/main.tsx renders its content. */
 export function ConsoleDocument({
   title,
   access,
@@ -24,10 +24,11 @@ export function ConsoleDocument({
       </head>
       <body>
         <div id="console">
-          <p class="quiet">Asking the cluster…</p>
+          <p class="quiet">Loading…</p>
         </div>
         <noscript>
-          The console needs JavaScript; the command line does not: shoal why, docker service ls
+          The console requires JavaScript. On the command line, use "shoal why" and "docker service
+          ls".
         </noscript>
       </body>
     </html>

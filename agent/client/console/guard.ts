@@ -1,12 +1,12 @@
 /**
- * Who gets into the console. It listens on loopback, which every user of the machine and every page in the browser can
- * reach, so that alone is no border.
+ * Access control for the console. Listening on loopback is not enough, because every local user and every page in the
+ * browser can reach it.
  *
- * 1. The link that is printed has a token that works once, and gives a cookie that no script reads.
- * 2. All pages lie below a path that nobody can guess, and the cookie is for that path: browsers send cookies to every
- *    port of a host, and another server on this machine must not be sent this one.
- * 3. `Host` must be ours: a name that somebody has made to lead here is refused. What is no plain GET needs its
- *    `Origin`.
+ * 1. The printed link contains a single-use token, which is exchanged for an HttpOnly cookie.
+ * 2. All pages are under a random path, and the cookie is scoped to that path. Browsers send cookies to every port of a
+ *    host, and other local servers must not receive this cookie.
+ * 3. The `Host` header must be the console's address, which prevents DNS rebinding. Every request other than a plain
+ *    GET also needs a matching `Origin`.
  */
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import type { MiddlewareHandler } from "hono";
@@ -14,7 +14,7 @@ import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 
 const COOKIE = "shoal";
 
-/** Nothing from elsewhere, no script but our own, in nobody's frame. `styleNonce`: of the terminal's own styles. */
+/** Builds the Content-Security-Policy: own origin only, and no framing. `styleNonce` allows the terminal's styles. */
 function policy(styleNonce: string): string {
   return [
     "default-src 'none'",
@@ -29,12 +29,12 @@ function policy(styleNonce: string): string {
 }
 
 export type Guard = {
-  /** Below which everything is: `/3f9c…/` */
+  /** The random path prefix of all pages, such as `/3f9c…/`. */
   base: string;
   styleNonce: string;
-  /** For the browser; opens the console once. */
+  /** Returns a new single-use link. */
   link(port: number): string;
-  /** Refuses whatever has no right to be here, and gives the cookie for the token. */
+  /** Rejects unauthorized requests, and exchanges the token for the cookie. */
   middleware(port: () => number): MiddlewareHandler;
 };
 
@@ -65,27 +65,30 @@ export function createGuard(): Guard {
       const isPlainGet = c.req.method === "GET" && c.req.header("upgrade") === undefined;
       const origin = c.req.header("origin");
       if (origin === undefined ? !isPlainGet : origin !== `http://${host}`) {
-        return c.text("Refused: the call comes from another page.\n", 403);
+        return c.text("Request denied: it comes from another origin.\n", 403);
       }
       const shown = c.req.query("token");
       if (shown !== undefined && isPlainGet && c.req.path === base) {
         if (token === undefined || !isSame(shown, token)) {
           deleteCookie(c, COOKIE, { path: base });
-          return c.text('This link has been used: run "shoal ui" again for another.\n', 403);
+          return c.text(
+            'This link was already used. Press Enter in "shoal ui" for a new link.\n',
+            403,
+          );
         }
         token = undefined;
         setCookie(c, COOKIE, session, { path: base, httpOnly: true, sameSite: "Strict" });
         return c.redirect(base, 303);
       }
       if (!isSame(getCookie(c, COOKIE) ?? "", session)) {
-        return c.text('Open the link that "shoal ui" has printed.\n', 401);
+        return c.text('Open the link printed by "shoal ui".\n', 401);
       }
       return next();
     },
   };
 }
 
-/** In a time that says nothing of where they differ. */
+/** Compares two strings in constant time. */
 function isSame(one: string, other: string): boolean {
   const digest = (text: string) => createHash("sha256").update(text).digest();
   return timingSafeEqual(digest(one), digest(other));

@@ -1,4 +1,4 @@
-/** Docker's log streams as lines of text for a page: what containers wrote is no markup, and no terminal's orders. */
+/** Converts Docker log streams to plain text lines for display, removing terminal escape sequences. */
 import { ClusterError } from "../../../core/errors.ts";
 import { plainLine } from "../../host/plain-text.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
@@ -6,18 +6,18 @@ import type { LogLine } from "./messages.ts";
 
 const FRAME_HEAD_BYTES = 8;
 const STDERR = 2;
-/** How much of a line is shown: a page shows text, and is no place for files. */
+/** Longer lines are truncated for display. */
 const LINE_LENGTH_MAX = 10_000;
 const TASK_KEY = "com.docker.swarm.task.id=";
 
-/** Escape codes of terminals: colours, movements, titles. Source: ECMA-48 §5.4, §5.6. */
+/** Terminal escape sequences: colours, cursor movement, titles. Source: ECMA-48 §5.4, §5.6. */
 const ESCAPES =
   // oxlint-disable-next-line no-control-regex -- they are what is to go
   /\u001b(?:\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\u0007\u001b]*(?:\u0007|\u001b\\)?|[@-Z\\-_])/g;
 
 export type LogWish = { kind: string; id: string; tail: number; follow: boolean };
 
-/** The lines of a task's or service's log, until its end or `signal`. @throws {ClusterError} what the cluster says. */
+/** Streams a task's or service's log until it ends or `signal` aborts. @throws {ClusterError} on an error response. */
 export async function openLog(
   api: ClusterApi,
   { kind, id, tail, follow }: LogWish,
@@ -26,14 +26,14 @@ export async function openLog(
   const query = `stdout=1&stderr=1&timestamps=1&details=1&tail=${tail}&follow=${follow ? 1 : 0}`;
   const answer = await api.call(`/${kind}/${encodeURIComponent(id)}/logs?${query}`, { signal });
   if (!answer.ok || !answer.body) {
-    throw new ClusterError("docker", messageOf(await textOf(answer)) || "There is no log");
+    throw new ClusterError("docker", messageOf(await textOf(answer)) || "No log is available");
   }
   return logLines(answer.body);
 }
 
 /**
- * The lines of a log that was asked for with times and details. Without a terminal, the pieces of a container's output
- * come in frames that say their stream (moby pkg/stdcopy); older versions of the API do not say which it is.
+ * Parses a log that was requested with timestamps and details. Output of containers without a TTY is multiplexed in
+ * frames (moby pkg/stdcopy). Older API versions do not announce the format, so it is detected from the bytes.
  */
 export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<LogLine[]> {
   let held: Buffer = Buffer.alloc(0);
@@ -52,7 +52,7 @@ export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator
   if (held.length > 0) yield [parseLine(held.toString(), false)];
 }
 
-/** A frame, or a line where there are none; undefined until it is whole. */
+/** Returns the next frame, or the next line of an unframed stream. Undefined if it is incomplete. */
 function nextPiece(held: Buffer): { bytes: Buffer; end: number; isError: boolean } | undefined {
   const isFrame =
     held.length >= FRAME_HEAD_BYTES && (held[0] ?? 0) <= 3 && held[1] === 0 && held[2] === 0;
@@ -62,7 +62,7 @@ function nextPiece(held: Buffer): { bytes: Buffer; end: number; isError: boolean
   return { bytes: held.subarray(start, end), end, isError: isFrame && (held[0] ?? 0) >= STDERR };
 }
 
-/** `2026-12-23T12:00:00.1Z com.docker…=…,… text` */
+/** Parses a line of the form `2026-12-23T12:00:00.1Z com.docker…=…,… text`. */
 function parseLine(line: string, isError: boolean): LogLine {
   const match = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) (?:(com\.docker\.swarm\S*) )?/.exec(line);
   const task = match?.[2]?.split(",").find((pair) => pair.startsWith(TASK_KEY)) ?? "";

@@ -1,4 +1,4 @@
-/** What the console's server and its pages tell each other. Types alone: pages read them too. */
+/** Messages between the console's server and the browser. Types only, because browser code imports this file. */
 import type {
   HostUse,
   ManagerStatus,
@@ -9,19 +9,19 @@ import type {
 } from "../../../net/rpc/methods.ts";
 import type { Picture, PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
 
-/** One of the managers, as the one that is asked hears it. */
+/** A manager's state, as seen by the manager that the console is connected to. */
 export type ManagerState = { nodeId: string; isLeader: boolean; isReachable: boolean };
 export type ClusterState = {
   managers: ManagerState[];
-  /** Of the manager that is asked. */
+  /** Version of the manager that the console is connected to. */
   version: string;
-  /** Its own trouble: no leader, a full disk, certificates. */
+  /** That manager's own problems: no leader, a full disk, expiring certificates. */
   troubles: string[];
-  /** Hosts whose disk or memory is nearly used up; the share is of 1. */
+  /** Hosts whose disk or memory is nearly full. `share` is the used fraction, from 0 to 1. */
   full?: { nodeId: string; what: "disk" | "memory"; share: number }[];
 };
 
-/** GET /shoal/v1/managers. */
+/** Response of GET /shoal/v1/managers. */
 export type ManagersAnswer = {
   managers: {
     nodeId: string;
@@ -35,23 +35,23 @@ export type ManagersAnswer = {
   backedUpAtMs?: number;
 };
 
-/** GET /shoal/v1/net/use. */
+/** Response of GET /shoal/v1/net/use. */
 export type NetUse = {
   networks: { id: string; name: string; subnet: string; addresses: number; free: number }[];
   nodes: NodeConnections[];
-  /** Why nothing is known of connections. */
+  /** Why connection counts are unavailable. */
   problem?: string;
 };
 
-/** Objects by id; null for those that are gone. */
+/** Changed objects by ID; null means removed. */
 type Changes<T> = Record<string, T | null>;
-/** What has changed since the last one; the first has everything. */
+/** The changes since the previous update. The first update contains everything. */
 export type Update = {
   nodes?: Changes<PictureNode>;
   services?: Changes<PictureService>;
   tasks?: Changes<PictureTask>;
   cluster?: ClusterState;
-  /** Why the cluster cannot be asked now; empty: it can. */
+  /** Why the cluster is unreachable. Empty once it is reachable again. */
   failure?: string;
 };
 export type Parts = Omit<Picture, "index">;
@@ -66,22 +66,21 @@ export type Action =
   | { do: "stack"; stack: string; revision: number }
   | ({ do: "deploy"; stack: string; token: string } & StackWish);
 
-/** A compose file, and the variables in it. */
+/** A Compose file and the variables to interpolate into it. */
 export type StackWish = { text: string; env: Record<string, string> };
-/** Of a stack that is one file; empty of others. */
+/** A stack's Compose file. Empty if the stack was deployed from several files. */
 export type StackFile = { text: string };
-/** `token`: of just this plan; absent when it would change nothing. */
+/** `token` identifies exactly this plan. It is absent if the plan changes nothing. */
 export type DeployPlan = StackPlan & { token?: string };
 
-/** The revisions of a stack, from oldest to newest; none of one that the cluster has no object of. */
+/** A stack's revisions, oldest first. Empty for a stack created by `docker stack deploy`. */
 export type StackRevisions = { revisions: { number: number; atMs: number; repeats?: number }[] };
-/** What a revision would change, one line each. */
+/** The changes that a revision would make, one per line. */
 export type StackPlan = { lines: string[] };
 
-/** One line of a log, as text. */
 export type LogLine = { at: string; task: string; isError: boolean; text: string };
 
-/** GET /shoal/v1/use, as pages get it. */
+/** The response of GET /shoal/v1/use, as forwarded to the browser. */
 export type UseOfAll = { nodes: NodeUse[] };
-/** GET /shoal/v1/nodes/<id>/use, and likewise of a task. `tasks`: of a node, those there. */
+/** Response of GET /shoal/v1/nodes/<id>/use or /tasks/<id>/use. `tasks` is present only for a node. */
 export type UseAnswer = { now?: HostUse; past: UsePoint[]; tasks?: TaskUse[]; problem?: string };

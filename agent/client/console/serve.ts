@@ -1,4 +1,4 @@
-/** The console's server: pages, what they ask, and what they are told. Who gets in, guard.ts says first. */
+/** The console's HTTP server: assets, API calls and live updates. guard.ts authenticates every request. */
 import { type Context, Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { upgradeWebSocket, websocket } from "hono/bun";
@@ -18,28 +18,28 @@ import { openShell, type Shell } from "./shell.ts";
 import { deployPlanOf, fileOf, planOf, revisionsOf } from "./stacks.ts";
 import { createWatch } from "./watch.ts";
 
-/** How many pages may follow the cluster at once. */
+/** Maximum number of browser tabs that receive live updates. */
 const FOLLOWERS_MAX = 64;
-/** How many updates a page may leave untaken; then it begins anew. */
+/** A tab that falls this many updates behind is disconnected, and reloads the full state. */
 const UPDATES_WAITING_MAX = 100;
-/** A compose file with its variables, in JSON. */
+/** Large enough for a Compose file and its variables as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 const TAIL_MAX = 5_000;
 
 export type ConsoleOptions = {
   api: ClusterApi;
-  /** 0: any free one. */
+  /** 0 selects a free port. */
   port: number;
   isReadOnly: boolean;
 };
 export type Console = {
   readonly port: number;
-  /** A new link, which opens the console in one browser; the one before is no good any more. */
+  /** Returns a new single-use link and invalidates the previous one. */
   link(): string;
   stop(): Promise<void>;
 };
 
-/** @throws {ClusterError} unavailable when the port is taken. */
+/** @throws {ClusterError} unavailable if the port is in use. */
 export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const { api, isReadOnly } = options;
   const assets = await loadAssets();
@@ -52,13 +52,13 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
     if (isReadOnly) {
       throw new ClusterError(
         "forbidden",
-        "This console only looks: it was started with --read-only",
+        "Changes are disabled: the console was started with --read-only",
       );
     }
   };
   const limit = bodyLimit({
     maxSize: BODY_BYTES_MAX,
-    onError: (c) => c.json({ message: `That is more than ${BODY_BYTES_MAX} bytes` }, 413),
+    onError: (c) => c.json({ message: `The request is larger than ${BODY_BYTES_MAX} bytes` }, 413),
   });
   const pages = new Hono();
   pages.get("/", async (c) => {
@@ -69,7 +69,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
     if (followerCount >= FOLLOWERS_MAX) {
       throw new ClusterError(
         "busy",
-        `${FOLLOWERS_MAX} pages follow the cluster already: close some`,
+        `The console is already open in ${FOLLOWERS_MAX} tabs: close some of them`,
       );
     }
     followerCount++;
@@ -83,7 +83,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.get("/managers", async (c) => c.json((await api.json("/shoal/v1/managers")) as object));
   pages.get("/use", async (c) => {
     const nodes = (await api.json("/shoal/v1/use")) as NodeUse[];
-    // Ten thousand tasks are nothing for a page of hosts.
+    // Drop the per-task usage: the hosts page does not need it, and there may be 10,000 tasks.
     return c.json({ nodes: nodes.map((node) => ({ ...node, tasks: [] })) } satisfies UseOfAll);
   });
   pages.get("/use/services/:id", async (c) => {
@@ -134,7 +134,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.get("/:file", (c) => {
     const asset = assets.get(c.req.param("file"));
     if (!asset) return c.notFound();
-    // Every browser that runs the page takes it so.
+    // Every browser that can run the console accepts gzip.
     return c.body(asset.gzip, 200, { "Content-Type": asset.type, "Content-Encoding": "gzip" });
   });
 
@@ -150,11 +150,11 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   return { port, link: () => guard.link(port), stop: () => server.stop(true) };
 }
 
-/** What the user may do, by whose certificate the console asks: buttons beyond it would only be refused. */
+/** Returns the role of the console's user, so that the page can hide buttons that would be denied. */
 async function accessOf(api: ClusterApi): Promise<Access> {
   const answer = await api.call("/shoal/v1/access");
   const text = await textOf(answer);
-  // An agent of a version before these knows look, which gets this refused, and all.
+  // Older agents lack this route. They have two roles: a viewer gets 403 and an admin gets 404.
   if (answer.status === 403) return "look";
   if (answer.status === 404) return "all";
   if (!answer.ok) throw new ClusterError("docker", messageOf(text));
@@ -166,7 +166,7 @@ function listen(port: number, app: Hono) {
     return Bun.serve({
       hostname: "127.0.0.1",
       port,
-      // Events and logs may be silent for long.
+      // Event and log streams can be idle for a long time.
       idleTimeout: 0,
       fetch: (request, server) => app.fetch(request, { server }),
       websocket,
@@ -179,7 +179,7 @@ function listen(port: number, app: Hono) {
   }
 }
 
-/** Server-sent events, one JSON text each. A page that takes nothing loses the stream, and opens another. */
+/** Streams updates as server-sent events. A browser that stops reading is disconnected and then reconnects. */
 function eventStream(
   c: Context,
   follow: (take: (update: Update) => void) => () => void,
@@ -210,7 +210,7 @@ function eventStream(
   return c.body(body, 200, { "Content-Type": "text/event-stream" });
 }
 
-/** Lines as JSON, one array a line. */
+/** Streams a log as newline-delimited JSON, one array of log lines per line. */
 async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
   const { kind = "", id = "" } = c.req.param();
   const tail = Math.min(Number(c.req.query("tail")) || 200, TAIL_MAX);
@@ -229,7 +229,7 @@ async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
   return c.body(body, 200, { "Content-Type": "application/x-ndjson" });
 }
 
-/** Text is a new size, bytes are what was typed. */
+/** Text messages carry the terminal size, and binary messages carry keyboard input. */
 function shellEvents(api: ClusterApi, container: string): WSEvents {
   let shell: Shell | undefined;
   return {

@@ -1,13 +1,13 @@
-/** How each object of the cluster is, the same for pages and terminals. Pure. */
+/** Rates the health of nodes, services and tasks for the console and `shoal top`. Pure. */
 import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
 
-/** `bad`: something does not work. `warning`: something works with less than it should have. */
+/** `bad`: not working. `warning`: working but degraded. */
 export type Severity = "bad" | "warning" | "good";
 
-/** How long a task that is not there yet is no news. */
+/** A task may take this long to start before it raises a warning. */
 export const STARTING_MS = 10_000;
 
-/** By id: hosts that nobody hears. Of their tasks the last word may be that they run. */
+/** Returns the unreachable nodes by ID. Their tasks' last reported state may still be "running". */
 export function silentHosts(nodes: readonly PictureNode[]): Map<string, PictureNode> {
   const silent = nodes.filter(({ state }) => state === "down" || state === "disconnected");
   return new Map(silent.map((node) => [node.id, node]));
@@ -23,7 +23,7 @@ export function serviceSeverity({ running, wanted, update }: PictureService): Se
   return running < wanted || update?.state.endsWith("paused") ? "warning" : "good";
 }
 
-/** `tasks`: those of the node. One that has only begun to start there is no reason to look. */
+/** Rates a node together with its tasks. A task that has only just begun to start is not a warning. */
 export function nodeSeverity(
   node: PictureNode,
   tasks: readonly PictureTask[],
@@ -38,10 +38,9 @@ export function nodeSeverity(
   return isOdd || tasks.some(needsLook) ? "warning" : "good";
 }
 
-/** `ready`, `silent, drained` */
+/** Describes a node's state, such as `ready` or `disconnected, drained`. */
 export function stateOf({ state, availability }: PictureNode): string {
-  const said = state === "disconnected" ? "silent" : state;
   return availability === "active"
-    ? said
-    : `${said}, ${availability === "drain" ? "drained" : "paused"}`;
+    ? state
+    : `${state}, ${availability === "drain" ? "drained" : "paused"}`;
 }

@@ -1,19 +1,19 @@
-/** A terminal in a page: the stream of an exec behind a WebSocket, on whichever host the container runs. */
+/** Connects a browser terminal to an exec session in a container on any node. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ClusterApi } from "../api-client.ts";
 
-/** How many bytes a page may leave untaken before the program waits. */
+/** Reading from the container pauses while this many bytes are waiting to be sent to the browser. */
 const WAITING_BYTES_MAX = 1024 * 1024;
 const LOOK_MS = 20;
-/** The shell to start: bash where the image has both, for its comfort. */
+/** Starts bash if the image has it, otherwise sh. */
 const SHELL = ["sh", "-c", "command -v bash >/dev/null 2>&1 && exec bash; exec sh"];
 
 export type Page = {
   send(bytes: Uint8Array): void;
-  /** Bytes sent and not taken. */
+  /** Returns the number of bytes that are still buffered for the client. */
   waitingBytes(): number;
-  /** With a sentence for people, 100 characters at most. */
+  /** Closes the terminal with a message of at most 100 characters. */
   close(reason: string): void;
 };
 export type Shell = {
@@ -22,7 +22,7 @@ export type Shell = {
   close(): void;
 };
 
-/** Begins at once; what is typed before the program runs is kept for it. */
+/** Starts the shell. Input that arrives before it is running is buffered. */
 export function openShell(api: ClusterApi, container: string, page: Page): Shell {
   let stream: Socket | undefined;
   let execId = "";
@@ -38,7 +38,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
     if (isClosed) return;
     isClosed = true;
     const answer = (await api.json(`/exec/${execId}/json`)) as { ExitCode?: number | null };
-    page.close(`The shell has ended with exit code ${answer.ExitCode ?? "unknown"}`);
+    page.close(`The shell exited with code ${answer.ExitCode ?? "unknown"}`);
   };
   const fail = (error: unknown) => {
     isClosed = true;

@@ -1,4 +1,4 @@
-/** Stacks as a page shows them, of /shoal/v1/stacks. */
+/** Converts responses of /shoal/v1/stacks for the console's pages. */
 import type { PlanAnswer, StackDetails } from "../../api/routes/stacks.ts";
 import { requestOf, rollbackPath } from "./actions.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
@@ -7,13 +7,15 @@ import { ClusterError } from "../../../core/errors.ts";
 
 const FIELDS_MAX = 20;
 
-/** None of a stack that was deployed by `docker stack deploy`: it is but a label. @throws {ClusterError} */
+/**
+ * Lists a stack's revisions. A stack from `docker stack deploy` is only a label, and has none.
+ * @throws {ClusterError}
+ */
 export async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevisions> {
   const answer = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
   const text = await textOf(answer);
   if (answer.status === 404) return { revisions: [] };
   if (!answer.ok) throw new ClusterError("docker", messageOf(text));
-  // The agent's answer.
   const { Revisions } = JSON.parse(text) as StackDetails;
   return {
     revisions: Revisions.map(({ Number: number, At, Repeats }) => ({
@@ -24,13 +26,13 @@ export async function revisionsOf(api: ClusterApi, name: string): Promise<StackR
   };
 }
 
-/** What going back to that revision would change; changes nothing. @throws {ClusterError} */
+/** Returns the changes that a rollback to `revision` would make. @throws {ClusterError} */
 export async function planOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
   const path = `${rollbackPath(name, revision)}&plan=1`;
   return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanAnswer) };
 }
 
-/** What a compose file would change; changes nothing. @throws {ClusterError} also for what is wrong in the file. */
+/** Returns the changes that deploying a Compose file would make. @throws {ClusterError} also for an invalid file. */
 export async function deployPlanOf(
   api: ClusterApi,
   name: string,

@@ -1,4 +1,4 @@
-/** `shoal top`: what the terminal shows, and what a key does. Pure; ../cli/top.ts has the terminal. */
+/** Rendering and key handling for `shoal top`. Pure; ../cli/top.ts drives the terminal. */
 import { stripVTControlCharacters, styleText } from "node:util";
 import { unreachable } from "../../../core/assert.ts";
 import { plainLine } from "../../host/plain-text.ts";
@@ -10,19 +10,19 @@ import { needsOf, type Seen } from "./alerts.ts";
 import { nodeSeverity, serviceSeverity, type Severity, stateOf, taskSeverity } from "./severity.ts";
 import { percentText, rateText, sharesOf, sizeText, sumOf, type UseSeen } from "./usage.ts";
 
-export const LISTS = ["needs", "hosts", "services", "tasks"] as const;
+export const LISTS = ["alerts", "hosts", "services", "tasks"] as const;
 type List = (typeof LISTS)[number];
 export type TopState = {
   list: List;
-  /** Of the tasks: only those of this service or host. */
+  /** Restricts the task list to this service or host. */
   of?: { id: string; name: string };
   selected: number;
-  /** Asked before it is done. */
+  /** A confirmation prompt and the action that it guards. */
   question?: { text: string; action: Action };
-  /** What came of the last key. */
+  /** The result of the last key press. */
   message: string;
 };
-export const FIRST_STATE: TopState = { list: "needs", selected: 0, message: "" };
+export const FIRST_STATE: TopState = { list: "alerts", selected: 0, message: "" };
 
 export type Row = {
   severity: Severity;
@@ -40,32 +40,32 @@ export type Effect =
 export type Size = { rows: number; columns: number };
 
 const HEADS: Record<List, string[]> = {
-  needs: ["WHAT", "WHY"],
+  alerts: ["ALERT", "REASON"],
   hosts: ["HOST", "STATE", "ROLE", "TASKS", "CPU", "MEMORY", "DISK", "NETWORK", "ADDRESS"],
-  services: ["SERVICE", "RUNS", "CPU", "MEMORY", "IMAGE", "UPDATE"],
+  services: ["SERVICE", "RUNNING", "CPU", "MEMORY", "IMAGE", "UPDATE"],
   tasks: ["TASK", "STATE", "HOST", "CPU", "MEMORY", "MESSAGE"],
 };
 const HELP: Record<List, string> = {
-  needs: "Enter tasks  l log  u undo  r restart",
-  hosts: "Enter tasks  d drain or take tasks again",
-  services: "Enter tasks  l log  u undo  r restart",
+  alerts: "Enter tasks  l log  u roll back  r restart",
+  hosts: "Enter tasks  d drain or activate",
+  services: "Enter tasks  l log  u roll back  r restart",
   tasks: "l log  s shell  Esc back",
 };
 const MARKS: Record<Severity, string> = { bad: "■", warning: "●", good: "·" };
 const COLOURS = { bad: "red", warning: "yellow", good: "green" } as const;
-/** How many lines are above and below the list. */
+/** Number of screen lines above and below the list. */
 const OTHER_LINES = 6;
 const CELL_WIDTH_MAX = 40;
 
-/** `uses`: absent until the hosts have said what they use. */
+/** Builds the rows of the current list. `uses` is absent until the hosts have reported their usage. */
 export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSeen): Row[] {
   const { nodes, services, tasks } = seen;
-  /** Processors as `docker stats` counts: 100 % is one of them. */
+  /** As in `docker stats`, 100% means one CPU. */
   const cellsOf = (use: Use | undefined) =>
     use ? [percentText(use.cpus), sizeText(use.memoryBytes)] : ["", ""];
   const nameOf = new Map(nodes.map(({ id, name }) => [id, name]));
   switch (state.list) {
-    case "needs":
+    case "alerts":
       return needsOf(seen, nowMs).map(({ severity, title, why, service, node, failedTask }) => ({
         severity,
         cells: [title, why],
@@ -133,10 +133,10 @@ export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSee
   }
 }
 
-/** Of all its processors, and of its memory. One that does not say has no number, least of all a 0. */
+/** Formats a host's usage as a share of its capacity. Missing data must not look like 0%. */
 function hostCells({ cpus, memoryBytes }: PictureNode, use: NodeUse | undefined): string[] {
   if (!use) return ["", "", "", ""];
-  if (!use.host) return ["not told", "", "", ""];
+  if (!use.host) return ["no data", "", "", ""];
   const { cpu, memory } = sharesOf(use.host, cpus, memoryBytes);
   const { diskBytesPerS, networkBytesPerS } = use.host;
   const rates = [diskBytesPerS, networkBytesPerS].map((rate) =>
@@ -151,7 +151,7 @@ function inOrder<T extends { name: string }>(objects: readonly T[]): T[] {
   );
 }
 
-/** As many lines as the terminal has; the selected row is among them. */
+/** Renders exactly one screen, scrolled so that the selected row is visible. */
 export function renderTop(
   state: TopState,
   rows: readonly Row[],
@@ -194,17 +194,17 @@ export function renderTop(
 }
 
 function emptyText(list: List, { cluster }: Seen): string {
-  if (!cluster) return "Asking the cluster…";
-  return list === "needs" ? "Nothing needs a look" : "none";
+  if (!cluster) return "Loading…";
+  return list === "alerts" ? "No alerts" : "none";
 }
 
-/** Without colours, for what is no terminal. */
+/** Renders the summary and alerts without colours, for output that is not a terminal. */
 export function renderPlain(seen: Seen, nowMs: number): string {
   const needs = needsOf(seen, nowMs).map(
     ({ title, why }) => `${plainLine(title)}: ${plainLine(why)}`,
   );
   return stripVTControlCharacters(
-    [summaryOf(seen), ...(needs.length > 0 ? needs : ["Nothing needs a look"])].join("\n"),
+    [summaryOf(seen), ...(needs.length > 0 ? needs : ["No alerts"])].join("\n"),
   );
 }
 
@@ -222,7 +222,7 @@ function cut(text: string, width: number): string {
 
 const MOVES: Record<string, number> = { up: -1, k: -1, down: 1, j: 1, pageup: -10, pagedown: 10 };
 
-/** `key`: by its name, as node:readline tells it. */
+/** Handles a key press. `key` is the key's name from node:readline. */
 export function pressKey(
   state: TopState,
   key: string,
@@ -248,12 +248,12 @@ export function pressKey(
   }
   if (key === "q") return { state: idle, effect: { type: "quit" } };
   if (key === "escape")
-    return { state: { list: state.of ? "services" : "needs", selected: 0, message: "" } };
+    return { state: { list: state.of ? "services" : "alerts", selected: 0, message: "" } };
   const row = rows[state.selected];
   return row ? pressOn(idle, key, row, seen) : { state: idle };
 }
 
-/** What a key does to the selected row. */
+/** Handles a key that acts on the selected row. */
 function pressOn(
   idle: TopState,
   key: string,
@@ -282,7 +282,7 @@ function pressOn(
     return { state: { ...idle, message: "That task has no container" } };
   }
   if (key === "r" && service) {
-    return ask(`Restart ${service.name}: its tasks are replaced one after the other.`, {
+    return ask(`Restart ${service.name} in a rolling update?`, {
       do: "restart",
       service: service.id,
     });
@@ -290,7 +290,7 @@ function pressOn(
   if (key === "u" && service) {
     if (!service.canUndo)
       return { state: { ...idle, message: `${service.name} has no earlier spec` } };
-    return ask(`${service.name} goes back to the spec before this one.`, {
+    return ask(`Roll ${service.name} back to its previous spec?`, {
       do: "undo",
       service: service.id,
     });
@@ -299,8 +299,8 @@ function pressOn(
     const to = node.availability === "active" ? "drain" : "active";
     const text =
       to === "drain"
-        ? `Drain ${node.name}: its tasks go to other hosts.`
-        : `${node.name} takes tasks again.`;
+        ? `Drain ${node.name} and move its tasks to other hosts?`
+        : `Activate ${node.name} so that it takes tasks again?`;
     return ask(text, { do: "availability", node: node.id, to });
   }
   return { state: idle };

@@ -1,4 +1,4 @@
-/** What hosts and tasks use, by their ids, and in words: the same for pages and terminals. Pure. */
+/** Indexes and formats resource usage for the console and `shoal top`. Pure. */
 import type { NodeUse, TaskUse, Use } from "../../../net/rpc/methods.ts";
 import type { ClusterState } from "./messages.ts";
 
@@ -14,7 +14,7 @@ export function useSeen(nodes: readonly NodeUse[]): UseSeen {
   };
 }
 
-/** `7 %`, `0.3 %` */
+/** Formats a fraction as a percentage, such as `7 %` or `0.3 %`. */
 export function percentText(share: number): string {
   const percent = share * 100;
   return `${percent.toFixed(percent > 0 && percent < 1 ? 1 : 0)} %`;
@@ -22,23 +22,23 @@ export function percentText(share: number): string {
 
 const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB"] as const;
 
-/** `512 MiB`, `3.1 GiB` */
+/** Formats a size, such as `512 MiB` or `3.1 GiB`. */
 export function sizeText(bytes: number): string {
   let [size, unit] = [bytes, 0];
   while (size >= 1_000 && unit < UNITS.length - 1) [size, unit] = [size / 1_024, unit + 1];
   return `${size.toFixed(size < 9.95 && unit > 0 ? 1 : 0)} ${UNITS[unit]}`;
 }
 
-/** As `docker stats` counts: a task may use several processors. */
+/** Formats a task's usage. As in `docker stats`, CPU usage can exceed 100%. */
 export function taskUseText({ cpus, memoryBytes }: Use): string {
-  return `${percentText(cpus)} of a processor, ${sizeText(memoryBytes)}`;
+  return `${percentText(cpus)} CPU, ${sizeText(memoryBytes)}`;
 }
 
 export function rateText(bytesPerS: number | undefined): string {
-  return bytesPerS === undefined ? "not told" : `${sizeText(bytesPerS)}/s`;
+  return bytesPerS === undefined ? "no data" : `${sizeText(bytesPerS)}/s`;
 }
 
-/** Of all processors and of the memory together, each as a part of what there is. */
+/** Returns CPU and memory usage as fractions of the host's capacity. */
 export function sharesOf(
   use: Use,
   cpus: number,
@@ -51,7 +51,7 @@ export function sharesOf(
   };
 }
 
-/** Undefined unless all of them are known: a part of it would look like the whole. */
+/** Sums the usage of `count` tasks. Returns undefined if any is missing, since a partial sum would mislead. */
 export function sumOf(uses: readonly Use[], count: number): Use | undefined {
   if (uses.length === 0 || uses.length < count) return undefined;
   return {
@@ -60,10 +60,10 @@ export function sumOf(uses: readonly Use[], count: number): Use | undefined {
   };
 }
 
-/** From where on a host's disk, or its memory, is worth a look. */
+/** Used fractions of disk and memory that raise an alert. */
 const FULL = { disk: 0.9, memory: 0.95 } as const;
 
-/** In whole percent, so that a page is told when something has changed. */
+/** Finds nearly full hosts. Shares are rounded to whole percent, so that tiny changes send no update. */
 export function fullHosts(nodes: readonly NodeUse[]): NonNullable<ClusterState["full"]> {
   return nodes.flatMap(({ nodeId, host }) => {
     const { space, memoryBytes = 0, memoryLimitBytes = 0 } = host ?? {};

@@ -1,7 +1,4 @@
-/**
- * What the cluster looks like, for all pages that are open: asked for each second while somebody looks, and given as
- * what has changed.
- */
+/** Polls the cluster once per second while any page is subscribed, and sends the subscribers the changes. */
 import { ClusterError } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import type { NodeUse } from "../../../net/rpc/methods.ts";
@@ -10,19 +7,19 @@ import { fullHosts } from "./usage.ts";
 
 const PERIOD_MS = 1_000;
 const RETRY_MS = 2_000;
-/** How often all hosts are asked whether their disks are full: that is no matter of seconds. */
+/** Interval for checking the hosts' disks and memory, which fill up slowly. */
 const FULL_PERIOD_MS = 30_000;
 const KINDS = ["nodes", "services", "tasks"] as const;
 
 type Known = Record<(typeof KINDS)[number], Map<string, string>>;
 export type Watch = {
-  /** Calls back with everything there is, and from then on with changes. Gives the way to stop it. */
+  /** Calls `take` with the full state and then with each change. Returns a function that unsubscribes. */
   follow(take: (update: Update) => void): () => void;
 };
 
 export function createWatch(api: ClusterApi): Watch {
   const followers = new Set<(update: Update) => void>();
-  /** As they were sent, in JSON. */
+  /** The objects that subscribers have received, as JSON. */
   const known: Known = { nodes: new Map(), services: new Map(), tasks: new Map() };
   let cluster = "";
   let failure = "";
@@ -31,14 +28,14 @@ export function createWatch(api: ClusterApi): Watch {
   let full: ClusterState["full"];
   let fullAtMs = Number.NEGATIVE_INFINITY;
 
-  /** Beside the picture, which does not wait for hosts. */
+  /** Runs separately from the overview request, which must not wait for slow hosts. */
   const lookForFull = async () => {
     if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
     fullAtMs = performance.now();
     try {
       full = fullHosts((await api.json("/shoal/v1/use")) as NodeUse[]);
     } catch (error) {
-      // A manager of an older version; what else is wrong the picture's call says.
+      // Older managers lack this route. Any other failure is reported by the overview request.
       if (!(error instanceof ClusterError)) throw error;
       full = undefined;
     }
@@ -57,11 +54,10 @@ export function createWatch(api: ClusterApi): Watch {
       ...clusterState(await api.json("/shoal/v1/status")),
       ...(full === undefined || full.length === 0 ? {} : { full }),
     };
-    // Nothing fails from here on: what is remembered as sent is sent.
+    // Nothing below can throw, so every object that is recorded as sent does reach the subscribers.
     const update: Update = {};
     if (answer.ok) {
       tag = answer.headers.get("etag") ?? "";
-      // The agent's answer.
       Object.assign(update, changesOf(known, JSON.parse(text) as Parts));
     }
     const stateText = JSON.stringify(state);
@@ -104,7 +100,7 @@ export function createWatch(api: ClusterApi): Watch {
   };
 }
 
-/** Also remembers them. */
+/** Returns the objects that differ from `known`, and records them in `known`. */
 export function changesOf(known: Known, parts: Parts): Update {
   const update: Record<string, Record<string, unknown>> = {};
   for (const kind of KINDS) {
@@ -154,17 +150,17 @@ type Status = {
 };
 
 function clusterState(answer: unknown): ClusterState {
-  // Of /shoal/v1/status.
+  // The response of /shoal/v1/status.
   const { version, node, raft, raftError } = answer as Status;
   const troubles = [node.error, raftError?.message].filter((text) => text !== undefined);
   if (node.disk && node.disk.state !== "ok")
     troubles.push(
-      `The disk of the manager that was asked is ${node.disk.state === "low" ? "nearly full" : "full"}`,
+      `The disk of the connected manager is ${node.disk.state === "low" ? "nearly full" : "full"}`,
     );
   return {
     version,
     troubles: [...new Set(troubles)],
-    // One that is catching up has no vote yet.
+    // A learner is still catching up and has no vote.
     managers: (raft?.members ?? [])
       .filter(({ isLearner }) => !isLearner)
       .map(({ nodeId, isReachable }) => ({

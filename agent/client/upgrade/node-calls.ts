@@ -1,6 +1,6 @@
 /**
- * Calls of a node's program by way of a manager, with one connection for each node: where the way is poor, a new one
- * costs much.
+ * Calls a node's upgrade routes through a manager. Keeps one connection per node, because new connections are slow on a
+ * poor link.
  */
 import type http from "node:http";
 import { ClusterError } from "../../../core/errors.ts";
@@ -12,7 +12,7 @@ const ANSWER_BYTES_MAX = 65_536;
 
 export type NodeCall = {
   method: "GET" | "POST";
-  /** Behind `/program`. */
+  /** The part of the path after `/program`. */
   path?: string;
   body?: Uint8Array;
   timeoutMs: number;
@@ -26,7 +26,7 @@ function findTooOld(message: string): "here" | "leader" | "node" | undefined {
   return message.includes(routeNotServed) || message.includes(nodeTooOld) ? "node" : undefined;
 }
 
-/** What the node has refused; any other error may be one of the way to it. */
+/** The node rejected the request. Other errors may be connection failures and can be retried. */
 export class NodeRefusal extends Error {
   override name = "NodeRefusal";
   readonly tooOld: ReturnType<typeof findTooOld>;
@@ -38,7 +38,7 @@ export class NodeRefusal extends Error {
 }
 
 export type NodeCalls = {
-  /** The answer's JSON. @throws {NodeRefusal} @throws {ClusterError} unavailable, when another try may help. */
+  /** Returns the parsed response. @throws {NodeRefusal} @throws {ClusterError} unavailable if a retry may help. */
   call(nodeId: string, call: NodeCall): Promise<unknown>;
   report(nodeId: string, patch?: string): Promise<ProgramReport>;
   close(): void;
@@ -46,7 +46,7 @@ export type NodeCalls = {
 
 const REPORT_TIMEOUT_MS = 30_000;
 
-/** The API client's `openConnection`. Declared here because the agent imports this folder and not the client. */
+/** The connection type of the API client's `openConnection`. */
 type Connection = { request(options: http.RequestOptions): http.ClientRequest; close(): void };
 
 export function createNodeCalls(api: { openConnection(): Connection }): NodeCalls {
@@ -76,7 +76,7 @@ export function createNodeCalls(api: { openConnection(): Connection }): NodeCall
     call,
     report: async (nodeId, patch) => {
       const path = patch === undefined ? "" : `?patch=${patch}`;
-      // The node is of the cluster, and its answer has been through a manager.
+      // Not validated: the response comes from a cluster member, through a manager.
       return (await call(nodeId, {
         method: "GET",
         path,
@@ -108,7 +108,7 @@ function request(
       let text = "";
       answer.on("data", (bytes: Buffer) => {
         text += bytes.toString();
-        if (text.length > ANSWER_BYTES_MAX) asked.destroy(new Error("The answer has no end"));
+        if (text.length > ANSWER_BYTES_MAX) asked.destroy(new Error("The response is too large"));
       });
       answer.on("end", () => {
         clearTimeout(timer);
@@ -117,7 +117,7 @@ function request(
       answer.on("error", fail);
     });
     const timer = setTimeout(
-      () => asked.destroy(new Error(`No answer within ${timeoutMs / 1_000} s`)),
+      () => asked.destroy(new Error(`No response within ${timeoutMs / 1_000} s`)),
       timeoutMs,
     );
     asked.on("error", (error) => {

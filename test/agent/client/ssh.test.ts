@@ -53,7 +53,7 @@ test("an address is taken apart, and nothing in it can be an option or an order 
     "h1:x",
     "h1?a=b",
   ]) {
-    expect(() => targetFor(`ssh://${rest}`)).toThrow("are possible");
+    expect(() => targetFor(`ssh://${rest}`)).toThrow("expected unix://");
   }
 });
 
@@ -111,7 +111,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     await Promise.all(Array.from({ length: 4 }, () => api.json("/exec/x/json")));
     const open = () => api.hijack("/exec/x/start", { Tty: true });
     const streams = await Promise.all(Array.from({ length: 16 }, open));
-    expect(open()).rejects.toThrow("16 connections by ssh are open already");
+    expect(open()).rejects.toThrow("16 SSH connections are already open");
     const [stream] = streams;
     stream?.write("echo $((6*7)); exit\n");
     let text = "";
@@ -126,8 +126,8 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     expect(why("ssh://shut.invalid")).rejects.toThrow(
       "Cannot reach the cluster at ssh://shut.invalid: ssh: connect to host shut.invalid port 22: Connection refused",
     );
-    expect(why("ssh://closed.invalid")).rejects.toThrow("without a question");
-    expect(why("ssh://bare.invalid")).rejects.toThrow("there is no docker command on that host");
+    expect(why("ssh://closed.invalid")).rejects.toThrow("without a prompt");
+    expect(why("ssh://bare.invalid")).rejects.toThrow("docker is not installed on that host");
     expect(why("ssh://h1.invalid/no/such.sock")).rejects.toThrow("dial unix /no/such.sock");
     process.env["PATH"] = "/no/such";
     expect(() => apiOf("ssh://h1.invalid")).toThrow("ssh is not installed on this machine");
@@ -145,7 +145,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     expect(await events.stdout.text()).toContain("Image nginx:1.26 → nginx:1.27");
     expect(await events.exited).toBe(0);
     const top = run("top");
-    expect(await top.stdout.text()).toContain("orders does not run");
+    expect(await top.stdout.text()).toContain("orders is not running");
     expect(await top.exited).toBe(0);
     const ui = run("ui");
     await ui.stdout.getReader().read();

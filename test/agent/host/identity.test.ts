@@ -91,14 +91,14 @@ describe("node.json", () => {
     const dir = withText(text);
     const error = refusalOf(() => loadIdentity(dir));
     expect(error.code).toBe("internal");
-    expect(error.message).toStartWith(`Cannot read "${dir}/node.json": it is damaged`);
+    expect(error.message).toStartWith(`Cannot read "${dir}/node.json": the file is damaged`);
     // It may be all that is left to restore from.
     expect(readFileSync(join(dir, "node.json"), "utf8")).toBe(text);
   });
 
   test("is refused when it has no format version", () => {
     const error = refusalOf(() => loadIdentity(withText('{"nodeId": "n1"}')));
-    expect(error.message).toContain("it is damaged");
+    expect(error.message).toContain("the file is damaged");
   });
 
   test("of a newer format is refused, with both versions", () => {
@@ -106,7 +106,7 @@ describe("node.json", () => {
     const error = refusalOf(() => loadIdentity(dir));
     expect(isOtherFormat(error)).toBe(true);
     expect(error.message).toBe(
-      `Cannot use "${dir}/node.json": format 2, this shoal knows 1; start the version that wrote it`,
+      `Cannot use "${dir}/node.json": it has format 2, but this shoal supports format 1. Start the version that wrote it`,
     );
   });
 });

@@ -67,7 +67,7 @@ describe("workerClient()", () => {
     );
     expect(error).toMatchObject({
       code: "deadline",
-      message: "The echo worker did not answer in 30 ms",
+      message: "The echo worker thread did not respond within 30 ms",
     });
     client.notify({ type: "release" });
     expect(await client.request({ type: "echo", text: "next" }, { timeoutMs: 5_000 })).toBe("next");
@@ -80,7 +80,10 @@ describe("workerClient()", () => {
     );
     client.notify({ type: "crash" });
     for (const error of await Promise.all(pending)) {
-      expect(error).toMatchObject({ code: "unavailable", message: "The echo worker has ended" });
+      expect(error).toMatchObject({
+        code: "unavailable",
+        message: "The echo worker thread has exited",
+      });
     }
     await until("its end is told", () => exits.length === 1);
     // Not the code: Bun gives 0 for some crashes, which is why wasAsked is told.

@@ -72,9 +72,9 @@ test("a host that cannot be reached for a moment is asked again", async () => {
   const { code, stdout, stderr } = await upgrade("--dry-run");
   expect({ code, stderr }).toEqual({ code: 0, stderr: "" });
   expect(stdout.split("\n").slice(1, 4)).toEqual([
-    "w1    worker  1 (a)  1. is upgraded",
-    "m1    leader  1 (a)  2. is upgraded",
-    "w2    worker         it is down",
+    "w1    worker  1 (a)  upgrade in step 1",
+    "m1    leader  1 (a)  upgrade in step 2",
+    "w2    worker         skipped: the node is down",
   ]);
 });
 
@@ -86,9 +86,11 @@ test("what is left out is named with the reason, and makes the command fail", as
   };
   const { code, stdout, stderr } = await upgrade();
   expect(code).toBe(1);
-  expect(stdout).toContain("has it already");
-  expect(stdout).toContain("its shoal is too old for this: install the new one there by hand");
-  expect(stderr).toBe("Not upgraded, for the reasons above: w1, w2\n");
+  expect(stdout).toContain("up to date");
+  expect(stdout).toContain(
+    "its shoal version is too old for a remote upgrade: install the new binary on that host manually",
+  );
+  expect(stderr).toBe("These hosts were not upgraded, for the reasons above: w1, w2\n");
 });
 
 test("a host that refuses the new program ends the upgrade before those behind it", async () => {
@@ -101,13 +103,13 @@ test("a host that refuses the new program ends the upgrade before those behind i
   ];
   const { code, stdout, stderr } = await upgrade();
   expect(code).toBe(1);
-  expect(stdout).toContain("w1: tries the new program");
-  expect(stderr).toBe(`Stopped at w1: ${refused}. The hosts after it stay as they are\n`);
+  expect(stdout).toContain("w1: starting the new binary");
+  expect(stderr).toBe(`Upgrade stopped at w1: ${refused}. The remaining hosts were not changed\n`);
 });
 
 test("a host whose engine is down is left out", async () => {
   stateOfW2 = "unknown";
   programs["w2"] = [[200, report]];
   const { stdout } = await upgrade("--dry-run");
-  expect(stdout).toContain("w2    worker         its Docker Engine is down");
+  expect(stdout).toContain("w2    worker         skipped: its Docker Engine is down");
 });

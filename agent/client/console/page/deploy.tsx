@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** A stack from a compose file: first what that would change, and then, by the same plan, doing it. */
+/** The page that deploys a stack from a Compose file. It shows the plan first and then applies exactly that plan. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { DeployPlan, StackFile, StackWish } from "../messages.ts";
@@ -8,14 +8,14 @@ import { ask } from "./store.ts";
 
 const LINES = 16;
 
-/** `name`: of a stack that is there; empty for a new one. */
+/** `name` is an existing stack, or empty for a new stack. */
 export function DeployPage({ name }: { name: string }) {
   return name === "" ? <Deploy name="" file="" /> : <Redeploy name={name} />;
 }
 
 function Redeploy({ name }: { name: string }) {
   const { answer, problem } = useAnswer<StackFile>(`stacks/${encodeURIComponent(name)}/file`, "");
-  if (!answer) return <p class="quiet">{problem || "Reading its file…"}</p>;
+  if (!answer) return <p class="quiet">{problem || "Loading the Compose file…"}</p>;
   return <Deploy name={name} file={answer.text} />;
 }
 
@@ -25,7 +25,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
   const [variables, setVariables] = useState("");
   const [plan, setPlan] = useState<DeployPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
-  /** What is shown is always the plan of what is written. */
+  /** Every edit discards the plan, so that a displayed plan always matches the form. */
   const change = (set: (value: string) => void) => (event: Event) => {
     set((event.target as HTMLTextAreaElement).value);
     setPlan(undefined);
@@ -50,9 +50,12 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
   };
   return (
     <section class="deploy">
-      <h1>{known === "" ? "Deploy a stack" : `Change stack ${known}`}</h1>
+      <h1>{known === "" ? "Deploy a stack" : `Edit stack ${known}`}</h1>
       {known !== "" && file === "" ? (
-        <p>It is made of several files: change it by shoal stack deploy, or give one for all.</p>
+        <p>
+          This stack was deployed from several files. Use "shoal stack deploy", or enter one file
+          that replaces them.
+        </p>
       ) : null}
       {known === "" ? (
         <label>
@@ -67,16 +70,16 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
       <p>
         <input
           type="file"
-          aria-label="Read it from this machine"
+          aria-label="Load a file from this machine"
           onChange={(event: Event) => void read(event)}
         />
       </p>
       <details>
-        <summary>Variables in it</summary>
+        <summary>Variables</summary>
         <textarea
           rows={4}
           spellcheck={false}
-          aria-label="Variables, NAME=value, one a line"
+          aria-label="Variables, one NAME=value per line"
           placeholder="TAG=1.2"
           value={variables}
           onInput={change(setVariables)}
@@ -88,7 +91,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
           {plan.token === undefined ? null : (
             <Act
               label="Deploy"
-              sure="All of it or nothing, service by service, as a new revision."
+              sure="Deploy as a new revision?"
               action={{ do: "deploy", stack: name, token: plan.token, ...wish() }}
               onDone={() => {
                 location.hash = `stack/${encodeURIComponent(name)}`;
@@ -99,7 +102,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
       ) : (
         <p class="act">
           <button type="button" disabled={name === "" || text === ""} onClick={() => void look()}>
-            What would change
+            Preview changes
           </button>
           {problem === "" ? null : (
             <span class="problem" role="alert">
@@ -112,13 +115,13 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
   );
 }
 
-/** @throws {Error} for a line that is none. */
+/** Parses NAME=value lines. @throws {Error} for a malformed line. */
 function readVariables(text: string): Record<string, string> {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
   return Object.fromEntries(
     lines.map((line) => {
       const at = line.indexOf("=");
-      if (at < 1) throw new Error(`Cannot read the variable "${line}": write NAME=value`);
+      if (at < 1) throw new Error(`Invalid variable "${line}": expected NAME=value`);
       return [line.slice(0, at).trim(), line.slice(at + 1)];
     }),
   );

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** What has happened, of all or of one object; and what has been changed since a time, with the way back. */
+/** Event lists for the cluster or one object, and the changes since a given time with rollback buttons. */
 import { useState } from "hono/jsx/dom";
 import { type JournalEntry, READS } from "../../../event-log/entry.ts";
 import { momentOf } from "../../../specs/parse-time.ts";
@@ -13,11 +13,11 @@ const FEW = 10;
 const OBJECTS_SHOWN = 50;
 const DAY_MS = 86_400_000;
 const AGAIN_MS = 5_000;
-/** Of these an entry is a change that somebody has made, or the managers for them. */
+/** Object types whose events count as changes, whether made by a user or by the managers. */
 const MADE = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
 const LOOKS = new Set<string>(Object.values(READS));
 
-/** `until`: the last moment of it; absent: now. */
+/** `until` is the end of the time range; absent means now. */
 type Wish = { about: string; since: string; until?: number; state: string };
 
 function useJournal({ about, since, until, state }: Wish): {
@@ -26,21 +26,21 @@ function useJournal({ about, since, until, state }: Wish): {
 } {
   const end = until === undefined ? "" : `&until=${until / 1_000}`;
   const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
-  // What is undone at once leaves all as it was, but for what has happened.
+  // Poll as well: a change that is reverted at once leaves the state the same but still adds events.
   const turn = useTurns(AGAIN_MS);
   const { answer, problem } = useAnswer<{ entries: JournalEntry[] }>(path, `${state} ${turn}`);
-  // One that is wrongly written is told, and not what was asked before.
+  // After an invalid query, show its error instead of the previous query's events.
   return { entries: problem === "" ? (answer?.entries ?? []) : [], problem };
 }
 
-/** `state`: asked again when it changes. */
+/** Lists events, and reloads them whenever `state` changes. */
 export function Events({ since = "", ...wish }: Omit<Wish, "since"> & { since?: string }) {
   const { about } = wish;
   const { entries, problem } = useJournal({ since, ...wish });
   const [shown, more] = useFirst(entries.toReversed(), about === "" ? SHOWN : FEW);
   if (entries.length === 0) {
     const span = wish.until ? "in that time" : since === "" ? "in the last day" : "since then";
-    return <p class="quiet">{problem || `Nothing ${span}.`}</p>;
+    return <p class="quiet">{problem || `No events ${span}.`}</p>;
   }
   return (
     <>
@@ -50,10 +50,10 @@ export function Events({ since = "", ...wish }: Omit<Wish, "since"> & { since?: 
   );
 }
 
-/** `slot`: names that entries have for the task, alone or with others; `node`: absent while it has none. */
+/** `slot` lists the names under which the task appears in events. `node` is absent until it is scheduled. */
 type TaskWish = { slot: readonly string[]; service: string; node: string | undefined };
 
-/** What concerns one task: what its slot has gone through, and changes of its service and of its host. */
+/** Lists the events of a task's slot, its service and its node. */
 export function TaskEvents({ slot, service, node, state }: TaskWish & { state: string }) {
   const ofService = useJournal({ about: service, since: "", state });
   const ofNode = useJournal({ about: node ?? service, since: "", state });
@@ -63,7 +63,9 @@ export function TaskEvents({ slot, service, node, state }: TaskWish & { state: s
   ].toSorted((one, other) => other.atMs - one.atMs);
   const [shown, more] = useFirst(entries, FEW);
   if (entries.length === 0) {
-    return <p class="quiet">{ofService.problem || ofNode.problem || "Nothing in the last day."}</p>;
+    return (
+      <p class="quiet">{ofService.problem || ofNode.problem || "No events in the last day."}</p>
+    );
   }
   return (
     <>
@@ -97,7 +99,7 @@ function EntryList({
   );
 }
 
-/** A node that has just joined had no name yet. */
+/** Looks up the name of a node, which is not yet known in its join event. */
 function nameOf({ type, id, name }: Pick<JournalEntry, "type" | "id" | "name">): string {
   const isUnnamed = type === "node" && (name === "" || name === id);
   return (isUnnamed ? store.nodes.get(id)?.name : name) ?? id;
@@ -105,7 +107,7 @@ function nameOf({ type, id, name }: Pick<JournalEntry, "type" | "id" | "name">):
 
 export function EventsPage({ state }: { state: string }) {
   const [since, setSince] = useState("");
-  // Not at each key: half a time is another one, or none.
+  // Apply on blur or Enter only, because a half-typed time is wrong or invalid.
   const take = (event: Event) => setSince((event.target as HTMLInputElement).value);
   const [isChanges, setChanges] = useState(false);
   const { atMs } = store;
@@ -114,7 +116,7 @@ export function EventsPage({ state }: { state: string }) {
   const span = { since: moment, ...(atMs === undefined ? {} : { until: atMs }), state };
   return (
     <section>
-      <h1>What has happened</h1>
+      <h1>Events</h1>
       <p class="links">
         <label>
           {"Since "}
@@ -129,7 +131,7 @@ export function EventsPage({ state }: { state: string }) {
         </label>
         <label>
           <input type="checkbox" checked={isChanges} onChange={() => setChanges(!isChanges)} />
-          {" What has been changed"}
+          {" Changes only"}
         </label>
       </p>
       {isChanges ? <Changes {...span} /> : <Events about="" {...span} />}
@@ -137,7 +139,7 @@ export function EventsPage({ state }: { state: string }) {
   );
 }
 
-/** By object, each change from the first on. */
+/** Lists changes grouped by object, oldest first. */
 function Changes(span: Omit<Wish, "about">) {
   const { since, state } = span;
   const { entries, problem } = useJournal({ about: "", ...span });
@@ -146,7 +148,7 @@ function Changes(span: Omit<Wish, "about">) {
   );
   const objects = [...Map.groupBy(made, ({ type, name }) => `${type} ${name}`)].toReversed();
   const [shown, more] = useFirst(objects, OBJECTS_SHOWN);
-  if (objects.length === 0) return <p class="quiet">{problem || "Nothing has been changed."}</p>;
+  if (objects.length === 0) return <p class="quiet">{problem || "No changes."}</p>;
   return (
     <>
       {shown.map(([title, list]) => (
@@ -172,7 +174,7 @@ function ObjectLink({ title, entry }: { title: string; entry: JournalEntry | und
   return isThere ? <a href={`#service/${entry.id}`}>{title}</a> : title;
 }
 
-/** The stack as it was before its first change: the difference to now, and the way back. */
+/** Shows the revision that a stack had at `sinceMs`, with a button to roll back to it. */
 export function Then({ name, sinceMs, state }: { name: string; sinceMs: number; state: string }) {
   const { answer } = useAnswer<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
   const revisions = answer?.revisions ?? [];
@@ -180,7 +182,7 @@ export function Then({ name, sinceMs, state }: { name: string; sinceMs: number; 
   if (!then || then === revisions.at(-1)) return null;
   return (
     <p class="links">
-      <span>{`It was as in revision ${then.number}.`}</span>
+      <span>{`It was at revision ${then.number}.`}</span>
       <Back name={name} revision={then.number} />
     </p>
   );

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Hosts and services as they were at the time that is chosen, and what is another way since. */
+/** Shows hosts and services as they were at the selected time, and the changes since. */
 import type { Child } from "hono/jsx/dom";
 import type { PastCluster, PastObject } from "../../../event-log/history.ts";
 import type { Severity } from "../severity.ts";
@@ -11,23 +11,23 @@ import { Act, Facts, timeText, useAnswer } from "./parts.tsx";
 import { store, travelTo } from "./store.ts";
 
 const HOUR_MS = 3_600_000;
-/** Names of facts for people; the others are not shown. */
+/** Labels of the fields to display. Other fields are hidden. */
 const NAMES: Record<string, string> = {
   image: "Image",
-  replicas: "Tasks wanted",
+  replicas: "Desired tasks",
   state: "State",
   availability: "Availability",
   role: "Role",
 };
 
-/** `kind`: of the page that is shown otherwise. */
+/** `kind` is the type of the page whose history is shown. */
 export function PastPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
   const { answer, problem } = useAnswer<PastCluster>(`past/${atMs / 1_000}`, "");
-  if (!answer) return <p class="quiet">{problem || "Reading the journal…"}</p>;
+  if (!answer) return <p class="quiet">{problem || "Loading the event log…"}</p>;
   const { nodes, services, beginMs } = answer;
   const limit =
     beginMs === undefined || atMs < beginMs
-      ? `The journal of this manager begins ${beginMs === undefined ? "now" : `at ${timeText(beginMs)}`}: of the time before nothing is known.`
+      ? `No data for that time: this manager's event log begins ${beginMs === undefined ? "now" : `at ${timeText(beginMs)}`}.`
       : undefined;
   if (limit !== undefined) return <p class="fix">{limit}</p>;
   switch (kind) {
@@ -82,7 +82,7 @@ function PastHosts({ nodes }: { nodes: readonly PastObject[] }) {
           );
         })}
       </ul>
-      <Unkept what="Tasks, and what hosts used more than eight hours ago, are not kept." />
+      <Unkept what="Task history is not stored. Resource usage is stored for eight hours." />
     </section>
   );
 }
@@ -94,15 +94,15 @@ function PastServices({ title, services }: { title: string; services: readonly P
   return (
     <section>
       <h1>{title}</h1>
-      {services.length === 0 ? <p class="quiet">There were none.</p> : null}
+      {services.length === 0 ? <p class="quiet">No services existed at that time.</p> : null}
       <ul class="rows">
         {inOrder(services).map((service) => {
           const { id, name, was, failure } = service;
           return (
             <li key={id}>
               <a href={`#service/${id}`}>{name}</a>
-              <span>{was["replicas"] === undefined ? "" : `${was["replicas"]} wanted`}</span>
-              <span class="quiet">{valueOf("image", was) ?? "its image is not known"}</span>
+              <span>{was["replicas"] === undefined ? "" : `${was["replicas"]} desired`}</span>
+              <span class="quiet">{valueOf("image", was) ?? "image unknown"}</span>
               {failure ? (
                 <span class="problem">{`${failure.name} ${failure.text}, at ${timeText(failure.atMs)}`}</span>
               ) : null}
@@ -112,9 +112,9 @@ function PastServices({ title, services }: { title: string; services: readonly P
         })}
       </ul>
       {made.length === 0 ? null : (
-        <p>{`Made since then: ${made.map(({ name }) => name).join(", ")}.`}</p>
+        <p>{`Created since then: ${made.map(({ name }) => name).join(", ")}.`}</p>
       )}
-      <Unkept what="How many tasks ran is not kept; those that failed in the hour before are named." />
+      <Unkept what="Running task counts are not stored. Tasks that failed in the preceding hour are shown." />
     </section>
   );
 }
@@ -132,17 +132,17 @@ function PastOne({
   return (
     <section>
       <h1>{name}</h1>
-      {object ? <Facts facts={rowsOf(object)} /> : <p>It was not there then.</p>}
+      {object ? <Facts facts={rowsOf(object)} /> : <p>It did not exist at that time.</p>}
       {object && store.services.has(id) ? <WayBack service={object} /> : null}
-      <h2>In the hour before</h2>
+      <h2>Events in the preceding hour</h2>
       <Events about={id} since={String((atMs - HOUR_MS) / 1_000)} until={atMs} state="" />
-      <h2>Since then</h2>
+      <h2>Events since then</h2>
       <Events about={id} since={String(atMs / 1_000)} state="" />
     </section>
   );
 }
 
-/** Of a service that is still there: what differs can be made as it was. */
+/** Buttons that restore an existing service's earlier image or replica count. */
 function WayBack({ service: { id, name, was, is } }: { service: PastObject }) {
   const image = was["image"];
   const replicas = was["replicas"];
@@ -151,16 +151,16 @@ function WayBack({ service: { id, name, was, is } }: { service: PastObject }) {
     <p class="links">
       {image === undefined || valueOf("image", was) === valueOf("image", is ?? {}) ? null : (
         <Act
-          label={`Back to ${valueOf("image", was)}`}
-          sure={`${name} gets the image that it had then, by its update settings.`}
+          label={`Roll back to ${valueOf("image", was)}`}
+          sure={`Update ${name} to the image it had then, using its update settings?`}
           action={{ do: "image", service: id, image }}
           onDone={done}
         />
       )}
       {replicas === undefined || replicas === is?.["replicas"] ? null : (
         <Act
-          label={`Back to ${count(Number(replicas), "task")}`}
-          sure={`From ${is?.["replicas"] ?? "none"} to ${replicas} tasks.`}
+          label={`Scale back to ${count(Number(replicas), "task")}`}
+          sure={`Scale from ${is?.["replicas"] ?? "none"} to ${replicas} tasks?`}
           action={{ do: "scale", service: id, replicas: Number(replicas) }}
           onDone={done}
         />
@@ -174,12 +174,12 @@ function rowsOf({ was, is }: PastObject): (readonly [string, Child])[] {
     const name = NAMES[fact];
     if (name === undefined) return [];
     const [before, since] = [valueOf(fact, was), is && valueOf(fact, is)];
-    const text = is ? ` (now ${since ?? "none"})` : " (gone now)";
+    const text = is ? ` (now ${since ?? "none"})` : " (since removed)";
     return [
       [
         name,
         <>
-          {before ?? "not known"}
+          {before ?? "unknown"}
           {before === since ? null : <span class="quiet">{text}</span>}
         </>,
       ] as const,
@@ -192,17 +192,17 @@ function valueOf(name: string, facts: PastObject["was"]): string | undefined {
   return name === "image" ? value?.replace(/@sha256:[0-9a-f]+$/, "") : value;
 }
 
-/** `now 5 wanted, nginx:2`; empty when it is as it was. */
+/** Describes the changes since then, such as `now 5 desired, nginx:2`. Empty if there are none. */
 function sinceText({ was, is }: PastObject): string {
   if (!is) return "removed since";
   const others = Object.keys(NAMES)
     .filter((name) => valueOf(name, was) !== valueOf(name, is) && is[name] !== undefined)
-    .map((name) => (name === "replicas" ? `${is[name]} wanted` : valueOf(name, is)));
+    .map((name) => (name === "replicas" ? `${is[name]} desired` : valueOf(name, is)));
   return others.length === 0 ? "" : `now ${others.join(", ")}`;
 }
 
 function stateThen({ was }: PastObject): string {
-  const { state = "state not known", availability = "active" } = was;
+  const { state = "state unknown", availability = "active" } = was;
   return stateOf({ state, availability } as Parameters<typeof stateOf>[0]);
 }
 

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** One host: how it is, and what a drain of it would do. */
+/** The page of one host: its state, and the effect of draining it. */
 import type { PictureTask } from "../../../specs/overview.ts";
 import { count } from "../cluster-state.ts";
 import { sparesOf } from "../alerts.ts";
@@ -12,7 +12,7 @@ import { UseFigures, useUse } from "./usage.tsx";
 
 const TASKS_SHOWN = 200;
 
-/** Names of services that run here and nowhere else. */
+/** Returns the replicated services whose running tasks are all on this host. */
 function onlyHere(tasks: readonly PictureTask[]): string[] {
   const services = new Set(tasks.map((task) => task.serviceId));
   return [...services].flatMap((id) => {
@@ -24,7 +24,7 @@ function onlyHere(tasks: readonly PictureTask[]): string[] {
   });
 }
 
-/** What a drain leaves behind: a volume's data stay on their host. */
+/** Returns warnings for a drain, because local volumes stay on their host. */
 function dataHere(tasks: readonly PictureTask[]): string[] {
   const services = [...new Set(tasks.map(({ serviceId }) => serviceId))].flatMap(
     (id) => store.services.get(id) ?? [],
@@ -38,26 +38,29 @@ function dataHere(tasks: readonly PictureTask[]): string[] {
   return [
     ...(moved === ""
       ? []
-      : [`They begin elsewhere without the data in their volumes here: ${moved}.`]),
+      : [
+          `These services restart on other hosts without the data in their local volumes: ${moved}.`,
+        ]),
     ...(waiting === ""
       ? []
-      : [`Not run until this host takes tasks again, since they keep to it: ${waiting}.`]),
+      : [
+          `These stateful services are pinned to this host and stop until it is reactivated: ${waiting}.`,
+        ]),
   ];
 }
 
-/** What is left without this manager. */
+/** Describes the quorum that remains after demoting this manager. */
 function demotionText(id: string): string {
   const { cluster } = store;
   if (!cluster) return "";
   const managers = cluster.managers.filter(({ nodeId }) => nodeId !== id);
   const left = `${count(managers.length, "manager")} ${managers.length === 1 ? "is" : "are"} left`;
   const spares = sparesOf({ ...cluster, managers });
-  if (managers.length === 0) return "It is the only manager: make another host one first.";
-  if (spares < 0)
-    return `${left}, too few of which can be reached: nothing could be changed any more.`;
+  if (managers.length === 0) return "This is the only manager. Promote another node first.";
+  if (spares < 0) return `${left}, but too few are reachable: the cluster would lose quorum.`;
   return spares === 0
-    ? `${left}, of which none may fail.`
-    : `${left}, of which ${spares} may fail.`;
+    ? `${left}. Losing one more would lose quorum.`
+    : `${left}, of which ${spares} can fail without losing quorum.`;
 }
 
 export function HostPage({ id }: { id: string }) {
@@ -65,12 +68,12 @@ export function HostPage({ id }: { id: string }) {
   const node = store.nodes.get(id);
   const tasks = [...store.tasks.values()].filter(({ nodeId }) => nodeId === id);
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
-  if (!node) return <p>There is no such host any more.</p>;
+  if (!node) return <p>This host no longer exists.</p>;
   const only = onlyHere(tasks);
   const drain = [
-    `${count(tasks.length, "task")} to go to other hosts.`,
+    `${count(tasks.length, "task")} will move to other hosts.`,
     ...(only.length > 0
-      ? [`Interrupted, since nothing of them runs elsewhere: ${only.join(", ")}.`]
+      ? [`These services run only on this host and will be interrupted: ${only.join(", ")}.`]
       : []),
     ...dataHere(tasks),
   ].join(" ");
@@ -99,28 +102,28 @@ export function HostPage({ id }: { id: string }) {
           <Act label="Drain" sure={drain} action={{ do: "availability", node: id, to: "drain" }} />
         ) : (
           <Act
-            label="Take tasks again"
-            sure="New tasks may come here."
+            label="Activate"
+            sure="New tasks can be scheduled on this host."
             action={{ do: "availability", node: id, to: "active" }}
           />
         )}
         {node.role === "worker" ? (
           <Act
-            label="Make it a manager"
-            sure="It gets a vote and a copy of the cluster's state."
+            label="Promote to manager"
+            sure="The node gets a Raft vote and a copy of the cluster's state."
             action={{ do: "role", node: id, to: "manager" }}
           />
         ) : (
           <Act
-            label="Make it a worker"
+            label="Demote to worker"
             sure={demotionText(id)}
             action={{ do: "role", node: id, to: "worker" }}
           />
         )}
       </p>
-      <h2>What it uses</h2>
+      <h2>Resource usage</h2>
       <UseFigures found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
-      <h2>What has happened</h2>
+      <h2>Events</h2>
       <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
       <h2>Tasks</h2>
       <TaskList tasks={shown} uses={found.answer?.tasks ?? []} isOfHost={true} />

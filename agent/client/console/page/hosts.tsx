@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** All hosts, one cell each. */
+/** The page that shows all hosts, one cell per host. */
 import { useMemo, useState } from "hono/jsx/dom";
 import { count } from "../cluster-state.ts";
 import { nodeSeverity, stateOf } from "../severity.ts";
@@ -9,17 +9,17 @@ import { percentText, sharesOf } from "../usage.ts";
 import { useEvery } from "./parts.tsx";
 import { store } from "./store.ts";
 
-/** With more hosts, cells have no names. */
+/** Above this number of hosts, cells are shown without names. */
 export const NAMED_MAX = 100;
 
 const USE_PERIOD_MS = 5_000;
-const LEGEND = "The stronger its colour, the more of its processors or its memory a host uses.";
-/** How many shades there are. */
+const LEGEND = "A stronger colour means higher CPU or memory usage.";
+/** Number of colour shades. */
 const STEPS = 5;
 
 type Load = { cpu: number; memory: number; text: string; step: number };
 
-/** By host; without those that do not say. */
+/** Returns the load of each host that reported its usage. */
 function loadsOf(nodes: readonly NodeUse[]): Map<string, Load> {
   const loads = new Map<string, Load>();
   for (const { nodeId, host } of nodes) {
@@ -37,7 +37,7 @@ function Bar({ name, share }: { name: string; share: number | undefined }) {
   return (
     <span class="bar">
       <span>{name}</span>
-      <b>{share === undefined ? "not told" : percentText(share)}</b>
+      <b>{share === undefined ? "no data" : percentText(share)}</b>
       {share === undefined ? null : <progress max={1} value={share} aria-hidden="true" />}
     </span>
   );
@@ -60,7 +60,7 @@ export function HostsPage() {
   );
   const isSmall = nodes.length > NAMED_MAX;
   const { answer, problem } = useEvery<UseOfAll>("use", USE_PERIOD_MS);
-  // The page is drawn again with every change of the cluster; what hosts use comes every few seconds.
+  // The page renders on every cluster change, but usage changes only every few seconds.
   const loads = useMemo(() => loadsOf(answer?.nodes ?? []), [answer]);
   return (
     <section>
@@ -78,7 +78,7 @@ export function HostsPage() {
           </select>
         </label>
       )}
-      {problem === "" ? null : <p class="quiet">{`What hosts use is not told: ${problem}`}</p>}
+      {problem === "" ? null : <p class="quiet">{`Metrics unavailable: ${problem}`}</p>}
       {isSmall && problem === "" ? <p class="quiet">{LEGEND}</p> : null}
       {groups.map(([group, members]) => (
         <div key={group}>

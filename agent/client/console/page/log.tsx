@@ -1,17 +1,17 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The log of a task, or of all tasks of a service, followed and searched. */
+/** Shows, follows and searches the log of a task or a service. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { LogLine } from "../messages.ts";
 import { taskName } from "./store.ts";
 
 const LINES_MAX = 2_000;
-/** Lines that come closely together are shown together. */
+/** Lines that arrive within this interval are rendered together. */
 const SHOW_MS = 100;
 
 type Wish = { kind: "services" | "tasks"; id: string; tail: number; follow: boolean };
 
-/** Reads until the end, or until `signal`. @throws {Error} with the cluster's sentence. */
+/** Reads the log until it ends or `signal` aborts. @throws {Error} with the cluster's error message. */
 async function readLog(wish: Wish, signal: AbortSignal, take: (lines: LogLine[]) => void) {
   const { kind, id, tail, follow } = wish;
   const answer = await fetch(`logs/${kind}/${id}?tail=${tail}&follow=${follow ? 1 : 0}`, {
@@ -58,7 +58,7 @@ export function Log({ kind, id, tail, follow }: Wish) {
       abort.abort();
     };
   }, [kind, id, tail, follow]);
-  // The end stays in sight, unless somebody reads further up.
+  // Keep scrolling to the end unless the user has scrolled up.
   useLayoutEffect(() => {
     const { current } = box;
     if (!current) return;
@@ -88,7 +88,7 @@ export function Log({ kind, id, tail, follow }: Wish) {
         ))}
         {shown.length === 0 ? (
           <div class="quiet">
-            {problem || (lines.length > 0 ? "No lines with that" : "No lines yet")}
+            {problem || (lines.length > 0 ? "No matching lines" : "No lines yet")}
           </div>
         ) : null}
       </pre>

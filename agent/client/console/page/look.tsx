@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The first page: what needs a look, worst first. */
+/** The start page: the alerts, most severe first. */
 import { useState } from "hono/jsx/dom";
 import { seenOf, summaryOf } from "../cluster-state.ts";
 import { type Need, needsOf } from "../alerts.ts";
@@ -9,7 +9,7 @@ import { ServiceList } from "./services.tsx";
 import { store } from "./store.ts";
 import { Why } from "./why.tsx";
 
-/** Opened by themselves. */
+/** Number of alerts that start expanded. */
 const OPEN = 2;
 const SHOWN = 50;
 const LOG_LINES = 8;
@@ -25,7 +25,7 @@ export function LookPage() {
   if (needs.length === 0) {
     return (
       <section>
-        <h1>Nothing needs a look</h1>
+        <h1>No alerts</h1>
         <p class="quiet">{summary}.</p>
         <UnderWay />
       </section>
@@ -33,9 +33,7 @@ export function LookPage() {
   }
   return (
     <section>
-      <h1>
-        {needs.length === 1 ? "One thing needs a look" : `${needs.length} things need a look`}
-      </h1>
+      <h1>{needs.length === 1 ? "1 alert" : `${needs.length} alerts`}</h1>
       <p class="quiet">{summary}.</p>
       <ol class="needs">
         {shown.map((need, index) => (
@@ -48,7 +46,7 @@ export function LookPage() {
   );
 }
 
-/** Updates that go on by themselves; one that has stopped needs a look. */
+/** Lists updates and rollbacks in progress. A paused update is shown as an alert instead. */
 function UnderWay() {
   const services = [...store.services.values()].filter(({ update }) =>
     ["updating", "rollback_started"].includes(update?.state ?? ""),
@@ -56,7 +54,7 @@ function UnderWay() {
   if (services.length === 0) return null;
   return (
     <>
-      <h2>Under way</h2>
+      <h2>In progress</h2>
       <ServiceList services={services} />
     </>
   );
@@ -88,8 +86,8 @@ function NeedItem({ need, isFirst }: { need: Need; isFirst: boolean }) {
             {node === undefined ? null : <a href={`#host/${node}`}>Host</a>}
             {known?.canUndo ? (
               <Act
-                label="Undo the last change"
-                sure={`${known.name} goes back to the spec before this one.`}
+                label="Roll back"
+                sure={`Roll ${known.name} back to its previous spec?`}
                 action={{ do: "undo", service: known.id }}
               />
             ) : null}

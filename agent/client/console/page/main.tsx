@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The console in a browser: which page is shown, and what is around it. */
+/** The console's entry point in the browser: routing, navigation and keyboard shortcuts. */
 import { render, useLayoutEffect, useState } from "hono/jsx/dom";
 import { DeployPage } from "./deploy.tsx";
 import { EventsPage } from "./events.tsx";
@@ -18,7 +18,7 @@ import { followCluster, store, travelTo } from "./store.ts";
 import { Timeline } from "./timeline.tsx";
 
 const PAGES = [
-  { at: "", name: "Now" },
+  { at: "", name: "Alerts" },
   { at: "hosts", name: "Hosts" },
   { at: "services", name: "Services" },
   { at: "managers", name: "Managers" },
@@ -26,12 +26,12 @@ const PAGES = [
   { at: "network", name: "Network" },
 ] as const;
 
-/** What is not in the picture is looked at again as the cluster changes, ten seconds apart. */
+/** Returns a value that changes every ten seconds, to reload data that is not part of the live updates. */
 function tenSeconds(): string {
   return String(Math.floor(Date.now() / 10_000));
 }
 
-/** Pages that can be shown as they were. */
+/** Pages that can show the state at an earlier time. */
 const OF_PAST = new Set(["hosts", "host", "services", "service", "stack"]);
 
 function CurrentPage({ kind, id }: { kind: string; id: string }) {
@@ -39,7 +39,7 @@ function CurrentPage({ kind, id }: { kind: string; id: string }) {
   if (atMs !== undefined && kind !== "events") {
     if (OF_PAST.has(kind))
       return <PastPage key={kind + id + atMs} kind={kind} id={id} atMs={atMs} />;
-    return <p>What is on this page is not kept for later: go back to now to see it.</p>;
+    return <p>This page has no history. Return to the present to see it.</p>;
   }
   switch (kind) {
     case "hosts":
@@ -110,27 +110,23 @@ function Console() {
       </header>
       {store.failure === "" ? null : (
         <p class="failure" role="alert">
-          {`What you see may be old. ${store.failure}`}
+          {`This view may be out of date. ${store.failure}`}
         </p>
       )}
       {isPast || kind === "events" ? <Timeline state={tenSeconds()} /> : null}
       <main class={isPast ? "past" : ""}>
-        {store.isReady ? (
-          <CurrentPage kind={kind} id={id} />
-        ) : (
-          <p class="quiet">Asking the cluster…</p>
-        )}
+        {store.isReady ? <CurrentPage kind={kind} id={id} /> : <p class="quiet">Loading…</p>}
         {accessText === "" ? null : <footer class="quiet">{accessText}</footer>}
       </main>
     </>
   );
 }
 
-/** 1 to 6: pages; /: search; Escape: out of a field, back to now, or to the page before. */
+/** Keys 1 to 6 select a page and / searches. Escape leaves a field, returns to the present, or goes back. */
 function onKey(event: KeyboardEvent): void {
   const { target, key } = event;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  // All keys there are the program's.
+  // In a terminal, every key belongs to the shell.
   if (target instanceof Element && target.closest(".screen")) return;
   const isField =
     target instanceof HTMLInputElement ||

@@ -1,19 +1,19 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The managers: who leads, how many may fail, what each says of itself, and how old the last backup is. */
+/** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
 import type { ClusterState, ManagersAnswer } from "../messages.ts";
 import { sparesOf } from "../alerts.ts";
 import type { Severity } from "../severity.ts";
 import { ago, Facts, Mark, useAnswer } from "./parts.tsx";
 import { store } from "./store.ts";
 
-/** How long before its end the API's certificate is worth a look: nobody renews it by themselves. */
+/** Warn this long before the API certificate expires, because it is not renewed automatically. */
 const END_NEAR_MS = 30 * 86_400_000;
 
-/** `state`: asked again when it changes. */
+/** Reloads whenever `state` changes. */
 export function ManagersPage({ state }: { state: string }) {
   const { answer, problem } = useAnswer<ManagersAnswer>("managers", state);
   const { cluster } = store;
-  if (!cluster) return <p>Nothing is known of the managers.</p>;
+  if (!cluster) return <p>No information about the managers.</p>;
   const told = new Map(answer?.managers.map((manager) => [manager.nodeId, manager]));
   const backup = answer?.backedUpAtMs;
   return (
@@ -22,7 +22,7 @@ export function ManagersPage({ state }: { state: string }) {
       <p>{sparesText(cluster)}</p>
       <Facts
         facts={[
-          ["Last backup", backup === undefined ? "none is known" : `${ago(backup)} ago`],
+          ["Last backup", backup === undefined ? "none recorded" : `${ago(backup)} ago`],
           ["Versions", versionsOf(answer) || `shoal ${cluster.version}`],
         ]}
       />
@@ -33,7 +33,7 @@ export function ManagersPage({ state }: { state: string }) {
             <li key={nodeId}>
               <Mark severity={isReachable ? severityOf(one) : "bad"} />
               <a href={`#host/${nodeId}`}>{store.nodes.get(nodeId)?.name ?? nodeId}</a>
-              <span>{isLeader ? "leads" : isReachable ? "follows" : "cannot be reached"}</span>
+              <span>{isLeader ? "leader" : isReachable ? "follower" : "unreachable"}</span>
               {partsOf(one).map((text) => (
                 <span key={text} class="quiet">
                   {text}
@@ -44,9 +44,13 @@ export function ManagersPage({ state }: { state: string }) {
         })}
       </ul>
       {problem === "" ? null : <p class="problem">{problem}</p>}
-      {answer && backup === undefined ? <p class="fix">Make a backup: shoal help trouble</p> : null}
+      {answer && backup === undefined ? (
+        <p class="fix">Create a backup with "shoal backup".</p>
+      ) : null}
       {cluster.managers.length < 3 ? (
-        <p class="fix">With three managers one may fail: make another host a manager.</p>
+        <p class="fix">
+          Three managers tolerate one failure. Promote more nodes for high availability.
+        </p>
       ) : null}
     </section>
   );
@@ -55,9 +59,9 @@ export function ManagersPage({ state }: { state: string }) {
 function sparesText(cluster: ClusterState): string {
   const spares = sparesOf(cluster);
   if (spares < 0)
-    return "Too few can be reached: nothing can be changed. What runs goes on running.";
-  if (spares === 0) return "None may fail now: with one less nothing could be changed.";
-  return `${spares === 1 ? "One" : spares} of them may fail now.`;
+    return "Quorum is lost: the cluster cannot be changed. Running tasks are not affected.";
+  if (spares === 0) return "Losing one manager loses quorum.";
+  return `${spares} ${spares === 1 ? "manager" : "managers"} can fail without losing quorum.`;
 }
 
 type Told = ManagersAnswer["managers"][number] | undefined;
@@ -75,7 +79,7 @@ function partsOf(one: Told): string[] {
   if (!one?.status) return one?.problem === undefined ? [] : [one.problem];
   const { version, disk, certificateEndMs, apiCertificateEndMs, error } = one.status;
   const until = (what: string, atMs: number | undefined) =>
-    atMs === undefined ? [] : [`${what} until ${new Date(atMs).toLocaleDateString()}`];
+    atMs === undefined ? [] : [`${what} expires ${new Date(atMs).toLocaleDateString()}`];
   return [
     ...(error === undefined ? [] : [error]),
     version,
@@ -85,7 +89,7 @@ function partsOf(one: Told): string[] {
   ];
 }
 
-/** Each once: while hosts are upgraded there are several. */
+/** Lists the managers' distinct versions. There are several during an upgrade. */
 function versionsOf(answer: ManagersAnswer | undefined): string {
   const versions = answer?.managers.flatMap(({ status }) => status?.version ?? []) ?? [];
   return [...new Set(versions)].map((version) => `shoal ${version}`).join(", ");

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The network: where connections to published ports come in and who answers them, addresses left, and the doctor. */
+/** The network page: connections to published ports, free addresses, and the network doctor. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NetFinding, NetReport } from "../../../../net/rpc/methods.ts";
@@ -12,10 +12,10 @@ import { ask, store, taskName } from "./store.ts";
 const PORTS_SHOWN = 100;
 const HOSTS_SHOWN = 12;
 const NETWORKS_SHOWN = 100;
-/** A network is worth a look from then on, as `shoal net doctor` has it. */
+/** Fraction of used addresses that raises a warning. `shoal net doctor` uses the same threshold. */
 const FULL = 0.8;
 
-/** `state`: asked again when it changes. */
+/** Reloads whenever `state` changes. */
 export function NetworkPage({ state }: { state: string }) {
   const { answer, problem } = useAnswer<NetUse>("net/use", state);
   const silent = answer?.nodes.filter((node) => node.problem !== undefined) ?? [];
@@ -34,9 +34,9 @@ export function NetworkPage({ state }: { state: string }) {
             .join(", ")}${silent.length > HOSTS_SHOWN ? ", …" : ""}`}
         </p>
       )}
-      <h2>Addresses left</h2>
+      <h2>Free addresses</h2>
       <Networks networks={answer?.networks ?? []} />
-      <h2>Does every host reach every other?</h2>
+      <h2>Diagnostics</h2>
       <Doctor />
     </section>
   );
@@ -46,13 +46,13 @@ function hostName(id: string): string {
   return store.nodes.get(id)?.name ?? id;
 }
 
-/** Port, service, and on which hosts connections are open now, each with the tasks that answer. */
+/** Lists each published port with its service, and its open connections by host and task. */
 function Ports({ use }: { use: NetUse | undefined }) {
   const published = [...store.services.values()]
     .flatMap((service) => service.ports.map((port) => ({ service, port })))
     .toSorted((one, other) => Number.parseInt(one.port, 10) - Number.parseInt(other.port, 10));
   const [shown, more] = useFirst(published, PORTS_SHOWN);
-  if (published.length === 0) return <p class="quiet">There are none.</p>;
+  if (published.length === 0) return <p class="quiet">No published ports.</p>;
   return (
     <>
       <ul class="rows">
@@ -105,7 +105,7 @@ function Networks({ networks }: { networks: NetUse["networks"] }) {
             <li key={id}>
               <Mark severity={severity} />
               <b>{name}</b>
-              <span>{`${free} of ${addresses} left`}</span>
+              <span>{`${free} of ${addresses} free`}</span>
               <span class="quiet">{subnet}</span>
             </li>
           );
@@ -122,7 +122,7 @@ const SEVERITIES: Record<NetFinding["severity"], Severity> = {
   ok: "good",
 };
 
-/** What `shoal net doctor` says; it takes some seconds, so only when somebody wants it. */
+/** Runs `shoal net doctor` on demand, because it takes several seconds. */
 function Doctor() {
   const [report, setReport] = useState<NetReport | undefined>(undefined);
   const [isLooking, setLooking] = useState(false);
@@ -150,12 +150,12 @@ function Doctor() {
     <>
       <p class="act">
         <button type="button" disabled={isLooking} onClick={() => void look()}>
-          {isLooking ? "Looking…" : "Look at the network"}
+          {isLooking ? "Checking…" : "Check the network"}
         </button>
         {problem === "" ? null : <span class="problem">{problem}</span>}
       </p>
       {report ? (
-        <p>{`${count(report.checks, "check")}: ${findings.length === 0 ? "all is well." : `${count(findings.length, "finding")}.`}`}</p>
+        <p>{`${count(report.checks, "check")}: ${findings.length === 0 ? "no problems found." : `${count(findings.length, "finding")}.`}`}</p>
       ) : null}
       <ul class="rows">
         {shown.map(({ where, finding }, index) => (

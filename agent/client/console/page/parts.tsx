@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Small parts that all pages are made of. */
+/** Components and hooks shared by all pages. */
 import { type Child, useLayoutEffect, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
-import { type Access, ACCESS_WORDS, ACCESSES, isAtLeast } from "../../../specs/access.ts";
+import { type Access, ACCESS_WORDS, ACCESSES, isAtLeast, roleName } from "../../../specs/access.ts";
 import type { Action } from "../messages.ts";
 import type { Severity } from "../severity.ts";
 import type { PictureService } from "../../../specs/overview.ts";
@@ -10,17 +10,18 @@ import { ask } from "./store.ts";
 
 const access = ACCESSES.find((one) => one === document.documentElement.dataset["access"]) ?? "look";
 
-/** Why buttons are missing; empty when none is. */
-export const accessText = access === "all" ? "" : `You may ${ACCESS_WORDS[access]}.`;
+/** Explains why some buttons are hidden. Empty for an admin. */
+export const accessText =
+  access === "all" ? "" : `Your role is ${roleName(access)}: you can ${ACCESS_WORDS[access]}.`;
 
-/** Whether the user may try what takes this access; the cluster decides. */
+/** Decides whether to show a control. The cluster still enforces the role. */
 export function may(needed: Access): boolean {
   return isAtLeast(access, needed);
 }
 
 const NEEDED: Partial<Record<Action["do"], Access>> = { scale: "run", restart: "run", undo: "run" };
 
-/** `3 min`; of what is less than a second old: `now`. */
+/** Formats an age such as `3 min`, or `now` if it is under a second. */
 export function ago(atMs: number): string {
   const seconds = Math.max(0, Math.round((Date.now() - atMs) / 1_000));
   if (seconds < 1) return "now";
@@ -30,7 +31,7 @@ export function ago(atMs: number): string {
   return `${Math.round(seconds / 86_400)} days`;
 }
 
-/** `14:05`; of another day with its date. */
+/** Formats a time as `14:05`, with the date if it is not today. */
 export function timeText(atMs: number): string {
   const at = new Date(atMs);
   const time = at.toLocaleTimeString([], {
@@ -44,12 +45,12 @@ export function timeText(atMs: number): string {
 }
 
 const WORDS: Record<Severity, string> = {
-  bad: "does not work",
-  warning: "needs a look",
-  good: "fine",
+  bad: "failing",
+  warning: "warning",
+  good: "healthy",
 };
 
-/** Its colour says the same as its word, which screen readers say. */
+/** A coloured status dot, with a text label for screen readers. */
 export function Mark({ severity }: { severity: Severity }) {
   return (
     <span
@@ -63,18 +64,22 @@ export function Mark({ severity }: { severity: Severity }) {
 
 export function Running({ service }: { service: PictureService }) {
   const { running, wanted, completed, mode } = service;
-  const text = mode.endsWith("job")
-    ? `${completed} done, ${running} run`
-    : `${running} of ${wanted}`;
+  const isJob = mode.endsWith("job");
+  const text = isJob ? `${completed} completed, ${running} running` : `${running} of ${wanted}`;
   return (
     <span class="running">
-      <meter min={0} max={Math.max(wanted, 1)} value={running} aria-label={`${text} run`} />
+      <meter
+        min={0}
+        max={Math.max(wanted, 1)}
+        value={running}
+        aria-label={isJob ? text : `${text} running`}
+      />
       {text}
     </span>
   );
 }
 
-/** A button that says first what it will do, and then does it. */
+/** A button that asks for confirmation before it runs its action. */
 export function Act({
   label,
   sure,
@@ -121,7 +126,7 @@ export function Act({
         {label}
       </button>
       <button type="button" disabled={step === "doing"} onClick={() => setStep("idle")}>
-        Leave it
+        Cancel
       </button>
     </span>
   );
@@ -140,9 +145,8 @@ export function Facts({ facts }: { facts: readonly (readonly [string, Child])[] 
   );
 }
 
-/** What a plan would change. */
 export function PlanLines({ lines }: { lines: readonly string[] }) {
-  if (lines.length === 0) return <p>Nothing: all is so already.</p>;
+  if (lines.length === 0) return <p>No changes.</p>;
   return (
     <ul>
       {lines.map((line) => (
@@ -152,7 +156,7 @@ export function PlanLines({ lines }: { lines: readonly string[] }) {
   );
 }
 
-/** What the console's server answers to `path`; asked again when `state` changes. `problem`: why it does not. */
+/** Fetches `path` from the console's server, and again whenever `state` changes. `problem` is the error message. */
 export function useAnswer<T>(path: string, state: string): { answer?: T; problem: string } {
   const [found, setFound] = useState<{ answer?: T; problem: string }>({ problem: "" });
   useLayoutEffect(() => {
@@ -171,7 +175,7 @@ export function useAnswer<T>(path: string, state: string): { answer?: T; problem
   return found;
 }
 
-/** Another number after each pause while the page can be seen. */
+/** Returns a counter that increments every `periodMs` while the page is visible. */
 export function useTurns(periodMs: number): number {
   const [turn, setTurn] = useState(0);
   useLayoutEffect(() => {
@@ -183,12 +187,12 @@ export function useTurns(periodMs: number): number {
   return turn;
 }
 
-/** As `useAnswer`, and again after each pause while the page can be seen. */
+/** Like `useAnswer`, but polls while the page is visible. */
 export function useEvery<T>(path: string, periodMs: number): { answer?: T; problem: string } {
   return useAnswer<T>(path, String(useTurns(periodMs)));
 }
 
-/** The first ones, and a button for the rest: a page of thousands helps nobody. */
+/** Limits a long list to its first `count` items, and returns a button that shows the rest. */
 export function useFirst<T>(all: readonly T[], count: number): [readonly T[], Child] {
   const [isAll, setAll] = useState(false);
   if (isAll || all.length <= count) return [all, null];

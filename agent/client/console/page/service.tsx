@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** One service: how it is, and what can be done with it. */
+/** The page of one service, with its state and actions. */
 import { useState } from "hono/jsx/dom";
 import type { PictureService } from "../../../specs/overview.ts";
 import { serviceSeverity } from "../severity.ts";
@@ -25,7 +25,7 @@ export function ServicePage({ id }: { id: string }) {
     .toSorted((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
   const { answer } = useEvery<{ tasks: TaskUse[] }>(`use/services/${id}`, USE_PERIOD_MS);
-  if (!service) return <p>There is no such service any more.</p>;
+  if (!service) return <p>This service no longer exists.</p>;
   const use = sumOf(answer?.tasks ?? [], service.running);
   const { name, image, mode, ports, stack, failures, canUndo } = service;
   return (
@@ -35,7 +35,7 @@ export function ServicePage({ id }: { id: string }) {
       </h1>
       <Facts
         facts={[
-          ["Runs", <Running service={service} />],
+          ["Running", <Running service={service} />],
           ["Image", image],
           ["Mode", mode],
           ["Ports", ports.join(" ") || "none"],
@@ -47,8 +47,8 @@ export function ServicePage({ id }: { id: string }) {
               <a href={`#stack/${encodeURIComponent(stack)}`}>{stack}</a>
             ),
           ],
-          ["Update", updateText(service) || "none under way"],
-          ["Uses", use ? taskUseText(use) : answer ? "not told by all of its hosts" : "…"],
+          ["Update", updateText(service) || "none in progress"],
+          ["Usage", use ? taskUseText(use) : answer ? "metrics unavailable" : "…"],
         ]}
       />
       {serviceSeverity(service) === "good" ? null : (
@@ -58,13 +58,13 @@ export function ServicePage({ id }: { id: string }) {
       <p class="links">
         <Act
           label="Restart"
-          sure="Its tasks are replaced one after the other, as by an update."
+          sure="Replace all tasks in a rolling update?"
           action={{ do: "restart", service: id }}
         />
         {canUndo ? (
           <Act
-            label="Undo the last change"
-            sure={`${name} goes back to the spec before this one.`}
+            label="Roll back"
+            sure={`Roll ${name} back to its previous spec?`}
             action={{ do: "undo", service: id }}
           />
         ) : null}
@@ -88,7 +88,7 @@ export function ServicePage({ id }: { id: string }) {
           </ul>
         </>
       )}
-      <h2>What has happened</h2>
+      <h2>Events</h2>
       <Events about={id} state={`${service.running} ${image} ${failures[0]?.taskId}`} />
       <h2>Log</h2>
       <Log kind="services" id={id} tail={LOG_LINES} follow={true} />
@@ -96,7 +96,7 @@ export function ServicePage({ id }: { id: string }) {
   );
 }
 
-/** Another number of tasks, or another image. */
+/** Form fields that change the replica count and the image. */
 function Steer({ service }: { service: PictureService }) {
   const [replicas, setReplicas] = useState(String(service.wanted));
   const [image, setImage] = useState(service.image);
@@ -118,7 +118,7 @@ function Steer({ service }: { service: PictureService }) {
           {isCount && count !== service.wanted ? (
             <Act
               label="Scale"
-              sure={`From ${service.wanted} to ${count} tasks.${count === 0 ? " Nothing of it runs then." : ""}`}
+              sure={`Scale from ${service.wanted} to ${count} tasks?${count === 0 ? " This stops the service." : ""}`}
               action={{ do: "scale", service: service.id, replicas: count }}
             />
           ) : null}
@@ -137,7 +137,7 @@ function Steer({ service }: { service: PictureService }) {
           {image !== service.image && image !== "" ? (
             <Act
               label="Update"
-              sure={`${service.name} gets ${image}, by its update settings.`}
+              sure={`Update ${service.name} to ${image}, using its update settings?`}
               action={{ do: "image", service: service.id, image }}
             />
           ) : null}

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** All services, by their stacks. */
+/** The page that lists all services, grouped by stack. */
 import { useState } from "hono/jsx/dom";
 import type { PictureService } from "../../../specs/overview.ts";
 import { serviceSeverity } from "../severity.ts";
@@ -44,7 +44,7 @@ export function ServicesPage() {
           </div>
         ))}
       {more}
-      {found.length === 0 ? <p class="quiet">There are none.</p> : null}
+      {found.length === 0 ? <p class="quiet">No services found.</p> : null}
     </section>
   );
 }
@@ -65,15 +65,15 @@ export function ServiceList({ services }: { services: readonly PictureService[] 
   );
 }
 
-/** Of an update that is not over; else empty. */
+/** Describes the progress of an update. Empty if there is none or it has completed. */
 export function updateText({ update }: PictureService): string {
   if (!update || update.state === "completed") return "";
   const words: Record<string, string> = {
     updating: "update",
-    paused: "update stopped",
-    rollback_started: "goes back",
-    rollback_paused: "way back stopped",
-    rollback_completed: "went back",
+    paused: "update paused",
+    rollback_started: "rolling back",
+    rollback_paused: "rollback paused",
+    rollback_completed: "rolled back",
   };
   return `${words[update.state] ?? update.state}: ${update.updated} of ${update.total}`;
 }

@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
-/** A shell in a task's container, on whichever host it runs. */
+/** A shell in a task's container on any node. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { may } from "./parts.tsx";
 
-/** A file of its own, which the browser loads. */
+/** A separate bundle, which the browser loads on demand. */
 const TERMINAL = "./terminal.js";
 
 export function Shell({ container }: { container: string }) {

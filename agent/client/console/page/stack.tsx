@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** A stack: its services, and the way back to an earlier revision, with what that would change. */
+/** The page of one stack: its services, and its revisions with a preview of each rollback. */
 import { useState } from "hono/jsx/dom";
 import type { StackPlan, StackRevisions } from "../messages.ts";
 import { Act, ago, may, PlanLines, useAnswer } from "./parts.tsx";
@@ -14,7 +14,7 @@ export function StackPage({ name }: { name: string }) {
       <ServiceList services={services} />
       {may("steer") ? (
         <p class="links">
-          <a href={`#deploy/${encodeURIComponent(name)}`}>Change its compose file</a>
+          <a href={`#deploy/${encodeURIComponent(name)}`}>Edit Compose file</a>
         </p>
       ) : null}
       <h2>Revisions</h2>
@@ -26,7 +26,7 @@ export function StackPage({ name }: { name: string }) {
   );
 }
 
-/** `state`: asked for again when it changes. */
+/** Reloads whenever `state` changes. */
 function Revisions({ name, state }: { name: string; state: string }) {
   const { answer, problem } = useAnswer<StackRevisions>(
     `stacks/${encodeURIComponent(name)}`,
@@ -35,7 +35,11 @@ function Revisions({ name, state }: { name: string; state: string }) {
   const revisions = answer?.revisions ?? [];
   const newest = revisions.at(-1)?.number;
   if (newest === undefined) {
-    return <p class="quiet">{problem || "Only stacks of shoal stack deploy have revisions."}</p>;
+    return (
+      <p class="quiet">
+        {problem || 'Only stacks deployed with "shoal stack deploy" have revisions.'}
+      </p>
+    );
   }
   return (
     <ul class="rows">
@@ -43,15 +47,15 @@ function Revisions({ name, state }: { name: string; state: string }) {
         <li key={number}>
           <b>{number}</b>
           <span>{`${ago(atMs)} ago`}</span>
-          <span class="quiet">{repeats === undefined ? "" : `as revision ${repeats}`}</span>
-          {number === newest ? <span>as it is now</span> : <Back name={name} revision={number} />}
+          <span class="quiet">{repeats === undefined ? "" : `same as revision ${repeats}`}</span>
+          {number === newest ? <span>current</span> : <Back name={name} revision={number} />}
         </li>
       ))}
     </ul>
   );
 }
 
-/** Says what it would change before it can be done. */
+/** A rollback button that previews the changes first. */
 export function Back({ name, revision }: { name: string; revision: number }) {
   const [plan, setPlan] = useState<StackPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
@@ -65,7 +69,7 @@ export function Back({ name, revision }: { name: string; revision: number }) {
     return (
       <span class="act">
         <button type="button" onClick={look}>
-          What would change
+          Preview changes
         </button>
         {problem === "" ? null : <span class="problem">{problem}</span>}
       </span>
@@ -76,8 +80,8 @@ export function Back({ name, revision }: { name: string; revision: number }) {
       <PlanLines lines={plan.lines} />
       {plan.lines.length === 0 ? null : (
         <Act
-          label={`Back to revision ${revision}`}
-          sure="As a new revision, service by service."
+          label={`Roll back to revision ${revision}`}
+          sure="Deploy it as a new revision?"
           action={{ do: "stack", stack: name, revision }}
         />
       )}

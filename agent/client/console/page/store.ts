@@ -1,24 +1,24 @@
-/** What the page knows of the cluster, and how it is told. */
+/** The browser's copy of the cluster state, and the event stream that updates it. */
 import { type Known, nothingKnown, takeUpdate } from "../cluster-state.ts";
 import type { Update } from "../messages.ts";
 
-/** What the page knows of the cluster. `isReady`: the first update has come. */
+/** `isReady` becomes true with the first update. */
 export const store: Known & {
   isReady: boolean;
-  /** The time that pages show; absent: now. */
+  /** The earlier time that pages display. Absent means the present. */
   atMs?: number;
 } = { ...nothingKnown(), isReady: false };
 
 let redraw = (): void => undefined;
 
-/** Hosts, services and events are shown as they were then; without a time as they are. */
+/** Switches the pages to an earlier time, or back to the present if `atMs` is undefined. */
 export function travelTo(atMs: number | undefined): void {
   if (atMs === undefined) delete store.atMs;
   else store.atMs = Math.round(atMs / 1_000) * 1_000;
   redraw();
 }
 
-/** `web.2`, also of a task that has failed lately. */
+/** Returns a task's name, such as `web.2`. Recently failed tasks are found too. */
 export function taskName(id: string): string {
   const known = store.tasks.get(id)?.name;
   if (known !== undefined) return known;
@@ -29,7 +29,7 @@ export function taskName(id: string): string {
   return id.slice(0, 8);
 }
 
-/** Follows the cluster while the page can be seen. */
+/** Subscribes to cluster updates while the page is visible. */
 export function followCluster(onChange: () => void): void {
   redraw = onChange;
   let source: EventSource | undefined;
@@ -52,9 +52,9 @@ export function followCluster(onChange: () => void): void {
       onChange();
     });
     source.addEventListener("error", () => {
-      // The browser opens it again by itself, and is then told everything.
+      // The browser reconnects automatically, and the server then sends the full state.
       isFirst = true;
-      store.failure = 'The console has no answer: does "shoal ui" still run?';
+      store.failure = 'The console\'s server is not responding. Is "shoal ui" still running?';
       onChange();
     });
   };
@@ -62,7 +62,7 @@ export function followCluster(onChange: () => void): void {
   open();
 }
 
-/** @throws {Error} with the sentence of the refusal. */
+/** Sends a request to the console's server. @throws {Error} with the message of an error response. */
 export async function ask(path: string, init?: RequestInit): Promise<unknown> {
   const answer = await fetch(path, init);
   const text = await answer.text();

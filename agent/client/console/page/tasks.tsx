@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Tasks in a list, and one task. */
+/** The task list and the page of one task. */
 import type { PictureTask } from "../../../specs/overview.ts";
 import { taskSeverity } from "../severity.ts";
 import type { TaskUse } from "../../../../net/rpc/methods.ts";
@@ -14,7 +14,7 @@ import { Why } from "./why.tsx";
 
 const LOG_LINES = 200;
 
-/** `isOfHost`: all are on the one that the page is about. `uses`: what is known of some. */
+/** `isOfHost` hides the host column. `uses` holds the resource usage of the tasks that reported it. */
 export function TaskList({
   tasks,
   uses = [],
@@ -24,7 +24,7 @@ export function TaskList({
   uses?: readonly TaskUse[];
   isOfHost?: boolean;
 }) {
-  if (tasks.length === 0) return <p class="quiet">There are none.</p>;
+  if (tasks.length === 0) return <p class="quiet">No tasks.</p>;
   const known = new Map(uses.map((use) => [use.taskId, use]));
   return (
     <ul class="rows">
@@ -48,7 +48,7 @@ function UseText({ use }: { use: TaskUse | undefined }) {
 }
 
 function HostLink({ id }: { id: string | undefined }) {
-  if (id === undefined) return <span class="quiet">on no host</span>;
+  if (id === undefined) return <span class="quiet">not scheduled</span>;
   return <a href={`#host/${id}`}>{store.nodes.get(id)?.name ?? id}</a>;
 }
 
@@ -71,9 +71,9 @@ export function TaskPage({ id }: { id: string }) {
             "State",
             task
               ? `${task.state} for ${ago(task.sinceMs)}: ${task.message}`
-              : (failed?.failure.error ?? "ended"),
+              : (failed?.failure.error ?? "stopped"),
           ],
-          ["Service", service ? <a href={`#service/${service.id}`}>{service.name}</a> : "gone"],
+          ["Service", service ? <a href={`#service/${service.id}`}>{service.name}</a> : "removed"],
           ["Host", task ? <HostLink id={task.nodeId} /> : (failed?.failure.node ?? "")],
           ["Container", task?.container?.slice(0, 12) ?? "none"],
         ]}
@@ -85,7 +85,7 @@ export function TaskPage({ id }: { id: string }) {
       ) : null}
       {service ? (
         <>
-          <h2>What has happened</h2>
+          <h2>Events</h2>
           <TaskEvents
             slot={[name, `${service.name}.${node}`, service.name]}
             service={service.id}
@@ -100,14 +100,14 @@ export function TaskPage({ id }: { id: string }) {
   );
 }
 
-/** Of one processor, as `docker stats` counts: a task may have several. */
+/** Shows a task's resource usage, scaled to the capacity of its node. */
 function TaskUseFigures({ task }: { task: PictureTask }) {
   const found = useUse("tasks", task.id);
   const node = store.nodes.get(task.nodeId ?? "");
   if (!node) return null;
   return (
     <>
-      <h2>What it uses</h2>
+      <h2>Resource usage</h2>
       <UseFigures found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
     </>
   );

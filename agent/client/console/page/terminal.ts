@@ -1,13 +1,12 @@
-/** A terminal in a page, loaded when the first shell is opened: it is larger than all the rest. */
+/** The browser terminal. It is loaded when the first shell opens, because it is larger than the rest of the console. */
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 
-/** How many lines can be scrolled back to. */
 const LINES_KEPT = 5_000;
 
 allowStyles();
 
-/** Opens a shell in the container. `onEnd` is told why it has ended. Gives the way to close it. */
+/** Opens a shell in the container and returns a function that closes it. `onEnd` receives the reason it ended. */
 export function openTerminal(
   place: HTMLElement,
   container: string,
@@ -36,7 +35,7 @@ export function openTerminal(
   address.hash = "";
   const socket = new WebSocket(address);
   socket.binaryType = "arraybuffer";
-  /** Typed before there was a connection. */
+  /** Input typed before the WebSocket was open. */
   const early: Uint8Array<ArrayBuffer>[] = [];
   const type = (bytes: Uint8Array<ArrayBuffer>) => {
     if (socket.readyState === WebSocket.CONNECTING) early.push(bytes);
@@ -56,7 +55,7 @@ export function openTerminal(
   socket.addEventListener("message", ({ data }: MessageEvent<ArrayBuffer>) =>
     terminal.write(new Uint8Array(data)),
   );
-  socket.addEventListener("close", ({ reason }) => onEnd(reason || "The connection has ended"));
+  socket.addEventListener("close", ({ reason }) => onEnd(reason || "The connection closed"));
   const sizes = new ResizeObserver(() => fit.fit());
   sizes.observe(place);
   terminal.focus();
@@ -67,7 +66,7 @@ export function openTerminal(
   };
 }
 
-/** What a colour of the page is in this scheme: the terminal reads no light-dark(). */
+/** Resolves a CSS colour for the current colour scheme, because xterm.js does not support light-dark(). */
 function pickColour(value: string, place: HTMLElement): string {
   const probe = document.createElement("span");
   probe.style.color = value;
@@ -78,7 +77,7 @@ function pickColour(value: string, place: HTMLElement): string {
   return `#${parts.map((part) => Number(part).toString(16).padStart(2, "0")).join("")}`;
 }
 
-/** The terminal makes styles of its own; the page's policy takes them by this word alone. */
+/** Adds the Content-Security-Policy nonce to the style elements that xterm.js creates. */
 function allowStyles(): void {
   const nonce = document.documentElement.dataset["styleNonce"] ?? "";
   const create = document.createElement.bind(document);

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** What has happened as a line through time; a time that is chosen on it is what the other pages show. */
+/** The event timeline. Selecting a time on it makes the other pages show that time. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import type { JournalEntry } from "../../../event-log/entry.ts";
 import { count } from "../cluster-state.ts";
@@ -13,16 +13,16 @@ const SPANS = [
   { name: "7 days", ms: 7 * 24 * HOUR_MS },
   { name: "90 days", ms: 90 * 24 * HOUR_MS },
 ] as const;
-/** How many the cluster gives at once (routes/event-log.ts). */
+/** Maximum number of events in one API response (routes/event-log.ts). */
 const ENTRIES_MAX = 5_000;
-/** How many steps the line has. */
+/** Number of positions on the slider. */
 const STEPS = 240;
 const HEIGHT = 30;
-/** Who drags along the line is not asked for every time on the way. */
+/** Debounce interval, so that dragging the slider does not send a request for every position. */
 const SETTLED_MS = 250;
 const BAD = /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback)/;
 
-/** `state`: asked again when it changes. */
+/** Reloads whenever `state` changes. */
 export function Timeline({ state }: { state: string }) {
   const [wishedMs, setWishedMs] = useState<number | undefined>(undefined);
   const chosenMs = store.atMs;
@@ -32,21 +32,21 @@ export function Timeline({ state }: { state: string }) {
     `journal?about=&since=${since}`,
     state,
   );
-  // A cluster that was made an hour ago has no day to look back at.
+  // Use the shortest range if the cluster is younger than it.
   const isYoung = endMs - (answer?.entries[0]?.atMs ?? 0) < SPANS[0].ms;
   const spanMs = wishedMs ?? (isYoung ? SPANS[0] : SPANS[1]).ms;
   const startMs = endMs - spanMs;
   const stepMs = spanMs / STEPS;
   const [draggedMs, setDraggedMs] = useState<number | undefined>(undefined);
-  /** While the knob is moved; known before the page is drawn with it. */
+  /** Set while the slider is being dragged. A ref, because it must be current before the next render. */
   const settling = useRef<ReturnType<typeof setTimeout>>(null);
   const shownMs = draggedMs ?? chosenMs;
   const stepOf = (atMs: number) => Math.max(0, Math.round((atMs - startMs) / stepMs));
   const knob = useRef<HTMLInputElement>(null);
-  // Not while it is moved: a page that is drawn late would take back the last steps.
+  // Leave the slider alone during a drag: a late render would undo the last movement.
   useLayoutEffect(() => {
     if (!knob.current || settling.current) return;
-    // As it is now, and not when this was drawn.
+    // Read the store now, since it may have changed since this render.
     knob.current.value = String(store.atMs === undefined ? STEPS : stepOf(store.atMs));
   });
   const drag = (event: Event) => {
@@ -54,7 +54,7 @@ export function Timeline({ state }: { state: string }) {
     setDraggedMs(atMs);
     clearTimeout(settling.current ?? undefined);
     settling.current = setTimeout(() => {
-      // First: whatever is drawn from now on has the knob where it was put.
+      // Update the store first, so that every later render keeps the slider's new position.
       travelTo(atMs > endMs - stepMs / 2 ? undefined : atMs);
       settling.current = null;
       setDraggedMs(undefined);
@@ -64,9 +64,9 @@ export function Timeline({ state }: { state: string }) {
     <div class="timeline">
       <p>
         {shownMs === undefined ? (
-          <span>Choose a time: hosts, services and events are then shown as they were.</span>
+          <span>Select a time to see the hosts, services and events as they were then.</span>
         ) : (
-          <b>{`As it was at ${timeText(shownMs)}, ${ago(shownMs)} ago`}</b>
+          <b>{`Showing ${timeText(shownMs)}, ${ago(shownMs)} ago`}</b>
         )}
         {chosenMs === undefined ? null : (
           <button type="button" class="do" onClick={() => travelTo(undefined)}>
@@ -74,7 +74,7 @@ export function Timeline({ state }: { state: string }) {
           </button>
         )}
         <select
-          aria-label="How much of the past"
+          aria-label="Time range"
           onChange={(event: Event) =>
             setWishedMs(Number((event.target as HTMLSelectElement).value))
           }
@@ -103,7 +103,7 @@ export function Timeline({ state }: { state: string }) {
       <p class="ends quiet">
         <span>{timeText(startMs)}</span>
         {(answer?.entries.length ?? 0) < ENTRIES_MAX ? null : (
-          <span>{`Only the newest ${ENTRIES_MAX} events are on the line.`}</span>
+          <span>{`Only the latest ${ENTRIES_MAX} events are shown.`}</span>
         )}
         <span>now</span>
       </p>
@@ -111,7 +111,7 @@ export function Timeline({ state }: { state: string }) {
   );
 }
 
-/** As high as much has happened; what went wrong is in its own colour. */
+/** Draws a histogram of events, with failures in a separate colour. */
 function Bars({
   entries,
   stepOf,

@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** An update that is not over: what it has begun together, batch by batch, and why some of it does not run. */
+/** Shows an update in progress batch by batch, with the errors of tasks that are not running. */
 import { count } from "../cluster-state.ts";
 import type { PictureBatch, PictureUpdate } from "../../../specs/overview.ts";
 import { taskSeverity } from "../severity.ts";
@@ -10,7 +10,7 @@ export function Batches({ update }: { update: PictureUpdate | undefined }) {
   if (batches.length === 0) return null;
   return (
     <>
-      <h2>{update?.state.startsWith("rollback") ? "The way back" : "The update"}</h2>
+      <h2>{update?.state.startsWith("rollback") ? "Rollback progress" : "Update progress"}</h2>
       <p>{update?.message}</p>
       <ul class="rows batches">
         {batches.map((batch) => (
@@ -42,5 +42,7 @@ function Batch({ batch: { atMs, count: all, tasks } }: { batch: PictureBatch }) 
 
 function textOf(state: string, error: string | undefined): string {
   if (error === undefined) return state;
-  return state === "running" ? `running, after one that ended: ${error}` : `${state}: ${error}`;
+  return state === "running"
+    ? `running; the previous task stopped: ${error}`
+    : `${state}: ${error}`;
 }

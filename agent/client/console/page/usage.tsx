@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** What a host or a task uses: now, and as curves over the last hours. Asked for again and again while it is shown. */
+/** Charts the current and recent resource usage of a host or task, polling while it is displayed. */
 import { useState } from "hono/jsx/dom";
 import type { UsePoint } from "../../../../net/rpc/methods.ts";
 import type { UseAnswer } from "../messages.ts";
@@ -10,9 +10,9 @@ import { travelTo } from "./store.ts";
 const PERIOD_MS = 5_000;
 const HOUR_MS = 3_600_000;
 const SPAN_MS_MAX = 8 * HOUR_MS;
-/** A host that has just started has a short curve, and not a point at the end of a long one. */
+/** Shortest time axis. The axis shrinks to fit the data of a host that has just started. */
 const SPAN_MS_MIN = HOUR_MS / 2;
-/** Two points that are further apart have nothing between them: their agent did not run. */
+/** Points further apart than this are not joined, because the agent was not running in between. */
 const GAP_MS = 300_000;
 const WIDTH = 240;
 const HEIGHT = 48;
@@ -21,7 +21,7 @@ export function useUse(kind: "nodes" | "tasks", id: string) {
   return useEvery<UseAnswer>(`use/${kind}/${encodeURIComponent(id)}`, PERIOD_MS);
 }
 
-/** `cpus` and `memoryBytes`: what there is of them, so that a full curve is a full host. */
+/** `cpus` and `memoryBytes` are the host's capacity, which is the top of the charts. */
 export function UseFigures({
   found: { answer, problem },
   cpus,
@@ -32,20 +32,20 @@ export function UseFigures({
   memoryBytes: number;
 }) {
   const why = problem || (answer?.problem ?? "");
-  if (why !== "") return <p class="quiet">{`What it uses is not told: ${why}.`}</p>;
-  if (!answer) return <p class="quiet">Asking its host…</p>;
+  if (why !== "") return <p class="quiet">{`Metrics unavailable: ${why}.`}</p>;
+  if (!answer) return <p class="quiet">Loading…</p>;
   const { now, past } = answer;
   const memoryAll = now?.memoryLimitBytes ?? memoryBytes;
   const space = now?.space;
   return (
     <div class="curves">
       <Curve
-        name="Processor"
+        name="CPU"
         now={now?.cpus}
         past={past.map(({ atMs, cpus: value }) => ({ atMs, value }))}
         full={cpus}
         text={(value) => percentText(value / Math.max(cpus, 0.001))}
-        more={cpus === 1 ? "of a processor" : `of ${cpus} processors`}
+        more={cpus === 1 ? "of 1 CPU" : `of ${cpus} CPUs`}
       />
       <Curve
         name="Memory"
@@ -90,7 +90,7 @@ function Curve({
   name: string;
   now: number | undefined;
   past: readonly Value[];
-  /** The top of the curve; absent: its highest point. */
+  /** The top of the chart. Defaults to a little above the highest point. */
   full?: number;
   text(value: number): string;
   more: string;
@@ -116,12 +116,12 @@ function Curve({
     const near = past.filter((one) => Math.abs(one.atMs - atMs) < GAP_MS);
     setPointed(near.toSorted((a, b) => Math.abs(a.atMs - atMs) - Math.abs(b.atMs - atMs))[0]);
   };
-  const said = most ? `, most ${text(most.value)} at ${timeText(most.atMs)}` : "";
+  const said = most ? `, peak ${text(most.value)} at ${timeText(most.atMs)}` : "";
   return (
     <figure>
       <figcaption>
         <span class="quiet">{name}</span>
-        <b>{now === undefined ? "not told" : text(now)}</b>
+        <b>{now === undefined ? "no data" : text(now)}</b>
         <span class="quiet">{more}</span>
       </figcaption>
       <svg
@@ -151,16 +151,16 @@ function Curve({
       </svg>
       <p class="quiet">
         {pointed
-          ? `${timeText(pointed.atMs)}: ${text(pointed.value)}. Click: what happened then`
+          ? `${timeText(pointed.atMs)}: ${text(pointed.value)}. Click to see the cluster at that time`
           : most
-            ? `${spanText}, most ${text(most.value)} at ${timeText(most.atMs)}`
-            : "The curve begins within two minutes"}
+            ? `Peak in ${spanText}: ${text(most.value)} at ${timeText(most.atMs)}`
+            : "Collecting data…"}
       </p>
     </figure>
   );
 }
 
-/** Without the times that nobody has looked at. */
+/** Splits the series wherever samples are missing. */
 function partsOf(past: readonly Value[]): Value[][] {
   const parts: Value[][] = [];
   let lastMs = Number.NEGATIVE_INFINITY;

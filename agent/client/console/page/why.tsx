@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
-/** What `shoal why` says of a service or a task. */
+/** Shows the output of `shoal why` for a service or task. */
 import { useAnswer } from "./parts.tsx";
 
-/** Of GET /shoal/v1/why; the rest of it is on the page already. */
+/** The fields of GET /shoal/v1/why that the page does not already show. */
 type Report = {
   summary: string;
   notes: string[];
@@ -14,10 +14,10 @@ type Report = {
 };
 const NODES_MAX = 5;
 
-/** `state`: asked again when it changes. */
+/** Reloads whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
   const { answer: report, problem } = useAnswer<Report>(`why/${id}`, state);
-  if (!report) return <p class="quiet">{problem || "Asking why…"}</p>;
+  if (!report) return <p class="quiet">{problem || "Loading…"}</p>;
   return (
     <div class="why">
       <p>{report.summary}.</p>

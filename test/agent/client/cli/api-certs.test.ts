@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
+import { X509Certificate } from "node:crypto";
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -24,13 +25,13 @@ test("a CA is made once, keys are for their owner only, and nothing is made twic
     expect(statSync(join(dir, path)).mode & 0o777).toBe(0o600);
   }
   const again = makeApiCertificates(dir, { client: "alice", days: "30" });
-  expect(await again.catch(String)).toContain("it is there already");
+  expect(await again.catch(String)).toContain("it already exists");
 });
 
 test("bad input is refused and leaves nothing", async () => {
   const make = (flags: { host?: string[]; client?: string; days?: string }) =>
     makeApiCertificates(dir, { days: "30", ...flags }).catch(String);
-  expect(await make({})).toContain("say --host");
+  expect(await make({})).toContain("pass --host");
   expect(await make({ client: "../x" })).toContain('--client "../x"');
   expect(await make({ host: ["a b"] })).toContain('--host "a b"');
   expect(await make({ client: "a", days: "0" })).toContain('--days "0"');
@@ -42,4 +43,27 @@ test("a CA without its key, or broken, is named", async () => {
   writeFileSync(join(dir, "ca-key.pem"), "torn");
   const made = makeApiCertificates(dir, { client: "bob", days: "30" });
   expect(await made.catch(String)).toMatch(/Cannot use the CA in ".*": .*key is not readable/);
+});
+
+test.each([
+  ["viewer", "look"],
+  ["operator", "run"],
+  ["deployer", "steer"],
+  ["admin", "all"],
+] as const)("--role %s issues the same subject as --access %s", async (role, access) => {
+  const subjectOf = async (name: string, flags: { role: string } | { access: typeof access }) => {
+    await makeApiCertificates(join(dir, name), { client: "alice", days: "30", ...flags });
+    return new X509Certificate(readFileSync(join(dir, name, "client-alice/cert.pem"))).subject;
+  };
+  const subject = await subjectOf("new", { role });
+  expect(subject).toBe(await subjectOf("old", { access }));
+  expect(subject.includes("O=")).toBe(role !== "admin");
+});
+
+test("--role without a user, or with an unknown name, is rejected", async () => {
+  const make = (flags: { host?: string[]; client?: string; role: string }) =>
+    makeApiCertificates(dir, { days: "30", ...flags }).catch(String);
+  expect(await make({ host: ["h1"], role: "viewer" })).toContain("pass --client");
+  expect(await make({ client: "alice", role: "root" })).toContain("viewer, operator, deployer");
+  expect(existsSync(dir)).toBe(false);
 });

@@ -39,15 +39,15 @@ describe("parseEnvFile()", () => {
 
   test("warns of variables that are not set", () => {
     expect(parse("A=$NONE$NONE").warnings).toEqual([
-      ".env: the variable NONE is not set: a blank text takes its place",
+      ".env: the variable NONE is not set; using an empty string",
     ]);
   });
 
   test.each([
-    ["A=b\nB C=d", "line 2: it does not begin with NAME=value"],
-    ["A=b\n\nB='hunter2", "line 3: the value of B begins with ' and has no second one"],
+    ["A=b\nB C=d", "line 2: expected NAME=value"],
+    ["A=b\n\nB='hunter2", "line 3: the value of B has no closing '"],
     ["A=b\nB=hunter2$", "line 2: B: a $ is not followed by a variable: write $$ for a dollar"],
-    ["A=b\n=hunter2", "line 2: it does not begin with NAME=value"],
+    ["A=b\n=hunter2", "line 2: expected NAME=value"],
   ])("refuses %j and names its line, not its value", (text, why) => {
     let message = "";
     try {

@@ -16,8 +16,8 @@ test("events are lines, whatever is in them", () => {
     { atMs, type: "task", id: "s1", name: "web.2", text: "failed: a\n\u001b[2Jb" },
   ]);
   expect(lines.split("\n")).toEqual([
-    "TIME                 WHAT  NAME   HAPPENED",
+    "TIME                 TYPE  NAME   EVENT",
     "2026-12-23 14:05:09  task  web.2  failed: a [2Jb",
   ]);
-  expect(renderEvents([])).toBe("Nothing has happened.");
+  expect(renderEvents([])).toBe("No events.");
 });

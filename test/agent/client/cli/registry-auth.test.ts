@@ -86,7 +86,7 @@ describe("registryAuths()", () => {
 
   test("names a helper that is not there, and tells nothing of a broken file", () => {
     expect(() => authsOf({ credsStore: "gone" })).toThrow(
-      "keeps credentials with docker-credential-gone, which is not installed",
+      "stores credentials in docker-credential-gone, which is not installed",
     );
     expect(() => authsOf({ credsStore: "../x" })).toThrow("not installed");
     expect(() => authsOf('{"auths": hunter2}')).toThrow("it is not valid JSON");

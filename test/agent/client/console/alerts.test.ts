@@ -70,10 +70,10 @@ describe("what needs a look", () => {
 
   test("is an engine that keeps other hosts out", () => {
     const nodes = [node("h1", { message: "Docker Engine filters by its nftables back-end" })];
-    expect(titles({ nodes })).toEqual(["bad: Other hosts do not reach the tasks of h1"]);
+    expect(titles({ nodes })).toEqual(["bad: Other hosts cannot reach the tasks on h1"]);
   });
 
-  test("is nothing where all is well, or has only begun", () => {
+  test("is nothing where no problems found, or has only begun", () => {
     const starting = task("new", "preparing", "preparing", 2_000);
     expect(
       titles({
@@ -100,12 +100,12 @@ describe("what needs a look", () => {
         cluster: managers(true, false, false),
       }),
     ).toEqual([
-      "bad: Nothing can be changed",
-      "bad: none does not run",
+      "bad: Quorum lost: the cluster cannot be changed",
+      "bad: none is not running",
       "bad: h2 is down",
-      "warning: some runs 1 of 2",
-      "warning: often fails again and again",
-      "warning: h1 is silent",
+      "warning: some has 1 of 2 tasks running",
+      "warning: often is failing repeatedly",
+      "warning: h1 is disconnected",
     ]);
   });
 
@@ -119,7 +119,7 @@ describe("what needs a look", () => {
     expect(why(service("web", { running: 1 }), [waiting])).toBe("no suitable node");
     const update = { state: "paused", message: "paused", startedAtMs: 0, updated: 1, total: 2 };
     expect(titles({ services: [service("web", { update })] })).toEqual([
-      "warning: The update of web has stopped",
+      "warning: The update of web is paused",
     ]);
   });
 
@@ -155,8 +155,8 @@ describe("what needs a look", () => {
     };
     const needs = needsOf(seen, NOW).filter((need) => need.service !== undefined);
     expect(needs.map(({ title, why }) => `${title}: ${why}`)).toEqual([
-      "db does not run: db.1 is on h3, which is down",
-      "all runs 1 of 2: all.2 is on h2, which is silent",
+      "db is not running: db.1 is on h3, which is down",
+      "all has 1 of 2 tasks running: all.2 is on h2, which is disconnected",
     ]);
     expect(summaryOf(seen)).toBe("3 hosts, 3 services, 2 running tasks");
   });
@@ -164,7 +164,7 @@ describe("what needs a look", () => {
   test("counts the managers that may fail", () => {
     expect(titles({ cluster: managers(true, true, true) })).toEqual([]);
     expect(titles({ cluster: managers(true, true, false) })).toEqual([
-      "warning: No other manager may fail",
+      "warning: Losing one more manager loses quorum",
     ]);
     expect(titles({ cluster: managers(true, true, true, true, false) })).toEqual([]);
   });

@@ -34,7 +34,7 @@ describe.skipIf(obstacle !== undefined)(
       cluster.log.splice(0, 9, "connecting", "Error: no database");
       const { page, problems } = await openPage(browser, shown.link());
       const first = page.locator(".needs > li").first();
-      expect(await first.locator(".head").innerText()).toContain("orders does not run");
+      expect(await first.locator(".head").innerText()).toContain("orders is not running");
       await first.getByText("Error: no database").waitFor();
       await first.getByRole("link", { name: "Failed task" }).focus();
       await page.keyboard.press("Enter");
@@ -55,12 +55,12 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByRole("link", { name: "web" }).click();
       await page.getByLabel("Tasks").fill("8");
       await page.getByRole("button", { name: "Scale" }).click();
-      await page.getByText("From 6 to 8 tasks.").waitFor();
+      await page.getByText("Scale from 6 to 8 tasks?").waitFor();
       expect(cluster.ports.rows.serviceByName("web")?.spec.Mode.Replicated?.Replicas).toBe(6);
       await page.getByRole("button", { name: "Scale" }).click();
       await page.getByText("6 of 8").first().waitFor();
-      await page.getByRole("button", { name: "Undo the last change" }).click();
-      await page.getByRole("button", { name: "Undo the last change" }).click();
+      await page.getByRole("button", { name: "Roll back" }).click();
+      await page.getByRole("button", { name: "Roll back" }).click();
       await page.getByText("6 of 6").first().waitFor();
     });
 
@@ -75,10 +75,10 @@ describe.skipIf(obstacle !== undefined)(
       const { page } = await openPage(browser, shown.link());
       await page.keyboard.press("3");
       await page.getByRole("link", { name: "Stack blog" }).click();
-      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByRole("button", { name: "Preview changes" }).click();
       await page.getByText(/"page:2" → "page:1"/).waitFor();
       for (let step = 0; step < 2; step++) {
-        await page.getByRole("button", { name: "Back to revision 1" }).click();
+        await page.getByRole("button", { name: "Roll back to revision 1" }).click();
       }
       await page.getByText("as revision 1").waitFor();
       const service = cluster.ports.rows.serviceByName("blog_page");
@@ -91,9 +91,9 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByRole("link", { name: "Deploy a stack" }).click();
       await page.getByLabel("Name", { exact: true }).fill("wiki");
       await page.getByLabel("Compose file").fill("services: {app: {image: 'wiki:${TAG}'}}");
-      await page.getByText("Variables in it").click();
-      await page.getByLabel("Variables, NAME=value").fill("TAG=7");
-      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByText("Variables").click();
+      await page.getByLabel("Variables, one NAME=value").fill("TAG=7");
+      await page.getByRole("button", { name: "Preview changes" }).click();
       await page.getByText("create service wiki_app").waitFor();
       expect(cluster.ports.rows.stackByName("wiki")).toBeUndefined();
       await page.getByRole("button", { name: "Deploy" }).click();
@@ -103,15 +103,15 @@ describe.skipIf(obstacle !== undefined)(
         cluster.ports.rows.serviceByName("wiki_app")?.spec.TaskTemplate.ContainerSpec.Image;
       expect(image()).toBe("wiki:7");
       // From here on from what it was made of; and a plan is of what is written now.
-      await page.getByRole("link", { name: "Change its compose file" }).click();
+      await page.getByRole("link", { name: "Edit Compose file" }).click();
       const file = page.getByLabel("Compose file");
       expect(await file.inputValue()).toContain("wiki:${TAG}");
       await file.fill("services: {app: {image: 'wiki:8'}}");
-      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByRole("button", { name: "Preview changes" }).click();
       await page.getByText(/"wiki:7" → "wiki:8"/).waitFor();
       expect(problems).toEqual([]);
       await file.fill("services: {app: {imagine: 1}}");
-      await page.getByRole("button", { name: "What would change" }).click();
+      await page.getByRole("button", { name: "Preview changes" }).click();
       await page.getByRole("alert").getByText("imagine").waitFor();
       expect(image()).toBe("wiki:7");
     });
@@ -119,7 +119,7 @@ describe.skipIf(obstacle !== undefined)(
     test("says what was changed since a time, by whom, and how each manager is", async () => {
       const { page } = await openPage(browser, shown.link());
       await page.keyboard.press("5");
-      await page.getByText("What has been changed").click();
+      await page.getByText("Changes only").click();
       await page.getByRole("link", { name: "service web" }).waitFor();
       await page.getByText("by alice").waitFor();
       expect(await page.getByText("state ready → down").count()).toBe(0);
@@ -128,7 +128,7 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByText('Invalid value "soon" for since').waitFor();
       await page.keyboard.press("Escape");
       await page.keyboard.press("4");
-      await page.getByText("One of them may fail now.").waitFor();
+      await page.getByText("1 manager can fail without losing quorum.").waitFor();
       await page.getByText("40.0 GB free").waitFor();
       await page.getByText("its shoal is older, and does not say").waitFor();
     });
@@ -137,11 +137,11 @@ describe.skipIf(obstacle !== undefined)(
       const { page, problems } = await openPage(browser, shown.link());
       await page.keyboard.press("5");
       const line = page.getByRole("slider", { name: "Time" });
-      await page.getByLabel("How much of the past").selectOption("2 hours");
+      await page.getByLabel("Time range").selectOption("2 hours");
       await line.focus();
       expect(await line.inputValue()).toBe("240");
       // To before web had its image, and edge-7 was down. A busy machine may lose a key.
-      const label = page.getByText(/^As it was at/);
+      const label = page.getByText(/^Showing/);
       const isFarEnough = async () => / [5-9] min ago$/.test((await label.textContent()) ?? "");
       for (let keys = 0; keys === 0 || (keys < 60 && !(await isFarEnough())); keys++) {
         await page.keyboard.press("ArrowLeft");
@@ -152,18 +152,18 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByText("now nginx:1.27").waitFor();
       await page.getByRole("link", { name: "web", exact: true }).click();
       await page.getByText("nginx:1.26 (now nginx:1.27)").waitFor();
-      await page.getByRole("button", { name: "Back to nginx:1.26" }).click();
-      await page.getByText("gets the image that it had then").waitFor();
-      await page.getByRole("button", { name: "Leave it" }).click();
+      await page.getByRole("button", { name: "Roll back to nginx:1.26" }).click();
+      await page.getByText("to the image it had then").waitFor();
+      await page.getByRole("button", { name: "Cancel" }).click();
       await page.keyboard.press("2");
       await page.getByRole("link", { name: "edge-7, ready, now down" }).click();
       await page.getByText("ready (now down)").waitFor();
       await page.getByText("state ready → down").waitFor();
       await page.keyboard.press("4");
-      await page.getByText("is not kept").waitFor();
+      await page.getByText("has no history").waitFor();
       await page.getByRole("button", { name: "Back to now" }).click();
-      await page.getByText("may fail now").waitFor();
-      expect(await page.getByText("As it was at").count()).toBe(0);
+      await page.getByText("without losing quorum").waitFor();
+      expect(await page.getByText("Showing").count()).toBe(0);
       expect(problems).toEqual([]);
     });
 
@@ -180,11 +180,11 @@ describe.skipIf(obstacle !== undefined)(
       const { page, problems } = await openPage(browser, shown.link());
       await page.evaluate('location.hash = "host/node3"');
       await page.getByRole("button", { name: "Drain" }).click();
-      await page.getByText("without the data in their volumes here: notes notes_data.").waitFor();
-      await page.getByText("since they keep to it: bank bank_data.").waitFor();
-      await page.getByRole("button", { name: "Leave it" }).click();
-      await page.getByRole("button", { name: "Make it a worker" }).click();
-      await page.getByText("2 managers are left, of which none may fail.").waitFor();
+      await page.getByText("without the data in their local volumes: notes notes_data.").waitFor();
+      await page.getByText("stop until it is reactivated: bank bank_data.").waitFor();
+      await page.getByRole("button", { name: "Cancel" }).click();
+      await page.getByRole("button", { name: "Demote to worker" }).click();
+      await page.getByText("2 managers are left. Losing one more would lose quorum.").waitFor();
       expect(problems).toEqual([]);
     });
 
@@ -228,9 +228,9 @@ describe.skipIf(obstacle !== undefined)(
       await row.getByText("24 connections").waitFor();
       await row.getByText("edge-2 → web.1 12, web.2 9").waitFor();
       await page.getByText("edge-7 (it has no session with the leader)").waitFor();
-      await page.getByText("253 of 253 left").first().waitFor();
-      await page.getByRole("button", { name: "Look at the network" }).click();
-      await page.getByText("all is well").waitFor();
+      await page.getByText("253 of 253 free").first().waitFor();
+      await page.getByRole("button", { name: "Check the network" }).click();
+      await page.getByText("no problems found").waitFor();
       expect(problems).toEqual([]);
     });
 

@@ -55,7 +55,7 @@ describe("nobody else gets in", () => {
     expect((await fetch(link, { redirect: "manual" })).status).toBe(303);
     const again = await fetch(link, { redirect: "manual" });
     expect(again.status).toBe(403);
-    expect(await again.text()).toContain("has been used");
+    expect(await again.text()).toContain("was already used");
   });
 
   test("without the cookie, or the path, there is nothing", async () => {
@@ -163,7 +163,7 @@ describe("a page", () => {
     const { origin } = new URL(entry.base);
     const ask = async (body: unknown) => (await post(entry, body, { origin })).text();
     expect(await ask({ do: "scale", service: "web", replicas: -1 })).toContain("replicas");
-    expect(await ask({ do: "explode" })).toContain("Cannot do that");
+    expect(await ask({ do: "explode" })).toContain("Invalid request");
     expect(await ask({ do: "undo", service: "nothing" })).toContain("service nothing not found");
   });
 

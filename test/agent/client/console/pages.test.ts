@@ -86,20 +86,20 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     const page = await openAt("host/node12");
     const specOf = () => cluster.ports.rows.node("node12")?.spec;
     await page.getByRole("button", { name: "Drain" }).click();
-    await page.getByText("1 task to go to other hosts.").waitFor();
+    await page.getByText("1 task will move to other hosts.").waitFor();
     expect(specOf()?.Availability).toBe("active");
     await page.getByRole("button", { name: "Drain" }).click();
-    await page.getByRole("button", { name: "Take tasks again" }).click();
+    await page.getByRole("button", { name: "Activate" }).click();
     expect(specOf()?.Availability).toBe("drain");
-    await page.getByText("New tasks may come here.").waitFor();
-    await page.getByRole("button", { name: "Take tasks again" }).click();
+    await page.getByText("New tasks can be scheduled on this host.").waitFor();
+    await page.getByRole("button", { name: "Activate" }).click();
     await page.getByRole("button", { name: "Drain" }).waitFor();
     expect(specOf()?.Availability).toBe("active");
 
-    await page.getByRole("button", { name: "Make it a manager" }).click();
-    await page.getByText("It gets a vote and a copy of the cluster's state.").waitFor();
+    await page.getByRole("button", { name: "Promote to manager" }).click();
+    await page.getByText("The node gets a Raft vote and a copy of the cluster's state.").waitFor();
     expect(specOf()?.Role).toBe("worker");
-    await page.getByRole("button", { name: "Make it a manager" }).click();
+    await page.getByRole("button", { name: "Promote to manager" }).click();
     await waitFor("the role", () => specOf()?.Role === "manager");
   });
 
@@ -128,7 +128,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     await log.getByText("order 18").waitFor({ state: "detached" });
     expect(await log.getByText("order 17").count()).toBe(2);
     await page.getByLabel("Search the log").fill("order 19");
-    await log.getByText("No lines with that").waitFor();
+    await log.getByText("No matching lines").waitFor();
   });
 
   test("a task has what happened to it, and nothing of others", async () => {
@@ -159,7 +159,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     await page.getByRole("button", { name: "Open a shell" }).click();
     await page.locator(".xterm").getByText("welcome").first().waitFor();
     await page.keyboard.type("exit 4\n");
-    await page.getByText("The shell has ended with exit code 4").waitFor();
+    await page.getByText("The shell exited with code 4").waitFor();
     expect(exec.sizes[0]).toMatch(/^h=\d+&w=\d+$/);
     expect(problems).toEqual([]);
     await page.close();
@@ -200,7 +200,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     const texts = (await batches.allInnerTexts()).map((text) => text.split("\n").slice(1));
     expect(texts.map((lines) => lines.map((line) => line.trim()))).toEqual([
       ["cart.3 failed: no database", "cart.4 preparing"],
-      ["cart.1 running", "cart.2 running, after one that ended: no database"],
+      ["cart.1 running", "cart.2 running; the previous task stopped: no database"],
     ]);
   });
 
@@ -237,7 +237,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     await page.clock.install();
     await page.goto(alone.link());
     await goTo(page, "host/node12");
-    await page.getByText("What it uses").waitFor();
+    await page.getByText("Resource usage").waitFor();
     const turn = (isHidden: boolean) =>
       page.evaluate(
         `Object.defineProperty(document, "hidden", { configurable: true, value: ${isHidden} });

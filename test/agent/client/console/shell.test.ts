@@ -36,7 +36,7 @@ test("a shell takes what is typed before it runs, its size, and tells its exit c
   await waitFor("the end", () => seen.reason !== "");
   expect(seen.text).toStartWith("welcome\r\n");
   expect(seen.text).toEndWith("42\n");
-  expect(seen.reason).toBe("The shell has ended with exit code 3");
+  expect(seen.reason).toBe("The shell exited with code 3");
   expect(exec.sizes).toContain("h=30&w=100");
 });
 
@@ -53,7 +53,7 @@ test("a stream that nobody answers for is given up", async () => {
     const api = createClusterApi({ type: "unix", path }, 50);
     const refused = await api.hijack("/exec/e1/start").catch((error: unknown) => error);
     expect(refused).toBeInstanceOf(ClusterError);
-    expect(String(refused)).toContain("no answer within 50 ms");
+    expect(String(refused)).toContain("no response within 50 ms");
   } finally {
     silent.close();
   }

@@ -75,14 +75,14 @@ test("the screen has its lines, and texts of users do nothing in it", () => {
   const lines = screen();
   expect(lines).toHaveLength(12);
   expect(lines[0]).toBe("3 hosts, 1 service, 1 running task");
-  expect(lines[4]).toBe("● web runs 1 of 2  web.2 on h2: exit  [2J(1)");
+  expect(lines[4]).toBe("● web has 1 of 2 tasks running  web.2 on h2: exit  [2J(1)");
   expect(
     screen("2")
       .slice(4, 7)
       .map((line) => line.split("  ")[0]),
   ).toEqual(["· h1", "● h2", "· h10"]);
   expect(renderPlain(seen, NOW)).toBe(
-    "3 hosts, 1 service, 1 running task\nweb runs 1 of 2: web.2 on h2: exit  [2J(1)",
+    "3 hosts, 1 service, 1 running task\nweb has 1 of 2 tasks running: web.2 on h2: exit  [2J(1)",
   );
 });
 
@@ -96,7 +96,7 @@ test("keys lead to the tasks, their log and a shell", () => {
 });
 
 test("what changes something is asked first", () => {
-  expect(screen("2", "d").at(-1)).toBe("Drain h1: its tasks go to other hosts. y/n");
+  expect(screen("2", "d").at(-1)).toBe("Drain h1 and move its tasks to other hosts? y/n");
   expect(press("2", "d", "n").effect).toBeUndefined();
   expect(press("2", "d", "y").effect).toEqual({
     type: "act",
@@ -143,7 +143,7 @@ test("what hosts, services and tasks use has its columns; who does not say has n
     rowsOf({ ...FIRST_STATE, list }, seen, NOW, uses).map((row) => row.cells.slice(from, to));
   expect(cells("hosts", 4, 8)).toEqual([
     ["50 %", "25 %", "", "2.0 KiB/s"],
-    ["not told", "", "", ""],
+    ["no data", "", "", ""],
     ["", "", "", ""],
   ]);
   expect(cells("services", 2, 4)).toEqual([["13 %", "3.0 MiB"]]);
