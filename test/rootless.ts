@@ -1,6 +1,6 @@
 /**
- * Loaded by `npm test`: tests that need root (engines, network namespaces, small disks) skip themselves, also where
- * root runs them, so that nothing is left of a run that was cut off. The gate runs them all.
+ * Loaded by `npm test`. It makes tests that need root (engines, network namespaces, small disks) skip themselves even
+ * under root, so that an interrupted run leaves nothing behind. The gate runs them all.
  */
 import "./preload.ts";
 

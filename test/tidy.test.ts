@@ -1,6 +1,6 @@
 /**
- * House rules that no linter has. Each lists its offenders as `file:line: what`, so a failure says
- * where to go. Looks at tracked files and at new ones that are not ignored.
+ * Project rules that the linter cannot check, applied to tracked files and new files that are not ignored. Each test
+ * lists its violations as `file:line: text`.
  */
 import { Glob } from "bun";
 import { describe, expect, test } from "bun:test";
@@ -13,7 +13,7 @@ const listed =
   Bun.which("git") === null
     ? undefined
     : Bun.spawnSync(["git", "ls-files", "-co", "--exclude-standard", "-z"], { cwd: ROOT });
-// Outside of git (an unpacked archive) everything counts that is not installed or built.
+// Without git (an unpacked archive), check every file that is not installed or built.
 const paths = listed?.success
   ? listed.stdout.toString().split("\0")
   : [...new Glob("**/*").scanSync({ cwd: ROOT, dot: true })].filter(
@@ -37,7 +37,7 @@ function text(path: string): string {
   return found;
 }
 
-/** `file:line: what` for each match in the files. */
+/** Returns `file:line: text` for each match in the files. */
 function matches(paths: readonly string[], pattern: RegExp, read = text): string[] {
   return paths.flatMap((path) =>
     read(path)
@@ -49,7 +49,7 @@ function matches(paths: readonly string[], pattern: RegExp, read = text): string
   );
 }
 
-/** The text with comments blanked out; lines keep their numbers. */
+/** Returns a file's text with comments blanked out and line numbers preserved. */
 function code(path: string): string {
   return text(path)
     .replaceAll(/\/\*[\s\S]*?\*\//g, (comment) => comment.replaceAll(/[^\n]/g, " "))
@@ -80,7 +80,7 @@ describe("tidy", () => {
     expect(strangers).toEqual([]);
   });
 
-  test("imports go one way: core to core; net to core; agent to both; none to scripts and test", () => {
+  test("layers: core imports core, net also net, agent also agent; none imports scripts or test", () => {
     const mayImport: Record<string, readonly string[]> = {
       core: ["core"],
       net: ["core", "net"],
@@ -99,7 +99,7 @@ describe("tidy", () => {
     expect(wrong).toEqual([]);
   });
 
-  test("folders import one way: none reaches itself through others", () => {
+  test("folders have no import cycles", () => {
     const folders = new Map<string, Set<string>>();
     for (const path of sources.filter((one) => /^(?:agent|core|net)\//.test(one))) {
       const folder = dirname(path);
@@ -110,7 +110,7 @@ describe("tidy", () => {
         if (other !== folder) known.add(other);
       }
     }
-    // Whoever imports nothing that is left cannot be in a circle.
+    // Repeatedly remove folders that import no remaining folder. The folders left over depend on a cycle.
     for (let before = -1; before !== folders.size; ) {
       before = folders.size;
       for (const [folder, others] of folders) {
@@ -124,7 +124,7 @@ describe("tidy", () => {
     expect(left).toEqual([]);
   });
 
-  test("relative imports name a file that exists, with its ending", () => {
+  test("relative imports name an existing file with its extension", () => {
     const wrong = sources.flatMap((path) =>
       imports(path)
         .filter((target) => target.startsWith("."))
@@ -134,8 +134,8 @@ describe("tidy", () => {
     expect(wrong).toEqual([]);
   });
 
-  // The simulator runs core with a clock and a world of its own, and every replica must compute the
-  // same: what differs between two runs has no place there.
+  // core must be deterministic: the simulator runs it with a virtual clock, and all replicas must compute the same
+  // state.
   const isShell = (path: string) => /\/(?:worker|worker-[^/]*|sqlite-[^/]*)\.ts$/.test(path);
   const threads = ["core/threads/worker-server.ts", "core/threads/crash.ts"];
   const pure = sources.filter(
@@ -151,7 +151,7 @@ describe("tidy", () => {
     expect(wrong).toEqual([]);
   });
 
-  test("core has no clock, timer or chance of its own outside of its worker shells", () => {
+  test("core uses no clock, timer or randomness outside its worker shells", () => {
     const impure =
       /\bDate\b|\bset(?:Timeout|Interval|Immediate)\s*\(|\bMath\.random\b|\bperformance\b|\brandomUUID\b|\bgetRandomValues\b|\bfetch\s*\(|\bprocess\.|\bBun\.|\blocaleCompare\b/;
     expect(matches(pure, impure, code)).toEqual([]);
@@ -161,29 +161,29 @@ describe("tidy", () => {
     expect(matches(sources, /^export default\b/, code)).toEqual([]);
   });
 
-  test("what is left to do has an issue", () => {
+  test("every to-do comment references an issue", () => {
     const comment = /(?:\/\/|\/\*|^\s*\*).*\b(?:TODO(?!\(#\d+\))|FIXME|XXX)\b.*/;
     expect(matches(sources, comment)).toEqual([]);
   });
 
-  test("no test is run alone by .only", () => {
+  test("no test uses .only", () => {
     const paths = sources.filter((path) => path !== "test/tidy.test.ts");
     expect(matches(paths, /\b(?:test|describe|it)\.only\b/, code)).toEqual([]);
   });
 
-  test("no test has a time limit of its own: test/preload.ts has the one for all", () => {
+  test("no test sets its own timeout; test/preload.ts sets the shared one", () => {
     const paths = sources.filter((path) => path.endsWith(".test.ts"));
     expect(matches(paths, /^\s*\}, \d[\d_]{3,}\);$/, code)).toEqual([]);
   });
 
-  // Biome breaks code at 100; it leaves texts whole, and so should we: they are searched for.
+  // Biome wraps code at 100 columns. Long strings stay on one line, so that they can be searched for.
   test("comments and shell scripts have at most 120 columns", () => {
     expect(matches(sources, /^\s*(?:\/\/|\/\*|\*).{119,}/)).toEqual([]);
     const scripts = files.filter((path) => path.endsWith(".sh"));
     expect(matches(scripts, /^.{121,}/)).toEqual([]);
   });
 
-  // By its indentation, which the formatter sees to: from the line that opens its body to the one that closes it.
+  // The formatter guarantees the indentation, so a function ends at the next closing brace with the same indent.
   test("no function of agent, core and net is longer than 400 lines", () => {
     const linesMax = 400;
     const paths = sources.filter((path) => /^(?:agent|core|net)\//.test(path));
@@ -199,7 +199,7 @@ describe("tidy", () => {
     expect(long).toEqual([]);
   });
 
-  // The name of a function of a few lines says what its words could.
+  // A short function's name is usually documentation enough.
   test("exported functions of core and net longer than five lines are documented", () => {
     const paths = sources.filter((path) => /^(?:core|net)\//.test(path));
     const bare = paths.flatMap((path) => {
@@ -208,7 +208,7 @@ describe("tidy", () => {
         const name = /^export (?:async )?function\*? (\w+)/.exec(line)?.[1];
         if (name === undefined) return [];
         const before = (lines[index - 1] ?? "").trimEnd();
-        // Further signatures of an overloaded function share the first one's words.
+        // Overload signatures share the first signature's comment.
         const isOverload = before.startsWith(line.slice(0, line.indexOf(name) + name.length));
         const lineCount = lines.slice(index).findIndex((each) => each === "}") + 1;
         const isBare = !before.endsWith("*/") && !isOverload && lineCount > 5;
@@ -219,7 +219,7 @@ describe("tidy", () => {
   });
 
   test("no file names a path of a developer's machine or the address of a package registry", () => {
-    // Written so that this file does not contain them.
+    // The brackets keep this file from matching its own pattern.
     const forbidden = /\/wor[k]\/|\/home\/[a-z]|npmj[s]\.(?:org|com)|deb\.debia[n]\.org/;
     const paths = files.filter((path) => !/\.(?:png|ico|tar|gz|db)$/.test(path));
     expect(matches(paths, forbidden)).toEqual([]);
@@ -228,7 +228,6 @@ describe("tidy", () => {
   test("the lock file pins every package by its hash, and names no address", () => {
     expect(files).toContain("package-lock.json");
     expect(matches(["package-lock.json"], /https?:.*/)).toEqual([]);
-    // npm's own format.
     const { packages } = JSON.parse(text("package-lock.json")) as {
       packages: Record<string, { integrity?: string }>;
     };

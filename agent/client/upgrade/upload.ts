@@ -1,6 +1,6 @@
 /**
- * Carries a program to a host, as its difference from what runs there where that is known. A part is on its way at a
- * time, of a size that takes a fraction of a second: on a poor line heartbeats are not to wait behind it.
+ * Uploads a binary to a node, as a patch against the node's current binary if that is known. Chunks are sent one at a
+ * time and kept small, so that heartbeats on a poor link do not queue behind them.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { sha256 } from "../../blobs/store.ts";
@@ -10,7 +10,7 @@ import { type NodeCalls, NodeRefusal } from "./node-calls.ts";
 import { makePatch } from "../../upgrade/patch.ts";
 
 const PART_TIMEOUT_MS = 60_000;
-/** For so long a line may be broken before the host is given up; what it has stays there. */
+/** The upload fails after this long without progress. The node keeps the bytes that it has received. */
 const BROKEN_MS_MAX = 15 * 60_000;
 const RETRY_MS = { min: 500, max: 15_000 };
 
@@ -19,8 +19,8 @@ type Patch = { id: string; bytes: Uint8Array; base?: string };
 
 export type Carrier = {
   /**
-   * Resolves when all of it is there, with what is to be said to exchange it.
-   * @throws {ClusterError} unavailable when the line was broken for too long. @throws {NodeRefusal}
+   * Resolves when the upload is complete, with the fields of the activation request.
+   * @throws {ClusterError} unavailable if the link stays down too long. @throws {NodeRefusal}
    */
   carry(
     nodeId: string,
@@ -29,7 +29,7 @@ export type Carrier = {
   ): Promise<Pick<Exchange, "id" | "sha256" | "base">>;
 };
 
-/** `known`: another program, which hosts may have; read when it is needed. */
+/** `known` is a binary that nodes may be running, used as the patch base. It is read on first use. */
 export function createCarrier(
   calls: NodeCalls,
   program: Program,
@@ -89,5 +89,5 @@ export function createCarrier(
 function receivedOf(answer: unknown): number {
   const received = (answer as { received?: unknown } | undefined)?.received;
   if (typeof received === "number") return received;
-  throw new NodeRefusal("it does not say how much of the program it has");
+  throw new NodeRefusal("the node did not report how many bytes of the binary it has received");
 }

@@ -1,4 +1,4 @@
-/** The SSH transport. A program in ssh's place runs here what is meant for the host. */
+/** Tests the SSH transport with a fake ssh that runs the remote command locally. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -11,7 +11,7 @@ import { type FakeCluster, fillCluster, startFakeCluster } from "./console/fake-
 import { type FakeExec, startFakeExec } from "./console/fake-exec.ts";
 
 const MAIN = join(import.meta.dir, "../../../agent/main.ts");
-/** As sshd, it gives the words to a shell as one text. Hosts have names that no real ssh would find. */
+/** Like sshd, passes the command to a shell as one string. The host names cannot be resolved by a real ssh. */
 const SSH = `#!/bin/sh
 echo "$$ $*" >> "$SHOAL_TEST_CALLS"
 while [ "$1" != -- ]; do shift; done
@@ -27,7 +27,7 @@ exec sh -c "exec $*"
 const targetFor = (DOCKER_HOST: string) =>
   resolveEndpoint({}, { DOCKER_HOST }, { shoal: "/shoal.sock", engines: [] }).target;
 
-test("an address is taken apart, and nothing in it can be an option or an order to a shell", () => {
+test("parses an address and rejects option or shell injection", () => {
   const ssh = { type: "ssh" as const, host: "h1", path: "/shoal.sock" };
   expect(targetFor("ssh://h1")).toEqual(ssh);
   expect(targetFor("ssh://h1/")).toEqual(ssh);
@@ -57,20 +57,20 @@ test("an address is taken apart, and nothing in it can be an option or an order 
   }
 });
 
-describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)", () => {
+describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker command)", () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-ssh-test-"));
   const calls = join(dir, "calls");
   const { PATH, TMPDIR } = process.env;
   let cluster: FakeCluster;
   let exec: FakeExec;
-  /** As an agent has it on its host. */
+  /** The API socket on the simulated remote host. */
   const socket = join(dir, "docker.sock");
   let front: Awaited<ReturnType<typeof startFront>>;
   beforeAll(async () => {
     writeFileSync(join(dir, "ssh"), SSH, { mode: 0o755 });
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
     process.env["SHOAL_TEST_CALLS"] = calls;
-    // A test's process ends without a word to those who would clean up then.
+    // The test process exits without running exit handlers, so keep its temporary files in `dir`.
     process.env["TMPDIR"] = dir;
     cluster = startFakeCluster();
     await fillCluster(cluster);
@@ -93,7 +93,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
   const linesOf = () => (existsSync(calls) ? readFileSync(calls, "utf8").trim().split("\n") : []);
   const apiOf = (address: string): ClusterApi => createClusterApi(targetFor(address));
 
-  test("calls that follow each other are one connection", async () => {
+  test("consecutive requests share one connection", async () => {
     const api = apiOf(`ssh://alice@h1.invalid:2222${socket}`);
     const before = linesOf().length;
     for (let round = 0; round < 5; round++) {
@@ -106,7 +106,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     );
   });
 
-  test("shells go both ways, sixteen at most, and calls that are over leave them room", async () => {
+  test("allows sixteen two-way streams, and closes idle connections to make room", async () => {
     const api = apiOf(`ssh://h1.invalid${socket}`);
     await Promise.all(Array.from({ length: 4 }, () => api.json("/exec/x/json")));
     const open = () => api.hijack("/exec/x/start", { Tty: true });
@@ -121,7 +121,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     for (const one of [...streams, next]) one.destroy();
   });
 
-  test("says why there is no way", async () => {
+  test("reports why a connection failed", async () => {
     const why = (address: string) => apiOf(address).json("/shoal/v1/picture");
     expect(why("ssh://shut.invalid")).rejects.toThrow(
       "Cannot reach the cluster at ssh://shut.invalid: ssh: connect to host shut.invalid port 22: Connection refused",
@@ -134,7 +134,7 @@ describe.skipIf(Bun.which("docker") === null)("by ssh (needs the docker command)
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
   });
 
-  test("commands end by themselves or by a signal, and all that they started with them", async () => {
+  test("commands clean up their ssh processes on exit and on a signal", async () => {
     const own = mkdtempSync(join(dir, "own-"));
     const DOCKER_HOST = `ssh://h1.invalid${socket}`;
     const env = { ...process.env, DOCKER_HOST, TMPDIR: own };

@@ -10,7 +10,7 @@ import {
 const one = { eth0: ["192.0.2.7"] };
 const two = { eth0: ["192.0.2.7"], eth1: ["198.51.100.7"] };
 
-test("localAddresses() gives what other nodes may see, not what containers or the link have", () => {
+test("localAddresses() excludes container and link-local addresses", () => {
   const one = (address: string, internal = false) => {
     const rest = { address, internal, netmask: "", mac: "", cidr: null };
     return address.includes(":")
@@ -33,7 +33,7 @@ test("localAddresses() gives what other nodes may see, not what containers or th
   expect(localAddresses({ eth0: [one("fe80::1")] })).toEqual({});
 });
 
-test("watchAddresses() tells of a change, once", async () => {
+test("watchAddresses() reports a change once", async () => {
   const state = { addresses: { addresses4: ["192.0.2.7"] }, changes: 0 };
   const { promise, resolve } = Promise.withResolvers<void>();
   const watch = watchAddresses(
@@ -49,7 +49,7 @@ test("watchAddresses() tells of a change, once", async () => {
   expect(state.changes).toBe(1);
 });
 
-test("addressTowards() gives the address from which a manager is reached, by whatever name it has", async () => {
+test("addressTowards() returns the source address of the route to a manager", async () => {
   expect(await addressTowards(["127.0.0.1:2377"])).toBe("127.0.0.1");
   expect(await addressTowards(["[::1]:2377", "no-such-host.invalid", "localhost"])).toBe(
     "127.0.0.1",
@@ -71,21 +71,21 @@ describe("chooseAddresses()", () => {
       "could not choose an IP address to advertise since this system has multiple addresses on different interfaces (192.0.2.7 on eth0 and 198.51.100.7 on eth1)",
     );
   });
-  test("takes, of several, the one on the way to the cluster, if it is this host's own", () => {
+  test("prefers the source address towards the cluster if the host has it", () => {
     expect(chooseAddresses({}, two, "198.51.100.7").advertise.host).toBe("198.51.100.7");
     expect(chooseAddresses({ AdvertiseAddr: "eth0" }, two, "198.51.100.7").dataPath).toBe(
       "192.0.2.7",
     );
     expect(() => chooseAddresses({}, two, "203.0.113.7")).toThrow("could not choose an IP address");
   });
-  test("takes an interface's name for its address", () => {
+  test("resolves an interface name to its address", () => {
     expect(chooseAddresses({ AdvertiseAddr: "eth1:7000", DataPathAddr: "eth0" }, two)).toEqual({
       listen: { host: "0.0.0.0", port: 2377 },
       advertise: { host: "198.51.100.7", port: 7000 },
       dataPath: "192.0.2.7",
     });
   });
-  test("refuses a name that is no interface and says which there are", () => {
+  test("rejects an unknown interface and lists the existing ones", () => {
     expect(() => chooseAddresses({ AdvertiseAddr: "eth9" }, two)).toThrow("interfaces: eth0, eth1");
   });
   test("advertises a concrete listen address", () => {

@@ -2,13 +2,13 @@ import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { programMappings, releaseProgramPages } from "../../../agent/host/binary-pages.ts";
 
-/** Of this process, in kB, as /proc/self/status names it. */
+/** Returns a field of /proc/self/status in kB. */
 const memory = (name: string) =>
   Number(
     new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(readFileSync("/proc/self/status", "utf8"))?.[1],
   );
 
-test("programMappings() leaves what can be written, was changed, or is another file's", () => {
+test("programMappings() skips writable, modified and other files' mappings", () => {
   const entry = (head: string, anonymousKb: number) =>
     `${head}\nSize:  64 kB\nRss:  64 kB\nAnonymous:  ${anonymousKb} kB\nVmFlags: rd ex mr\n`;
   const smaps = [
@@ -26,7 +26,7 @@ test("programMappings() leaves what can be written, was changed, or is another f
   expect(programMappings("", "/usr/bin/a program")).toEqual([]);
 });
 
-test("releaseProgramPages() gives back pages of the program's file, and the program goes on", () => {
+test("releaseProgramPages() lowers resident file memory without harming the process", () => {
   const before = memory("RssFile");
   releaseProgramPages();
   expect(memory("RssFile")).toBeLessThan(before - 5_000);

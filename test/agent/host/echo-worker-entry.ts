@@ -1,4 +1,4 @@
-/** A worker that does as it is told, for the tests of both ends of the thread protocol. */
+/** A scriptable worker thread for testing both sides of the thread protocol. */
 import type { MessagePort } from "node:worker_threads";
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -6,19 +6,19 @@ import { serveWorker } from "../../../core/threads/worker-server.ts";
 
 export type EchoInput =
   | { type: "echo"; text: string }
-  /** Answered after the next "release". */
+  /** The response is sent after the next "release". */
   | { type: "hold"; text: string }
   | { type: "release" }
   | { type: "refuse" }
-  /** The port is answered on, and closed. */
+  /** Sends the text on the transferred port and closes the port. */
   | { type: "say-on-port"; text: string }
   | { type: "output"; text: string }
   | { type: "crash" }
   | { type: "stop" }
-  /** A stop that is not obeyed. */
+  /** A stop message that the worker ignores. */
   | { type: "ignore" };
 
-// Imported for the types by the test, run as an entry by its worker.
+// The test imports this file for its types, and the worker runs it as its entry point.
 if (!Bun.isMainThread) {
   const held: (() => void)[] = [];
   const handle = async (input: EchoInput, port: MessagePort | undefined) => {

@@ -23,7 +23,7 @@ test("daemon.json and flags of dockerd win over the host's file", () => {
   });
 });
 
-test("the file of resolv-conf, or of systemd-resolved, stands in for the host's", () => {
+test("the resolv-conf setting and systemd-resolved replace the host's resolv.conf", () => {
   const read = (path: string) => (path === "/etc/resolv.conf" ? "nameserver 127.0.0.53\n" : HOST);
   const config = parseEngineConfig(["dockerd"], '{"resolv-conf": "/etc/other.conf"}');
   expect(resolveEngineDns(config, read)).toMatchObject({ servers: ["192.0.2.1"] });

@@ -55,7 +55,7 @@ describe("node.json", () => {
     expect(loadIdentity(dataDir())).toBeUndefined();
   });
 
-  test("gives back what was saved, readable by its owner only", () => {
+  test("returns the saved identity from a file that only its owner can read", () => {
     const dir = dataDir();
     saveIdentity(dir, IDENTITY);
     expect(loadIdentity(dir)).toEqual({ formatVersion: 1, ...IDENTITY });
@@ -63,7 +63,7 @@ describe("node.json", () => {
     expect(statSync(dir).mode & 0o777).toBe(0o700);
   });
 
-  test("keeps the founder's first proposal until it is saved without it", () => {
+  test("keeps the bootstrap proposal until it is saved without it", () => {
     const dir = dataDir();
     const pendingInit = { id: "p1", atMs: 1, mode: "all", actions: [] } as const;
     saveIdentity(dir, { ...IDENTITY, pendingInit: { ...pendingInit, actions: [] } });
@@ -73,7 +73,7 @@ describe("node.json", () => {
     expect(readdirSync(dir)).toEqual(["node.json"]);
   });
 
-  test("takes no notice of what a crash left half written", () => {
+  test("ignores a temporary file left by a crash", () => {
     const dir = dataDir();
     saveIdentity(dir, IDENTITY);
     writeFileSync(join(dir, "node.json.tmp"), '{ "formatVersion": 1, "nodeId": "other and much');
@@ -92,7 +92,7 @@ describe("node.json", () => {
     const error = refusalOf(() => loadIdentity(dir));
     expect(error.code).toBe("internal");
     expect(error.message).toStartWith(`Cannot read "${dir}/node.json": the file is damaged`);
-    // It may be all that is left to restore from.
+    // The damaged file is kept, because it may be the only copy.
     expect(readFileSync(join(dir, "node.json"), "utf8")).toBe(text);
   });
 
@@ -101,7 +101,7 @@ describe("node.json", () => {
     expect(error.message).toContain("the file is damaged");
   });
 
-  test("of a newer format is refused, with both versions", () => {
+  test("is rejected if its format is newer, naming both formats", () => {
     const dir = withText(JSON.stringify({ ...IDENTITY, formatVersion: 2 }));
     const error = refusalOf(() => loadIdentity(dir));
     expect(isOtherFormat(error)).toBe(true);
@@ -112,7 +112,7 @@ describe("node.json", () => {
 });
 
 describe("removeIdentity()", () => {
-  test("removes everything of the cluster and leaves the rest", () => {
+  test("removes the cluster's files and keeps the others", () => {
     const dir = dataDir();
     saveIdentity(dir, IDENTITY);
     for (const name of ["pki", "raft", "state", "node", "mesh", "plugins"]) {

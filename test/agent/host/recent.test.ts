@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { createRecent } from "../../../agent/host/recent.ts";
 
-test("keeps the newest, forgets the oldest, and gives what was set last", () => {
+test("keeps the newest keys, evicts the oldest and returns the latest value", () => {
   const recent = createRecent<number>(3);
   for (let n = 1; n <= 4; n++) recent.set(`k${n}`, n);
   expect(["k1", "k2", "k3", "k4"].map((key) => recent.get(key))).toEqual([1, 2, 3, 4]);

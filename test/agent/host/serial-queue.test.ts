@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { createTurns } from "../../../agent/host/serial-queue.ts";
 
-test("changes are made one after the other, also behind one that fails", async () => {
+test("changes run in order, even after a failure", async () => {
   const inTurn = createTurns(60_000);
   const seen: string[] = [];
   const change = (name: string) =>
@@ -17,7 +17,7 @@ test("changes are made one after the other, also behind one that fails", async (
   expect(seen).toEqual(["a", "b", "c"].flatMap((name) => [`${name} begins`, `${name} ends`]));
 });
 
-test("one that hangs holds up the next only for a while", async () => {
+test("a hung change delays the next only until the timeout", async () => {
   const inTurn = createTurns(5);
   void inTurn(() => new Promise(() => undefined));
   expect(await inTurn(async () => "next")).toBe("next");

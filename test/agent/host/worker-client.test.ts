@@ -21,7 +21,7 @@ function start() {
 }
 
 describe("workerClient()", () => {
-  test("gives each request its own answer, in whatever order they come", async () => {
+  test("matches responses to requests in any order", async () => {
     const { client } = start();
     const held = client.request({ type: "hold", text: "first" });
     expect(await client.request({ type: "echo", text: "second" })).toBe("second");
@@ -29,7 +29,7 @@ describe("workerClient()", () => {
     expect(await held).toBe("first");
   });
 
-  test("gives a refusal as the worker threw it, and goes on", async () => {
+  test("rethrows the worker's error and keeps working", async () => {
     const { client } = start();
     const error = await failureOf(client.request({ type: "refuse" }));
     expect(error).toMatchObject({
@@ -41,7 +41,7 @@ describe("workerClient()", () => {
     expect(await client.request({ type: "echo", text: "still here" })).toBe("still here");
   });
 
-  test("hands over a port with a request", async () => {
+  test("transfers a port with a request", async () => {
     const { client } = start();
     const { port1, port2 } = new MessageChannel();
     const said: unknown[] = [];
@@ -53,14 +53,14 @@ describe("workerClient()", () => {
     port1.close();
   });
 
-  test("tells outputs in order", async () => {
+  test("delivers outputs in order", async () => {
     const { client, outputs } = start();
     for (const text of ["a", "b", "c"]) client.notify({ type: "output", text });
     await until("all came", () => outputs.length === 3);
     expect(outputs).toEqual(["a", "b", "c"]);
   });
 
-  test("ends a request at its deadline, and drops the answer that comes later", async () => {
+  test("fails a request at its deadline and drops the late response", async () => {
     const { client } = start();
     const error = await failureOf(
       client.request({ type: "hold", text: "late" }, { timeoutMs: 30 }),
@@ -73,7 +73,7 @@ describe("workerClient()", () => {
     expect(await client.request({ type: "echo", text: "next" }, { timeoutMs: 5_000 })).toBe("next");
   });
 
-  test("ends what is pending when the thread crashes, and says why it ended", async () => {
+  test("fails pending requests when the thread crashes, and reports the error", async () => {
     const { client, exits } = start();
     const pending = [1, 2].map((n) =>
       failureOf(client.request({ type: "hold", text: `${n}` }, { timeoutMs: 60_000 })),
@@ -86,12 +86,12 @@ describe("workerClient()", () => {
       });
     }
     await until("its end is told", () => exits.length === 1);
-    // Not the code: Bun gives 0 for some crashes, which is why wasAsked is told.
+    // The exit code is not checked: Bun reports 0 for some crashes, which is why wasAsked exists.
     expect(exits[0]?.wasAsked).toBe(false);
     expect(exits[0]?.error?.message).toContain("A bug");
   });
 
-  test("refuses requests after the end, and ignores notifications", async () => {
+  test("rejects requests and ignores notifications after the exit", async () => {
     const { client, exits } = start();
     await client.stop({ type: "stop" });
     client.notify({ type: "output", text: "nobody hears it" });
@@ -102,7 +102,7 @@ describe("workerClient()", () => {
     expect(exits).toEqual([{ code: 0, wasAsked: true }]);
   });
 
-  test("ends a thread by force that does not obey a stop", async () => {
+  test("terminates a thread that ignores the stop message", async () => {
     const { client, exits } = start();
     const pending = failureOf(client.request({ type: "hold", text: "x" }));
     const startMs = performance.now();

@@ -1,11 +1,11 @@
-/** The part of an agent that clients of its socket see, as a process that can be killed: SOCKET ENGINE. */
+/** A minimal agent that only serves its socket, as a process that tests can kill. Arguments: SOCKET ENGINE. */
 import { dirname, join } from "node:path";
 import { startFront } from "../../../agent/api/proxy/listener.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
 import { outliveAgent } from "../../../agent/socket/held-socket.ts";
 
 const [, , first = "", engineSocket = ""] = process.argv;
-// What an agent starts to keep its socket is the program that it is itself.
+// An agent runs its own executable as the keeper, so this file must support that command.
 if (first === "keep-socket") await (await import("../../../agent/main.ts")).program.parseAsync();
 else await serve(first);
 

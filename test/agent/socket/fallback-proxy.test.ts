@@ -19,7 +19,7 @@ afterEach(() => {
   rmSync(dir, { recursive: true, force: true });
 });
 
-/** Listens at the agent's place, in a process of its own: the tests' is the one that stands in. */
+/** Listens on the agent's socket in a separate process, because the test process acts as the fallback proxy. */
 async function startAgent(): Promise<void> {
   const script = `require("node:net").createServer().listen(${JSON.stringify(agentSocket)}, () => console.log("up"))`;
   const child = Bun.spawn([process.execPath, "-e", script], {
@@ -37,7 +37,7 @@ const request = (line: string) => {
 const SHORT = { clusterMs: 200, mergedMs: 1 };
 const REFUSAL = { status: 503, message: expect.stringContaining("systemctl status shoal") };
 
-test("without an agent the engine answers what it can, and never what is the cluster's", async () => {
+test("without an agent, the engine serves its own routes but never cluster routes", async () => {
   const { choose } = createStandIn(agentSocket, SHORT);
   const client = new net.Socket();
   expect(await choose(request("GET /_ping"), client)).toBe("engine");
@@ -49,7 +49,7 @@ test("without an agent the engine answers what it can, and never what is the clu
   }
 });
 
-test("calls wait for the agent; events of the engine alone end when it is back", async () => {
+test("requests wait for the agent, and engine-only event streams close when it returns", async () => {
   const { choose, look } = createStandIn(agentSocket, { clusterMs: 60_000, mergedMs: 1 });
   const watcher = new net.Socket();
   expect(await choose(request("GET /events"), watcher)).toBe("engine");
@@ -70,7 +70,7 @@ test("container lists go to the agent while it runs, and never wait for it", asy
   for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("inner");
 });
 
-test("a container that this engine does not have is the agent's to find", async () => {
+test("a request for a container that this engine lacks goes to the agent", async () => {
   await startAgent();
   const { choose } = createStandIn(agentSocket, SHORT, async ({ ref }) => ref === "here");
   const client = new net.Socket();
@@ -79,10 +79,10 @@ test("a container that this engine does not have is the agent's to find", async 
   expect(await choose(request("POST /containers/web.2/kill"), client)).toBe("engine");
 });
 
-test("what the agent asks goes to the engine", async () => {
+test("the agent's own requests go to the engine", async () => {
   await startAgent();
   const { choose } = createStandIn(agentSocket, SHORT);
-  // The other end of this connection is the agent, as that of a client would be that it is itself.
+  // This connection's peer process is the agent, as it would be if the agent were the client.
   const client = net.connect(agentSocket);
   await new Promise((resolve) => client.once("connect", resolve));
   expect(await choose(request("GET /info"), client)).toBe("engine");

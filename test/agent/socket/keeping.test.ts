@@ -27,12 +27,12 @@ beforeEach(() => {
 });
 afterEach(async () => {
   for (const step of undo.reverse()) await step();
-  // A keeper ends by itself once nobody has its socket; a test does not wait for that.
+  // A keeper exits by itself once its socket is unused, but the test does not wait for that.
   for (const pid of keepers()) process.kill(pid, "SIGKILL");
   rmSync(dir, { recursive: true, force: true });
 });
 
-/** Holders and keepers of this test, holders first: by its directory in their arguments. */
+/** Finds this test's holders and keepers, holders first, by the test directory in their arguments. */
 function keepers(): number[] {
   const { stdout } = Bun.spawnSync(["ps", "-eo", "pid=,args="]);
   const own = stdout
@@ -45,7 +45,7 @@ function keepers(): number[] {
   );
 }
 
-/** Answers "engine"; `stop` as dockerd does, which removes the name of its socket. */
+/** Starts a fake engine that responds "engine". Stopping it removes its socket file, as dockerd does. */
 async function startEngine(): Promise<() => Promise<void>> {
   const sockets = new Set<net.Socket>();
   const server = net.createServer((socket) => {
@@ -76,7 +76,7 @@ async function startAgent(): Promise<Bun.Subprocess> {
   return child;
 }
 
-/** The socket at `path`, as a container has it that mounted it now. */
+/** Bind-mounts the socket in a new mount namespace, like a container, and returns a path to that mount. */
 async function mounted(path: string): Promise<string> {
   const target = join(dir, `mounted-${undo.length}`);
   const script = `: > "$1"; mount --bind "$0" "$1"; echo ready; exec sleep 600`;
@@ -88,7 +88,7 @@ async function mounted(path: string): Promise<string> {
 }
 
 const ask = async (unix: string, path: string, method = "GET") => {
-  // A kept connection would stay with whoever has answered before.
+  // A keep-alive connection would stay with the previous server.
   const headers = { connection: "close" };
   const answer = await fetch(`http://test${path}`, { unix, method, headers });
   return `${answer.status} ${await answer.text()}`;
@@ -96,7 +96,7 @@ const ask = async (unix: string, path: string, method = "GET") => {
 const CLUSTER = "200 cluster";
 const ENGINE = "200 engine";
 
-test("peerPidOf() knows who is at the other end", async () => {
+test("peerPidOf() returns the peer's PID", async () => {
   const pids: (number | undefined)[] = [];
   const server = net.createServer((socket) => {
     pids.push(peerPidOf(socket));
@@ -113,7 +113,7 @@ test("peerPidOf() knows who is at the other end", async () => {
 });
 
 describe.skipIf(!canMount)("a socket that a container has mounted", () => {
-  test("answers over deaths, stops and starts of the agent, and of its keeper", async () => {
+  test("keeps working when the agent or the keeper is killed, stopped or restarted", async () => {
     await startEngine();
     const first = await startAgent();
     const socket = await mounted(agent);
@@ -140,7 +140,7 @@ describe.skipIf(!canMount)("a socket that a container has mounted", () => {
     expect(await ask(socket, "/images/json")).toBe(ENGINE);
   });
 
-  test("has no holder left when nobody has it any more", async () => {
+  test("leaves no holder process once it is unused", async () => {
     const child = await startAgent();
     expect(keepers()).toHaveLength(1);
     child.kill("SIGKILL");
@@ -156,7 +156,7 @@ function argsOf(pid: number): string {
   }
 }
 
-describe("the host's own socket", () => {
+describe("the host's docker.sock", () => {
   const hostSocket = async (...more: string[]) => {
     const command = [process.execPath, MAIN, "host-socket", "--engine", engine, "--socket", agent];
     const child = Bun.spawn([...command, ...more], { stdio: ["ignore", "ignore", "pipe"] });
@@ -164,7 +164,7 @@ describe("the host's own socket", () => {
   };
   const saved = () => join(dir, "docker-engine.sock");
 
-  test("is the cluster's until it is given back, whatever restarts", async () => {
+  test("serves the cluster API across restarts until it is released", async () => {
     const stop = await startEngine();
     const own = fileIdOf(engine);
     expect(await hostSocket()).toMatchObject({ code: 0 });
@@ -173,7 +173,7 @@ describe("the host's own socket", () => {
     expect(await ask(engine, "/services")).toBe(CLUSTER);
     expect(await ask(engine, "/images/json")).toBe(ENGINE);
 
-    // As a restart of dockerd: its socket is another one.
+    // Simulate a dockerd restart, which creates a new socket.
     await stop();
     await startEngine();
     const next = fileIdOf(engine);
@@ -184,7 +184,7 @@ describe("the host's own socket", () => {
     first.kill("SIGKILL");
     await first.exited;
     expect(await ask(engine, "/images/json")).toBe(ENGINE);
-    // A newer program takes the place of the older one.
+    // A second run replaces the keeper, as an upgrade does.
     expect(await hostSocket()).toMatchObject({ code: 0 });
     await startAgent();
     expect(await ask(engine, "/services")).toBe(CLUSTER);
@@ -195,7 +195,7 @@ describe("the host's own socket", () => {
     expect(await ask(engine, "/services")).toBe(ENGINE);
   });
 
-  test("never costs the engine its name, whoever exchanges them at the same time", async () => {
+  test("the engine's socket keeps a path during concurrent swaps", async () => {
     let stop = await startEngine();
     for (let round = 0; round < 4; round += 1) {
       const restart = async () => {

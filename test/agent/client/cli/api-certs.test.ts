@@ -16,7 +16,7 @@ afterEach(() => {
   rmSync(join(dir, ".."), { recursive: true, force: true });
 });
 
-test("a CA is made once, keys are for their owner only, and nothing is made twice", async () => {
+test("creates the CA once, keeps keys private and does not overwrite a certificate", async () => {
   await makeApiCertificates(dir, { host: ["h1", "192.0.2.1"], client: "alice", days: "30" });
   const ca = readFileSync(join(dir, "ca.pem"), "utf8");
   await makeApiCertificates(dir, { client: "bob", days: "30" });
@@ -28,7 +28,7 @@ test("a CA is made once, keys are for their owner only, and nothing is made twic
   expect(await again.catch(String)).toContain("it already exists");
 });
 
-test("bad input is refused and leaves nothing", async () => {
+test("rejects invalid input without creating files", async () => {
   const make = (flags: { host?: string[]; client?: string; days?: string }) =>
     makeApiCertificates(dir, { days: "30", ...flags }).catch(String);
   expect(await make({})).toContain("pass --host");
@@ -38,7 +38,7 @@ test("bad input is refused and leaves nothing", async () => {
   expect(existsSync(dir)).toBe(false);
 });
 
-test("a CA without its key, or broken, is named", async () => {
+test("reports a CA with a missing or damaged key", async () => {
   await makeApiCertificates(dir, { client: "alice", days: "30" });
   writeFileSync(join(dir, "ca-key.pem"), "torn");
   const made = makeApiCertificates(dir, { client: "bob", days: "30" });

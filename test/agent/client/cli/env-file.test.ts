@@ -33,7 +33,7 @@ describe("parseEnvFile()", () => {
     expect(parse(text).variables["A"]).toBe(value);
   });
 
-  test("takes a name alone from the environment, and no name that begins with a digit", () => {
+  test("takes a bare name from the environment and ignores names that start with a digit", () => {
     expect(parse("USER\nNONE\n1A=b\nC=d").variables).toEqual({ USER: "me", C: "d" });
   });
 
@@ -48,7 +48,7 @@ describe("parseEnvFile()", () => {
     ["A=b\n\nB='hunter2", "line 3: the value of B has no closing '"],
     ["A=b\nB=hunter2$", "line 2: B: a $ is not followed by a variable: write $$ for a dollar"],
     ["A=b\n=hunter2", "line 2: expected NAME=value"],
-  ])("refuses %j and names its line, not its value", (text, why) => {
+  ])("rejects %j with its line number and without its value", (text, why) => {
     let message = "";
     try {
       parse(text);

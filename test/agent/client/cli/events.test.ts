@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { renderEvents } from "../../../../agent/client/cli/events.ts";
 import { momentOf } from "../../../../agent/specs/parse-time.ts";
 
-test("a time of the day is the last one that was", () => {
+test("a time of day means its most recent occurrence", () => {
   const now = new Date(2026, 11, 23, 14, 30);
   const at = (text: string) => new Date(Number(momentOf(text, now)) * 1_000);
   expect(at("14:05")).toEqual(new Date(2026, 11, 23, 14, 5));
@@ -10,7 +10,7 @@ test("a time of the day is the last one that was", () => {
   expect(momentOf("90m", now)).toBe("90m");
 });
 
-test("events are lines, whatever is in them", () => {
+test("each event is one line, even with control characters in it", () => {
   const atMs = new Date(2026, 11, 23, 14, 5, 9).getTime();
   const lines = renderEvents([
     { atMs, type: "task", id: "s1", name: "web.2", text: "failed: a\n\u001b[2Jb" },

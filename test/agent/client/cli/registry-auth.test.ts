@@ -34,7 +34,7 @@ const authsOf = (config: unknown, images = IMAGES, env = {}) => {
     ),
   );
 };
-/** A program that knows the credentials of one server. */
+/** Installs a credential helper that has the credentials of one server. */
 const helper = (name: string) =>
   writeFileSync(
     join(dir, `docker-credential-${name}`),
@@ -50,7 +50,7 @@ esac
   );
 
 describe("registryAuths()", () => {
-  test("has passwords and tokens of the file, by registry", () => {
+  test("reads passwords and tokens from config.json by registry", () => {
     const auths = {
       "https://index.docker.io/v1/": { auth: btoa("me:a:b") },
       "r.example:5000": { auth: btoa("<token>:"), identitytoken: "idt" },
@@ -71,7 +71,7 @@ describe("registryAuths()", () => {
     });
   });
 
-  test("asks the helpers that the file names, of one registry or of all", () => {
+  test("queries per-registry helpers and the default credential store", () => {
     helper("test");
     const credHelpers = { "token.example": "test", "unknown.example": "test" };
     expect(authsOf({ credsStore: "test", credHelpers })).toEqual({
@@ -84,7 +84,7 @@ describe("registryAuths()", () => {
     });
   });
 
-  test("names a helper that is not there, and tells nothing of a broken file", () => {
+  test("reports a missing helper, and does not quote an invalid file", () => {
     expect(() => authsOf({ credsStore: "gone" })).toThrow(
       "stores credentials in docker-credential-gone, which is not installed",
     );

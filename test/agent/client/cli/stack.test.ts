@@ -16,7 +16,7 @@ const mount = (Source: string) => ({
   ReadOnly: true,
 });
 
-test("a plan shows what long values differ in", () => {
+test("a plan shows where long values differ", () => {
   const [, went, came] = renderPlan(
     plan([
       { Path: "Mounts", From: mount("/srv/a") },
@@ -28,7 +28,7 @@ test("a plan shows what long values differ in", () => {
   expect(came).toContain('"Source":"/srv/b"');
 });
 
-test("a plan shows the beginning of a long value, and short ones whole", () => {
+test("a plan truncates long values and shows short values in full", () => {
   const [, long, short] = renderPlan(
     plan([
       { Path: "Env", To: `A=${"x".repeat(200)}` },

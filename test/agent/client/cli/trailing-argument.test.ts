@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { lastWord } from "../../../../agent/client/cli/trailing-argument.ts";
 
-test("the word behind an option of several values is the argument that is missing", () => {
+test("takes the missing argument from the end of a variadic option", () => {
   const files = ["a.yaml", "b.yaml", "shop"];
   expect(lastWord(undefined, files, "name")).toBe("shop");
   expect(files).toEqual(["a.yaml", "b.yaml"]);

@@ -62,18 +62,18 @@ const titles = (seen: Partial<Seen>) =>
     ({ severity, title }) => `${severity}: ${title}`,
   );
 
-describe("what needs a look", () => {
-  test("is a clock that is wrong", () => {
+describe("alerts", () => {
+  test("report a wrong clock", () => {
     const nodes = [node("h1", { message: "its clock is 2 days ahead: set it" })];
     expect(titles({ nodes })).toEqual(["warning: The clock of h1 is wrong"]);
   });
 
-  test("is an engine that keeps other hosts out", () => {
-    const nodes = [node("h1", { message: "Docker Engine filters by its nftables back-end" })];
+  test("report an engine firewall that blocks other hosts", () => {
+    const nodes = [node("h1", { message: "Docker Engine uses its nftables firewall backend" })];
     expect(titles({ nodes })).toEqual(["bad: Other hosts cannot reach the tasks on h1"]);
   });
 
-  test("is nothing where no problems found, or has only begun", () => {
+  test("ignore healthy objects and tasks that are still starting", () => {
     const starting = task("new", "preparing", "preparing", 2_000);
     expect(
       titles({
@@ -88,7 +88,7 @@ describe("what needs a look", () => {
     ).toEqual([]);
   });
 
-  test("is worst first", () => {
+  test("are sorted by severity", () => {
     expect(
       titles({
         nodes: [node("h1", { state: "disconnected" }), node("h2", { state: "down" })],
@@ -109,7 +109,7 @@ describe("what needs a look", () => {
     ]);
   });
 
-  test("says why: the last failure, or what a task waits for", () => {
+  test("give the last failure or the pending reason", () => {
     const why = (one: PictureService, tasks: PictureTask[]) =>
       needsOf({ nodes: [], services: [one], tasks, cluster: undefined }, NOW)[0]?.why;
     const waiting = task("web", "pending", "no suitable node", 60_000);
@@ -123,7 +123,7 @@ describe("what needs a look", () => {
     ]);
   });
 
-  test("is a service whose task is on a host that is not heard, and that nobody runs instead", () => {
+  test("report a task on an unreachable host that has no replacement", () => {
     const on = (nodeId: string, name: string, state = "running"): PictureTask => ({
       ...task(name.split(".")[0] ?? "", state, "started", 60_000),
       id: `${name} ${nodeId}`,
@@ -148,7 +148,7 @@ describe("what needs a look", () => {
         on("h2", "all.2"),
         on("h1", "web.1"),
         on("h3", "web.2"),
-        // In its place, for a moment.
+        // A replacement that has only just started.
         { ...on("h1", "web.2", "preparing"), sinceMs: NOW - 1_000 },
       ],
       cluster: undefined,
@@ -161,7 +161,7 @@ describe("what needs a look", () => {
     expect(summaryOf(seen)).toBe("3 hosts, 3 services, 2 running tasks");
   });
 
-  test("counts the managers that may fail", () => {
+  test("report the risk of losing quorum", () => {
     expect(titles({ cluster: managers(true, true, true) })).toEqual([]);
     expect(titles({ cluster: managers(true, true, false) })).toEqual([
       "warning: Losing one more manager loses quorum",
@@ -170,7 +170,7 @@ describe("what needs a look", () => {
   });
 });
 
-test("a host whose disk is nearly full needs a look, before anything fails there", () => {
+test("a nearly full disk raises an alert before anything fails", () => {
   const host = { cpus: 1, memoryBytes: 970, memoryLimitBytes: 1_000 };
   const space = (freeBytes: number) => ({
     ...host,

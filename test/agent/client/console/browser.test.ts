@@ -1,4 +1,4 @@
-/** The console in a real browser, over a cluster of objects. */
+/** Tests the console in a real browser against an in-memory cluster. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Browser } from "playwright-core";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
@@ -30,7 +30,7 @@ describe.skipIf(obstacle !== undefined)(
       await cluster.stop();
     });
 
-    test("leads from what is wrong to the failed task's log, by keys alone", async () => {
+    test("navigates from an alert to the failed task's log with the keyboard", async () => {
       cluster.log.splice(0, 9, "connecting", "Error: no database");
       const { page, problems } = await openPage(browser, shown.link());
       const first = page.locator(".needs > li").first();
@@ -49,7 +49,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(problems).toEqual([]);
     });
 
-    test("does what a button says after it has said so, and undoes it", async () => {
+    test("scales a service after confirmation, and rolls it back", async () => {
       const { page } = await openPage(browser, shown.link());
       await page.keyboard.press("3");
       await page.getByRole("link", { name: "web" }).click();
@@ -64,7 +64,7 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByText("6 of 6").first().waitFor();
     });
 
-    test("takes a stack back to a revision, and says before what that changes", async () => {
+    test("previews a stack rollback and applies it", async () => {
       const deploy = (image: string) =>
         cluster.call("PUT", "/shoal/v1/stacks/blog", {
           Files: [{ Name: "compose.yaml", Text: `services: { page: { image: "${image}" } }` }],
@@ -85,7 +85,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(service?.spec.TaskTemplate.ContainerSpec.Image).toBe("page:1");
     });
 
-    test("deploys a compose file, once it has said what that changes", async () => {
+    test("previews a Compose file and deploys it", async () => {
       const { page, problems } = await openPage(browser, shown.link());
       await page.keyboard.press("3");
       await page.getByRole("link", { name: "Deploy a stack" }).click();
@@ -102,7 +102,7 @@ describe.skipIf(obstacle !== undefined)(
       const image = () =>
         cluster.ports.rows.serviceByName("wiki_app")?.spec.TaskTemplate.ContainerSpec.Image;
       expect(image()).toBe("wiki:7");
-      // From here on from what it was made of; and a plan is of what is written now.
+      // Editing starts from the stored file, and each preview uses the current text.
       await page.getByRole("link", { name: "Edit Compose file" }).click();
       const file = page.getByLabel("Compose file");
       expect(await file.inputValue()).toContain("wiki:${TAG}");
@@ -116,7 +116,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(image()).toBe("wiki:7");
     });
 
-    test("says what was changed since a time, by whom, and how each manager is", async () => {
+    test("shows changes since a time with their authors, and each manager's status", async () => {
       const { page } = await openPage(browser, shown.link());
       await page.keyboard.press("5");
       await page.getByText("Changes only").click();
@@ -133,14 +133,14 @@ describe.skipIf(obstacle !== undefined)(
       await page.getByText("its shoal is older, and does not say").waitFor();
     });
 
-    test("shows hosts and services as they were at a time that is chosen, and comes back", async () => {
+    test("shows hosts and services at a selected time, and returns to the present", async () => {
       const { page, problems } = await openPage(browser, shown.link());
       await page.keyboard.press("5");
       const line = page.getByRole("slider", { name: "Time" });
       await page.getByLabel("Time range").selectOption("2 hours");
       await line.focus();
       expect(await line.inputValue()).toBe("240");
-      // To before web had its image, and edge-7 was down. A busy machine may lose a key.
+      // Move to before web's image changed and edge-7 went down. A busy machine may drop a key press.
       const label = page.getByText(/^Showing/);
       const isFarEnough = async () => / [5-9] min ago$/.test((await label.textContent()) ?? "");
       for (let keys = 0; keys === 0 || (keys < 60 && !(await isFarEnough())); keys++) {
@@ -167,7 +167,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(problems).toEqual([]);
     });
 
-    test("says before a button what it would interrupt, leave behind or put at risk", async () => {
+    test("warns about interruptions, local data and quorum before an action", async () => {
       const create = async (Name: string, Labels: Record<string, string>) => {
         const Mounts = [{ Type: "volume", Source: `${Name}_data`, Target: "/data" }];
         const container = { Image: "db:1", Mounts };
@@ -188,7 +188,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(problems).toEqual([]);
     });
 
-    test("shows what users wrote as text", async () => {
+    test("escapes user-supplied text", async () => {
       const service = cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "");
       const spec = { ...service.spec, Name: EVIL, Labels: { "com.docker.stack.namespace": EVIL } };
       cluster.ports.put("service", { ...service, id: "evil", spec });
@@ -211,7 +211,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(problems).toEqual([]);
     });
 
-    test("shows which hosts' connections lead to which tasks, and what the doctor says", async () => {
+    test("shows connections by host and task, and the network doctor's report", async () => {
       const service = cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "");
       cluster.ports.put("service", {
         ...service,
@@ -234,7 +234,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(problems).toEqual([]);
     });
 
-    test("is in nobody's frame, and its old link is of no use", async () => {
+    test("cannot be framed, and rejects a used link", async () => {
       const link = shown.link();
       const { page, problems } = await openPage(browser, link);
       const base = link.replace(/\?.*/, "");
@@ -246,7 +246,7 @@ describe.skipIf(obstacle !== undefined)(
             headers: { "content-type": "text/html" },
           }),
       });
-      // With the cookie of the one who is in.
+      // The same page, so the browser has the session cookie.
       await page.goto(`http://127.0.0.1:${other.port}/`);
       await waitFor("the browser to refuse", () =>
         problems.some((text) => text.includes("frame-ancestors")),
@@ -257,7 +257,7 @@ describe.skipIf(obstacle !== undefined)(
       expect(again?.status()).toBe(403);
     });
 
-    test("fits a telephone", async () => {
+    test("fits a phone screen", async () => {
       const { page } = await openPage(browser, shown.link(), {
         viewport: { width: 360, height: 740 },
       });

@@ -1,12 +1,12 @@
-/** Chromium for tests of the console: Debian's, found on PATH. */
+/** Starts Debian's Chromium from PATH for the console tests. */
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
 
-/** Why no browser can be started here; undefined when one can. */
+/** Returns the reason why no browser can be started, or undefined. */
 export function browserObstacle(): string | undefined {
   return Bun.which("chromium") === null ? "needs chromium: run scripts/setup.sh" : undefined;
 }
 
-/** `command`: what starts it; @default chromium itself. It talks to nobody but the pages' server. */
+/** Launches `command` (default: chromium) with its background network traffic disabled. */
 export function startBrowser(
   command: string = Bun.which("chromium") ?? "chromium",
 ): Promise<Browser> {
@@ -23,7 +23,7 @@ export function startBrowser(
   });
 }
 
-/** A page of its own, and what went wrong in it: a policy that was broken, an error of a program. */
+/** Opens a page in a new context, and collects its policy violations and script errors. */
 export async function openPage(
   browser: Browser,
   link: string,

@@ -1,4 +1,4 @@
-/** The console's server over a cluster of objects: who gets in, and what is given. */
+/** Tests the console server's authentication and routes against an in-memory cluster. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -47,8 +47,8 @@ const post = ({ base, cookie }: Entry, body: unknown, headers: Record<string, st
     headers: { cookie, ...headers },
   });
 
-describe("nobody else gets in", () => {
-  test("a link opens the console once, and a newer one ends it", async () => {
+describe("authentication", () => {
+  test("a link works once, and a newer link invalidates it", async () => {
     const old = shown.link();
     const link = shown.link();
     expect((await fetch(old)).status).toBe(403);
@@ -58,7 +58,7 @@ describe("nobody else gets in", () => {
     expect(await again.text()).toContain("was already used");
   });
 
-  test("without the cookie, or the path, there is nothing", async () => {
+  test("requires both the cookie and the random path", async () => {
     const { base, cookie } = await enter(shown);
     expect((await fetch(base)).status).toBe(401);
     expect((await fetch(`${base}events`)).status).toBe(401);
@@ -66,7 +66,7 @@ describe("nobody else gets in", () => {
     expect((await fetch(base, { headers: { cookie: "shoal=0" } })).status).toBe(401);
   });
 
-  test("a name that leads here, and another page's call, are refused", async () => {
+  test("rejects DNS rebinding and cross-origin requests", async () => {
     const entry = await enter(shown);
     expect((await get(entry)).status).toBe(200);
     const { port } = new URL(entry.base);
@@ -82,7 +82,7 @@ describe("nobody else gets in", () => {
     expect((await get(entry, "events", { origin: "http://evil.example" })).status).toBe(403);
   });
 
-  test("pages take scripts from here alone, and are in nobody's frame", async () => {
+  test("allows only same-origin scripts and forbids framing", async () => {
     const { headers } = await get(await enter(shown));
     const policy = headers.get("content-security-policy") ?? "";
     expect(policy).toContain("default-src 'none'; script-src 'self';");
@@ -91,7 +91,7 @@ describe("nobody else gets in", () => {
     expect(headers.get("cache-control")).toBe("no-store");
   });
 
-  test("with --read-only nothing can be changed", async () => {
+  test("--read-only rejects changes", async () => {
     const entry = await enter(wall);
     const { origin } = new URL(entry.base);
     const refused = await post(entry, { do: "undo", service: "web" }, { origin });
@@ -103,7 +103,7 @@ describe("nobody else gets in", () => {
 });
 
 describe("a page", () => {
-  test("is told everything, and then what has changed", async () => {
+  test("receives the full state and then changes", async () => {
     const entry = await enter(shown);
     const answer = await get(entry, "events");
     const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
@@ -158,7 +158,7 @@ describe("a page", () => {
     ]);
   });
 
-  test("is told what is wrong with what it asks", async () => {
+  test("gets a clear error for an invalid request", async () => {
     const entry = await enter(shown);
     const { origin } = new URL(entry.base);
     const ask = async (body: unknown) => (await post(entry, body, { origin })).text();
@@ -167,7 +167,7 @@ describe("a page", () => {
     expect(await ask({ do: "undo", service: "nothing" })).toContain("service nothing not found");
   });
 
-  test("and its programs are small", async () => {
+  test("loads small bundles", async () => {
     const assets = await loadAssets();
     const bytes = [...assets.values()].reduce((sum, { gzip }) => sum + gzip.length, 0);
     expect([...assets.keys()].sort()).toEqual(["icon.svg", "main.js", "style.css", "terminal.js"]);
@@ -175,7 +175,7 @@ describe("a page", () => {
   });
 });
 
-test("over TLS the console shows the certificate that docker would, and its streams go both ways", async () => {
+test("over TLS, the console uses the Docker client certificate and streams in both directions", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-console-tls-"));
   const said = console.log;
   console.log = () => undefined;
@@ -205,7 +205,7 @@ test("over TLS the console shows the certificate that docker would, and its stre
   for await (const bytes of stream) text += String(bytes);
   expect(text).toEndWith("42\n");
 
-  // It has the buttons that its user may press, and the cluster refuses the others.
+  // The page shows only the buttons of the user's role, and the cluster rejects other actions.
   const limited = await startConsole({
     api: apiOf("client-carol"),
     port: 0,

@@ -1,4 +1,4 @@
-/** The API of a cluster that is made of objects alone, on a socket, for the console to look at. */
+/** Serves the cluster API from in-memory objects on a socket, for the console tests. */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -13,7 +13,7 @@ import { type ApiLab, createLab } from "../../api/lab.ts";
 
 export type FakeCluster = ApiLab & {
   socket: string;
-  /** What every task's log says. */
+  /** The log lines of every task. */
   log: string[];
   service(id: string): Service;
   addTask(serviceId: string, wish: TaskWish): void;
@@ -95,7 +95,7 @@ function fakeLink(log: readonly string[]): Awaited<ReturnType<FakePorts["logs"][
   };
 }
 
-/** Thirty hosts, of which one is down, and services in every state. */
+/** Adds thirty hosts, one of them down, and services in every state. */
 export async function fillCluster(cluster: FakeCluster): Promise<void> {
   const { ports } = cluster;
   for (let number = 2; number <= 30; number++) {

@@ -1,10 +1,10 @@
-/** An engine that knows nothing but execs: each runs this machine's own `sh`, behind a raw stream as dockerd's is. */
+/** A fake engine that supports only exec. Each exec runs the local `sh` behind a raw stream, as dockerd does. */
 import { createServer, type Server } from "node:http";
 import type { Socket } from "node:net";
 
 const ID = "e".repeat(64);
 
-export type FakeExec = { /** Sizes that were asked for. */ sizes: string[]; server: Server };
+export type FakeExec = { /** The requested terminal sizes. */ sizes: string[]; server: Server };
 
 export function startFakeExec(socketPath: string): Promise<FakeExec> {
   const sizes: string[] = [];

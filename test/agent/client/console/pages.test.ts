@@ -1,4 +1,4 @@
-/** Pages of the console in a real browser: what is pressed through, found and shown, in the light and in the dark. */
+/** Tests the console's pages in a real browser, in the light and dark colour schemes. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -26,8 +26,8 @@ const PAGES = [
   "deploy",
 ];
 /**
- * What can hardly be read: texts whose contrast to what is behind them is below 4.5 (WCAG 2.2 §1.4.3). The first is how
- * light the page's ground is, from 0 to 1.
+ * Browser script that returns the background's lightness (0 to 1) and the texts whose contrast ratio is below 4.5 (WCAG
+ * 2.2 §1.4.3).
  */
 const READ_COLOURS = `(() => {
   const pen = document.createElement("canvas").getContext("2d", { willReadFrequently: true });
@@ -82,7 +82,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
   };
   const goTo = (page: Page, at: string) => page.evaluate(`location.hash = ${JSON.stringify(at)}`);
 
-  test("a host is drained and made a manager, once it was said what that does", async () => {
+  test("drains and promotes a host after confirmation", async () => {
     const page = await openAt("host/node12");
     const specOf = () => cluster.ports.rows.node("node12")?.spec;
     await page.getByRole("button", { name: "Drain" }).click();
@@ -119,7 +119,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     ]);
   });
 
-  test("a log is searched", async () => {
+  test("searches a log", async () => {
     cluster.log.splice(0, 9, "order 17 came", "order 18 came", "order 17 is paid");
     const page = await openAt("task/webtask1");
     const log = page.getByLabel("Log", { exact: true });
@@ -131,7 +131,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     await log.getByText("No matching lines").waitFor();
   });
 
-  test("a task has what happened to it, and nothing of others", async () => {
+  test("a task's page shows only events that concern the task", async () => {
     const page = await openAt("task/webtask2");
     await page.getByText("failed: task: non-zero exit (1)").waitFor();
     await page.getByText("Image nginx:1.26 → nginx:1.27").waitFor();
@@ -143,7 +143,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     expect(await page.getByText("failed: task: non-zero exit (1)").count()).toBe(0);
   });
 
-  test("a shell takes what is typed, and says how it has ended", async () => {
+  test("a shell accepts input and shows its exit code", async () => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-pages-"));
     const socketPath = join(dir, "docker.sock");
     const engineSocket = join(dir, "exec.sock");
@@ -169,7 +169,7 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     rmSync(dir, { recursive: true });
   });
 
-  test("an update is shown batch by batch, with why one of them failed", async () => {
+  test("shows an update batch by batch, with the error of a failed batch", async () => {
     const id = await cluster.createService({
       Name: "cart",
       container: { Image: "cart:2" },
@@ -204,20 +204,23 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     ]);
   });
 
-  test.each(["light", "dark"] as const)("can be read in the %s", async (colorScheme) => {
-    const page = await openAt("", { colorScheme });
-    for (const at of PAGES) {
-      await goTo(page, at);
-      await page.waitForFunction("document.querySelector('h1')");
-      const { ground, faint } = await page.evaluate<{ ground: number; faint: string[] }>(
-        READ_COLOURS,
-      );
-      expect(ground > 0.5).toBe(colorScheme === "light");
-      expect({ at, faint }).toEqual({ at, faint: [] });
-    }
-  });
+  test.each(["light", "dark"] as const)(
+    "text has enough contrast in the %s scheme",
+    async (colorScheme) => {
+      const page = await openAt("", { colorScheme });
+      for (const at of PAGES) {
+        await goTo(page, at);
+        await page.waitForFunction("document.querySelector('h1')");
+        const { ground, faint } = await page.evaluate<{ ground: number; faint: string[] }>(
+          READ_COLOURS,
+        );
+        expect(ground > 0.5).toBe(colorScheme === "light");
+        expect({ at, faint }).toEqual({ at, faint: [] });
+      }
+    },
+  );
 
-  test("a hidden tab asks nothing, and neither does its console", async () => {
+  test("a hidden tab causes no requests to the console or the cluster", async () => {
     let asked = 0;
     const counted: ClusterApi = {
       ...api,

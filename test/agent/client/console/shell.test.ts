@@ -29,7 +29,7 @@ function open(path: string) {
   return { shell, seen };
 }
 
-test("a shell takes what is typed before it runs, its size, and tells its exit code", async () => {
+test("a shell buffers early input, applies its size and reports its exit code", async () => {
   const { shell, seen } = open(join(dir, "exec.sock"));
   shell.resize({ rows: 30, columns: 100 });
   shell.input(Buffer.from("echo $((6*7)); exit 3\n"));
@@ -40,13 +40,13 @@ test("a shell takes what is typed before it runs, its size, and tells its exit c
   expect(exec.sizes).toContain("h=30&w=100");
 });
 
-test("a cluster that is not there ends it with the reason", async () => {
+test("an unreachable cluster closes the shell with the reason", async () => {
   const { seen } = open(join(dir, "nothing.sock"));
   await waitFor("the end", () => seen.reason !== "");
   expect(seen.reason).toContain("Cannot reach the cluster");
 });
 
-test("a stream that nobody answers for is given up", async () => {
+test("a stream request without a response times out", async () => {
   const path = join(dir, "silent.sock");
   const silent = createServer(() => undefined).listen(path);
   try {

@@ -58,7 +58,7 @@ const seen: Seen = {
   cluster: undefined,
 };
 
-/** What comes of keys, one after the other. */
+/** Returns the result of pressing the keys in order. */
 function press(...keys: string[]) {
   let last: ReturnType<typeof pressKey> = { state: FIRST_STATE };
   for (const key of keys) last = pressKey(last.state, key, rowsOf(last.state, seen, NOW), seen);
@@ -71,7 +71,7 @@ const screen = (...keys: string[]) => {
   return lines.map((line) => stripVTControlCharacters(line).trimEnd());
 };
 
-test("the screen has its lines, and texts of users do nothing in it", () => {
+test("fills the screen and neutralizes control characters in user text", () => {
   const lines = screen();
   expect(lines).toHaveLength(12);
   expect(lines[0]).toBe("3 hosts, 1 service, 1 running task");
@@ -86,7 +86,7 @@ test("the screen has its lines, and texts of users do nothing in it", () => {
   );
 });
 
-test("keys lead to the tasks, their log and a shell", () => {
+test("keys open the tasks, their log and a shell", () => {
   expect(press("3", "return").state).toMatchObject({ list: "tasks", of: { name: "web" } });
   expect(press("3", "return", "s").effect).toEqual({ type: "shell", container: "c0ffee" });
   expect(press("l").effect).toEqual({ type: "log", kind: "tasks", id: "t9" });
@@ -95,7 +95,7 @@ test("keys lead to the tasks, their log and a shell", () => {
   expect(press("2", "down", "down", "down", "down").state.selected).toBe(2);
 });
 
-test("what changes something is asked first", () => {
+test("changes need confirmation", () => {
   expect(screen("2", "d").at(-1)).toBe("Drain h1 and move its tasks to other hosts? y/n");
   expect(press("2", "d", "n").effect).toBeUndefined();
   expect(press("2", "d", "y").effect).toEqual({
@@ -106,7 +106,7 @@ test("what changes something is asked first", () => {
   expect(press("3", "u", "y").effect).toMatchObject({ action: { do: "undo", service: "s1" } });
 });
 
-test("the marks are those of the pages", () => {
+test("severities match those of the web console", () => {
   const paused = {
     ...web,
     running: 2,
@@ -130,7 +130,7 @@ test.each([
   expect(rows).toMatchObject([{ severity: mark }]);
 });
 
-test("what hosts, services and tasks use has its columns; who does not say has no number", () => {
+test("shows usage columns, and no number where data is missing", () => {
   const uses = useSeen([
     {
       nodeId: "id-h1",

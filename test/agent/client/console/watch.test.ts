@@ -3,7 +3,7 @@ import type { ClusterApi } from "../../../../agent/client/api-client.ts";
 import type { Update } from "../../../../agent/client/console/messages.ts";
 import { createWatch } from "../../../../agent/client/console/watch.ts";
 
-test("a manager that is catching up counts for nobody's majority", async () => {
+test("a learner does not count towards quorum", async () => {
   const member = (nodeId: string, isLearner = false) => ({ nodeId, isLearner, isReachable: true });
   const status = {
     version: "1",

@@ -1,4 +1,4 @@
-/** The way of a program's calls: a manager's socket, a line to the node, the node's own API. */
+/** Tests the path of upgrade requests: a manager's socket, a stream to the node, and the node's own API. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import net from "node:net";
@@ -68,7 +68,7 @@ afterAll(async () => {
   rmSync(dir, { recursive: true });
 });
 
-test("a manager's socket leads to the program of each node, its own too", async () => {
+test("a manager forwards upgrade requests to any node, including itself", async () => {
   const bytes = Buffer.from("a part of something");
   const id = sha256(bytes);
   const path = `/patches/${id}?at=0`;
@@ -78,7 +78,7 @@ test("a manager's socket leads to the program of each node, its own too", async 
   expect(await calls.report(NODE_ID, id)).toMatchObject({ received: 0 });
 });
 
-test("what a node refuses is told apart from a way that is broken", async () => {
+test("a node's rejection is distinguished from a connection failure", async () => {
   const failure = async (nodeId: string, body: object) =>
     calls
       .call(nodeId, {
@@ -115,6 +115,6 @@ test.each([
     "Cannot reach node a: the shoal there is older than this call: install this manager's version on it",
   ],
   [undefined, "Cannot exchange the program: it is larger than 5 bytes"],
-])("whose shoal is too old is known by the refusal: %s", (whose, text) => {
+])("the error text identifies the hop that is too old: %s", (whose, text) => {
   expect(new NodeRefusal(text).tooOld).toBe(whose as NodeRefusal["tooOld"]);
 });

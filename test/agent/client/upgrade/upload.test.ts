@@ -23,7 +23,7 @@ const report: ProgramReport = {
   received: 0,
 };
 
-/** A host's real store behind a line that breaks at every third part, once before and once after it has come. */
+/** A real staging store behind a link that fails on every third chunk, alternately before and after delivery. */
 function poorLine() {
   let count = 0;
   let sentBytes = 0;
@@ -44,7 +44,7 @@ function poorLine() {
   return { store, calls, sent: () => sentBytes };
 }
 
-test("a program comes over a line that breaks, and goes on from where it was", async () => {
+test("an upload resumes after link failures", async () => {
   const { store, calls, sent } = poorLine();
   const known = { read: () => expect.unreachable(), sha256: "" };
   const carrier = createCarrier(calls, { bytes: program, sha256: sha256(program) }, known);
@@ -52,7 +52,7 @@ test("a program comes over a line that breaks, and goes on from where it was", a
   expect(sha256(readFileSync(store.pathOf(id)))).toBe(id);
   expect(sent()).toBeLessThan(program.length * 2);
 
-  // Another command, later: all of it is there.
+  // A later run finds the upload complete.
   const before = sent();
   await createCarrier(calls, { bytes: program, sha256: sha256(program) }, known).carry(
     "n1",
@@ -62,7 +62,7 @@ test("a program comes over a line that breaks, and goes on from where it was", a
   expect(sent()).toBe(before);
 });
 
-test("a part is taken once, at the end of what is there; another patch begins anew", async () => {
+test("a chunk is appended once, and a different patch starts from zero", async () => {
   const store = createPatchStore(dir);
   const [one, other] = ["1".repeat(64), "2".repeat(64)];
   const bytes = Buffer.from("abc");
