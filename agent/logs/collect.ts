@@ -15,10 +15,9 @@
 import { ClusterError } from "../../core/errors.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../core/objects/task.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { keepLeaderLink } from "./leader-link.ts";
+import type { LogLink } from "./link.ts";
 import { mergeByTime, type RecordSource } from "./merge.ts";
 import { createNodeLogs, type Line, type NodeLogs } from "./node-logs.ts";
-import type { LogLink } from "./relay.ts";
 import type { LogItem } from "./render.ts";
 import { createResume, type WantedTask } from "./resume.ts";
 
@@ -61,7 +60,7 @@ export type LogCollection = {
  * @throws {ClusterError} unavailable when there is no leader or it cannot be reached.
  */
 export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCollection> {
-  const link = keepLeaderLink(ports.link);
+  const link = await ports.link();
   const resume = createResume();
   const nodes = new Map<string, NodeLogs>();
   const known = new Set<string>();
@@ -193,7 +192,6 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
     wakeAll();
   }
 
-  await link.first();
   const stopWatching = wish.follow ? ports.onTasksChanged(refresh) : () => undefined;
   takeTasks(true);
   const items = wish.follow ? readArrivals() : readMerged();

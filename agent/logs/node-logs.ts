@@ -3,12 +3,9 @@
  * that have come and were not taken.
  */
 import { backOffMs } from "../../core/back-off.ts";
-import { ClusterError } from "../../core/errors.ts";
-import { crash } from "../../core/threads/crash.ts";
 import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
-import type { LeaderLink } from "./leader-link.ts";
+import type { LogLink } from "./link.ts";
 import { decodeRecords, type LogRecord, recordTime } from "./record.ts";
-import type { LogLink } from "./relay.ts";
 import type { LogTaskRef } from "./render.ts";
 import type { Resume, WantedTask } from "./resume.ts";
 import type { LogStream } from "./stream.ts";
@@ -40,7 +37,7 @@ export type NodeLogs = {
 
 export type NodeLogsOptions = {
   nodeId: string;
-  link: LeaderLink;
+  link: LogLink;
   resume: Resume;
   wish: Pick<LogOpen, "stdout" | "stderr" | "follow" | "details">;
   /** Its share of what may be here or under way. */
@@ -56,8 +53,8 @@ export type NodeLogsOptions = {
 export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   const { nodeId, link, resume, onChange } = options;
   const { follow } = options.wish;
-  /** `opening`: until there is a way to the leader; `waiting`: for the next try. */
-  let state: "opening" | "open" | "waiting" | "idle" = "idle";
+  /** `waiting` means that a retry is scheduled. */
+  let state: "open" | "waiting" | "idle" = "idle";
   /** In the order in which the stream knows them. */
   let tasks: WantedTask[] = [];
   let stream: LogStream | undefined;
@@ -70,25 +67,14 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   /** For the node's first word, or for the next try. */
   let timer: Timer | undefined;
 
-  const open = async (wanted: WantedTask[]) => {
-    state = "opening";
+  const open = (wanted: WantedTask[]) => {
+    state = "open";
     tasks = wanted;
     openedAtMs = performance.now();
-    let way: LogLink;
-    try {
-      way = await link.current();
-    } catch (error) {
-      if (!(error instanceof ClusterError)) throw error;
-      onEnd({ taskCount: 0, reason: error.message });
-      return;
-    }
-    if (isClosed) return;
-    state = "open";
-    stream = way.open(
+    stream = link.open(
       {
         ...options.wish,
         nodeId,
-        // With those that were named while the way was made.
         tasks: wanted.map((task) => task.wish),
         windowBytes: options.windowBytes(),
       },
@@ -169,15 +155,13 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   const retry = (wanted: WantedTask[], delayMs: number) => {
     state = "waiting";
     tasks = wanted;
-    timer = setTimeout(() => {
-      open(tasks).catch(crash);
-    }, delayMs);
+    timer = setTimeout(() => open(tasks), delayMs);
   };
 
   return {
     add: (wanted) => {
       if (state === "idle") {
-        open(wanted).catch(crash);
+        open(wanted);
         return;
       }
       tasks.push(...wanted);

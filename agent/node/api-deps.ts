@@ -5,7 +5,7 @@ import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { ManagerMethod, RpcMethods } from "../../net/rpc/methods.ts";
 import type { LogPorts } from "../logs/collect.ts";
-import { openLogLink } from "../logs/relay.ts";
+import { openLogLink } from "../logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
 import { planRotation } from "../sealing/data-keys.ts";
 import { LOCKED } from "../sealing/lock.ts";
@@ -74,7 +74,7 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
     },
     note: (entry) => managerOf(life.now.state)?.beside.journal?.write(entry),
     journal: async (span) => (await mustManage()).parts.beside.journal?.read(span) ?? [],
-    openLine: async (nodeId) => (await mustManage()).parts.lines.open(nodeId),
+    openLine: async (nodeId) => (await mustManage()).parts.streams.open(nodeId, "http"),
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);
@@ -218,13 +218,15 @@ function logPorts(life: Life, host: NodeHost): LogPorts {
     link: async () => {
       const { member, parts } = await managingMember(life, host);
       return openLogLink({
+        selfId: member.identity.nodeId,
+        local: host.logSource.open,
+        openStream: (nodeId) => parts.streams.open(nodeId, "logs"),
         relay: parts.beside.logs,
         leader: () => {
           const { leaderId, members } = parts.manager.status();
-          const leader = members.find((one) => one.nodeId === leaderId);
-          return leader && { ...leader, isSelf: leader.nodeId === member.identity.nodeId };
+          return members.find((one) => one.nodeId === leaderId);
         },
-        connect: (addr, expectNodeId) =>
+        connect: ({ addr, nodeId: expectNodeId }) =>
           host.clock.connect({
             addr,
             tls: member.tls,

@@ -11,11 +11,12 @@ import { createPool } from "../../net/rpc/pool.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "../../net/rpc/relay.ts";
 import { localAddresses, orNothing } from "../host/address.ts";
 import { saveIdentity } from "../host/identity.ts";
-import { serveOver } from "../logs/stream.ts";
+import { serveOver } from "../logs/legacy-notes.ts";
+import { serveLogs } from "../logs/protocol.ts";
 import { serveQueries } from "../manager/ask-nodes.ts";
 import { createDataKeyKeeper } from "../manager/data-key-controller.ts";
 import { clearForRebuild, isRebuildPending, putLogAside } from "../manager/rebuild.ts";
-import { answerLine } from "../streams/streams.ts";
+import { dialManager, streamHandlers } from "../streams/streams.ts";
 import { createCertificateSigner } from "../sealing/certificate-signer.ts";
 import { ceaseManaging, removeManagerState } from "./lifecycle/demote.ts";
 import { createCertificateKeeper } from "./certificates/certificate.ts";
@@ -109,10 +110,15 @@ export function createPatience() {
 
 /** What the leader may ask over the node's session. */
 function sessionHandlers(host: NodeHost, member: Member) {
-  const { serveLine: serve } = host.options;
-  const handlers = serveQueries(queryHandlers(host, member));
-  if (serve) handlers["line-open"] = (wish) => answerLine(wish, { tls: member.tls, serve });
-  return handlers;
+  return {
+    ...serveQueries(queryHandlers(host, member)),
+    ...streamHandlers((request) =>
+      dialManager(request, member.tls, {
+        http: host.options.serveLine,
+        logs: (socket) => serveLogs(socket, host.logSource.open),
+      }),
+    ),
+  };
 }
 
 /** A handler failed in a way that nobody foresaw. */

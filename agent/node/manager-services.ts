@@ -3,7 +3,7 @@ import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import { keepJournal } from "../event-log/event-log.ts";
-import { createLogRelay } from "../logs/relay.ts";
+import { createLogRelay } from "../logs/legacy-relay.ts";
 import { startLevelKeeper } from "../manager/level-controller.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";

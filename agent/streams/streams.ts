@@ -1,120 +1,176 @@
 /**
- * The way from a manager to another node's engine: a line (net/stream/dial.ts) that the node dials when the leader,
- * over the node's session, asks it to.
- *
- * 1. Only a manager asks, and only managers are dialled: the RPC and the node look at the certificates.
- * 2. A line is taken once, by its token, from the node that was asked.
- * 3. Lines to a node that is down end: whoever waits at one is told so at once.
+ * Byte streams from a manager to any node. Workers do not listen and may be behind NAT, so the manager asks the
+ * leader, the leader asks the node over its session, and the node dials the manager (net/stream/DESIGN.md).
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
-import { dialLine, readToken } from "../../net/stream/dial.ts";
-import type { LineOpen } from "../../net/rpc/methods.ts";
-import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
+import type { RpcMethods } from "../../net/rpc/methods.ts";
+import type { RpcConnection } from "../../net/rpc/peer.ts";
+import type { RpcHandlers } from "../../net/rpc/serving.ts";
+import { createStreamAcceptor, type StreamAcceptor } from "../../net/stream/acceptor.ts";
+import { DIAL_TIMEOUT_MS, dialStream } from "../../net/stream/dial.ts";
 
-/** How many lines one manager may have at once. */
-export const LINES_MAX = 1_000;
-/** How long a line may take to open: the leader's word, the dialling, and the token. */
-export const OPEN_TIMEOUT_MS = 10_000;
-const DIAL_TIMEOUT_MS = 5_000;
-/** How soon the lines of a node that is down end. */
-const LOOK_PERIOD_MS = 1_000;
+/** Streams per protocol on one manager, including those that are still opening. */
+const STREAMS_MAX = 1_000;
+const OPEN_TIMEOUT_MS = 10_000;
+/** How often the manager checks whether the nodes of open streams are down. */
+const DOWN_CHECK_MS = 1_000;
 
-export type Lines = {
-  /** @throws {ClusterError} unavailable, deadline, failed-precondition for a node whose shoal is too old; busy. */
-  open(nodeId: NodeId): Promise<TLSSocket>;
-  /** A node has dialled (RpcServerOptions.onLine). */
-  take(socket: TLSSocket, nodeId: NodeId): void;
+/** The protocols that a stream can carry. `timeoutMs` includes the wait for one of the `openingMax` slots. */
+const PROTOCOLS = {
+  /** Container and upgrade API calls (agent/api/remote). */
+  http: { timeoutMs: OPEN_TIMEOUT_MS, openingMax: STREAMS_MAX },
+  /**
+   * Service logs (agent/logs). One request can reach every node, and that many TLS handshakes at once would stall
+   * the manager. The timeout is short because the caller has a fallback.
+   */
+  logs: { timeoutMs: 3_000, openingMax: 32 },
+};
+export type StreamProtocol = keyof typeof PROTOCOLS;
+export type StreamRequest = RpcMethods["stream-open"]["params"];
+
+export type Streams = {
+  /** @throws {ClusterError} unavailable, deadline, busy; failed-precondition if the node's version is too old. */
+  open(nodeId: NodeId, protocol: StreamProtocol): Promise<TLSSocket>;
+  accept: StreamAcceptor["accept"];
 };
 
-/** On a manager. */
-export function createLines(ports: {
-  /** This manager, and where nodes reach it. */
-  me(): { nodeId: NodeId; addr: string };
-  /** Has the leader ask the node (relayLine). */
-  askLeader(wish: LineOpen): Promise<unknown>;
+/** Creates a manager's end of streams. It closes the streams of a node that goes down, so that no caller hangs. */
+export function createStreams(deps: {
+  /** This manager's ID and the address at which nodes reach it. */
+  self(): { nodeId: NodeId; addr: string };
+  /** Delivers the request to the leader, which calls `forwardToNode`. */
+  askLeader(request: StreamRequest): Promise<unknown>;
   isDown(nodeId: NodeId): boolean;
   random: Random;
-}): Lines {
-  const waiting = new Map<string, { nodeId: NodeId; resolve(socket: TLSSocket): void }>();
-  const open = new Map<TLSSocket, NodeId>();
-  let looking: Timer | undefined;
-  const look = () => {
-    for (const [socket, nodeId] of open) if (ports.isDown(nodeId)) socket.destroy();
-  };
-  const keep = (socket: TLSSocket, nodeId: NodeId) => {
-    open.set(socket, nodeId);
-    looking ??= setInterval(look, LOOK_PERIOD_MS);
+}): Streams {
+  const acceptor = createStreamAcceptor(deps.random);
+  const counts = new Map<StreamProtocol, number>();
+  const limiters = new Map<StreamProtocol, Limiter>();
+  const sockets = new Map<TLSSocket, NodeId>();
+  let downCheck: Timer | undefined;
+
+  const count = (protocol: StreamProtocol, change: number) =>
+    counts.set(protocol, (counts.get(protocol) ?? 0) + change);
+  const track = (socket: TLSSocket, nodeId: NodeId, protocol: StreamProtocol) => {
+    sockets.set(socket, nodeId);
+    downCheck ??= setInterval(() => {
+      for (const [open, peerId] of sockets) if (deps.isDown(peerId)) open.destroy();
+    }, DOWN_CHECK_MS);
     socket.on("close", () => {
-      open.delete(socket);
-      if (open.size > 0) return;
-      clearInterval(looking);
-      looking = undefined;
+      count(protocol, -1);
+      sockets.delete(socket);
+      if (sockets.size > 0) return;
+      clearInterval(downCheck);
+      downCheck = undefined;
     });
+  };
+  const dialBack = async (nodeId: NodeId, protocol: StreamProtocol) => {
+    const { timeoutMs, openingMax } = PROTOCOLS[protocol];
+    const limiter = limiters.get(protocol) ?? createLimiter(openingMax);
+    limiters.set(protocol, limiter);
+    const slot = limiter();
+    try {
+      return await acceptor.expect(nodeId, timeoutMs, async (token) => {
+        await slot.acquired;
+        const { nodeId: managerId, addr } = deps.self();
+        await deps.askLeader({ nodeId, managerId, addr, token, protocol });
+      });
+    } finally {
+      slot.release();
+    }
   };
 
   return {
-    open: async (nodeId) => {
-      if (open.size + waiting.size >= LINES_MAX) {
+    accept: acceptor.accept,
+    open: async (nodeId, protocol) => {
+      if ((counts.get(protocol) ?? 0) >= STREAMS_MAX) {
         throw new ClusterError(
           "busy",
-          `${LINES_MAX} calls to other nodes are under way here, which is the most: end some (logs -f, exec, attach), or ask another manager`,
+          `this manager has reached its limit of ${STREAMS_MAX} connections to other nodes; close some (logs -f, exec, attach) or use another manager`,
         );
       }
-      const token = Buffer.from(ports.random.bytes(16)).toString("hex");
-      const { nodeId: managerId, addr } = ports.me();
-      const dialled = Promise.withResolvers<TLSSocket>();
-      const timer = setTimeout(() => {
-        dialled.reject(
-          new ClusterError("deadline", "it did not call back in time: see shoal net doctor"),
-        );
-      }, OPEN_TIMEOUT_MS);
-      waiting.set(token, { nodeId, resolve: dialled.resolve });
-      ports.askLeader({ nodeId, managerId, addr, token }).catch(dialled.reject);
+      count(protocol, 1);
       try {
-        return await dialled.promise;
-      } finally {
-        clearTimeout(timer);
-        waiting.delete(token);
+        const socket = await dialBack(nodeId, protocol);
+        track(socket, nodeId, protocol);
+        return socket;
+      } catch (error) {
+        count(protocol, -1);
+        throw error;
       }
-    },
-    take: (socket, nodeId) => {
-      const timer = setTimeout(() => socket.destroy(), DIAL_TIMEOUT_MS);
-      void readToken(socket).then((token) => {
-        clearTimeout(timer);
-        const wanted = waiting.get(token ?? "");
-        if (wanted?.nodeId !== nodeId || socket.destroyed) {
-          socket.destroy();
-          return;
-        }
-        waiting.delete(token ?? "");
-        keep(socket, nodeId);
-        wanted.resolve(socket);
-      });
     },
   };
 }
 
-/**
- * The leader's part: the node's session is the only way to it.
- * @throws {ClusterError} unavailable without a session; failed-precondition when the node does not know the call.
- */
-export async function relayLine(
-  sessionOf: (nodeId: NodeId) => RpcConnection | undefined,
-  wish: LineOpen,
+/** Queues for a slot. `release` frees the slot or leaves the queue. */
+type Limiter = () => { acquired: Promise<void>; release(): void };
+
+function createLimiter(slotsMax: number): Limiter {
+  const queue = new Set<() => void>();
+  let usedCount = 0;
+  const admit = () => {
+    for (const start of queue) {
+      if (usedCount >= slotsMax) return;
+      usedCount += 1;
+      queue.delete(start);
+      start();
+    }
+  };
+  return () => {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    queue.add(resolve);
+    admit();
+    const release = () => {
+      if (!queue.delete(resolve)) usedCount -= 1;
+      admit();
+    };
+    return { acquired: promise, release };
+  };
+}
+
+/** Sends the request. HTTP streams use `line-open`, which has no `protocol` field and which 0.2.0 understands. */
+export function sendStreamRequest(
+  peer: Pick<RpcConnection, "request">,
+  { protocol, ...request }: StreamRequest,
 ): Promise<Record<string, never>> {
-  const session = sessionOf(wish.nodeId);
+  const limits = { timeoutMs: OPEN_TIMEOUT_MS };
+  return protocol === "http"
+    ? peer.request("line-open", request, limits)
+    : peer.request("stream-open", { ...request, protocol }, limits);
+}
+
+/** Returns the handlers that receive the requests of `sendStreamRequest`. */
+export function streamHandlers(
+  handle: (request: StreamRequest, connection: RpcConnection) => Promise<Record<string, never>>,
+): RpcHandlers {
+  return {
+    "line-open": (request, connection) => handle({ ...request, protocol: "http" }, connection),
+    "stream-open": handle,
+  };
+}
+
+/**
+ * Forwards the request from the leader to the node, over the node's session.
+ * @throws {ClusterError} unavailable without a session; failed-precondition if the node's version is too old.
+ */
+export async function forwardToNode(
+  sessionOf: (nodeId: NodeId) => RpcConnection | undefined,
+  request: StreamRequest,
+): Promise<Record<string, never>> {
+  const session = sessionOf(request.nodeId);
   if (!session) {
-    throw new ClusterError("unavailable", "it is not connected to the managers", {
+    throw new ClusterError("unavailable", "the node is not connected to the managers", {
       retry: "later",
+      details: { hasNoSession: true },
     });
   }
   try {
-    return await session.request("line-open", wish, { timeoutMs: OPEN_TIMEOUT_MS });
+    return await sendStreamRequest(session, request);
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-implemented") throw error;
     throw new ClusterError(
@@ -124,12 +180,22 @@ export async function relayLine(
   }
 }
 
-/** The node's part: dials the manager, and gives the line to `serve`. */
-export async function answerLine(
-  wish: LineOpen,
-  { tls, serve }: { tls: TlsIdentity; serve(line: TLSSocket): void },
+/** Returns whether `Streams.open` failed because the node has no session with the leader. */
+export function isNodeOffline(error: ClusterError): boolean {
+  return error.details["hasNoSession"] === true;
+}
+
+/** Dials the requesting manager from a node, and passes the stream to the server for its protocol. */
+export async function dialManager(
+  { addr, managerId, token, protocol }: StreamRequest,
+  tls: TlsIdentity,
+  servers: { [P in StreamProtocol]?: ((socket: TLSSocket) => void) | undefined },
 ): Promise<Record<string, never>> {
-  const { addr, managerId: nodeId, token } = wish;
-  serve(await dialLine({ addr, nodeId, token, tls, timeoutMs: DIAL_TIMEOUT_MS }));
+  const serve = Object.hasOwn(servers, protocol) ? servers[protocol as StreamProtocol] : undefined;
+  if (!serve) {
+    throw new ClusterError("not-implemented", `Stream protocol "${protocol}" is not supported`);
+  }
+  const peer = { nodeId: managerId, role: "manager" } as const;
+  serve(await dialStream({ addr, peer, token, tls, timeoutMs: DIAL_TIMEOUT_MS }));
   return {};
 }

@@ -259,9 +259,15 @@ const PROTOCOL_METHODS = {
     result: returns<{ report: NetReport }>(),
   },
   /**
-   * Asks node `nodeId`, through the leader, to dial the calling manager and serve container API calls on that stream
-   * (net/stream). Responds once the node has dialled.
+   * Asks node `nodeId`, through the leader, to dial the calling manager and serve `protocol` on that stream
+   * (net/stream/DESIGN.md). Responds once the node has dialled. Releases up to 0.2.0 lack the method.
    */
+  "stream-open": {
+    role: "manager",
+    params: streamRequest.extend({ protocol: shortText }),
+    result: returns(),
+  },
+  /** The form of `stream-open` that 0.2.0 understands. The protocol is always "http". */
   "line-open": { role: "manager", params: streamRequest, result: returns() },
   /**
    * Returns the next bytes of an image layer to another host of the same site (agent/images/DESIGN.md). The called

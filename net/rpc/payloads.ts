@@ -11,7 +11,6 @@ import type {
   netNodeReport,
   nodeUsage,
   portConnections,
-  streamRequest,
   taskUsage,
   usage,
   usagePoint,
@@ -22,8 +21,6 @@ export type ManagerAddress = { nodeId: NodeId; addr: string };
 export type LogTask = z.output<typeof logTask>;
 export type LogOpen = z.output<typeof logOpen>;
 export type LogEnd = z.output<typeof logEnd>;
-
-export type LineOpen = z.output<typeof streamRequest>;
 
 export type LayerSource = z.output<typeof layerSource>;
 /** `isWaiting` means that the download is still queued behind other layers. */

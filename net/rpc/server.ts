@@ -25,7 +25,7 @@ import {
   trustOf,
   trustOfNode,
   verifyPeer,
-  LINE_PROTOCOL,
+  STREAM_ALPN,
 } from "./tls.ts";
 
 export type { Admit, Call, RpcHandlers, RpcNoteHandlers } from "./serving.ts";
@@ -107,7 +107,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     requestCert: true,
     // We judge ourselves (tls.ts): a joining node has no certificate yet.
     rejectUnauthorized: false,
-    ALPNProtocols: [LINE_PROTOCOL],
+    ALPNProtocols: [STREAM_ALPN],
   });
 
   const onSocket = (socket: TLSSocket) => {
@@ -148,7 +148,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       if (!(error instanceof ClusterError)) throw error;
       refusal = error;
     }
-    if (socket.alpnProtocol === LINE_PROTOCOL) {
+    if (socket.alpnProtocol === STREAM_ALPN) {
       ready(socket);
       if (refusal || peer.nodeId === undefined || !options.onLine) socket.destroy();
       else options.onLine(socket, peer.nodeId);

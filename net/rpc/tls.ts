@@ -171,4 +171,4 @@ function plainAddress(address: string | undefined): string {
 }
 
 /** ALPN name of a node-to-node stream. Released peers use this value. */
-export const LINE_PROTOCOL = "shoal-line";
+export const STREAM_ALPN = "shoal-line";

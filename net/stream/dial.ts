@@ -1,46 +1,50 @@
 /**
- * Lines: bare streams of bytes between a manager and a node, over the cluster's mutual TLS and beside the RPC. The node
- * dials, for only managers listen; it shows the token that it was given for this line, and from then on the bytes are
- * whoever's asked for it. TLS's ALPN tells a line from an RPC connection before its first byte.
+ * The dialling end of reverse streams: raw bytes between two nodes over the cluster's mutual TLS. The dialler presents
+ * the token that the acceptor issued (acceptor.ts), and the rest of the stream belongs to the application protocol.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
+import type { NodeRole } from "../../core/objects/node.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
 import { openSocket } from "../rpc/client.ts";
-import { contextOptions, LINE_PROTOCOL, trustOfNode, verifyPeer } from "../rpc/tls.ts";
+import { contextOptions, STREAM_ALPN, trustOfNode, verifyPeer } from "../rpc/tls.ts";
 
-const TOKEN_LENGTH = 32;
-/** A peer that vanished without a word is found some ten seconds after this. */
+export const TOKEN_BYTES = 16;
+/** The token is sent in hexadecimal. */
+const TOKEN_LENGTH = 2 * TOKEN_BYTES;
+export const DIAL_TIMEOUT_MS = 5_000;
+/** The idle time before TCP keepalive probes start. A vanished peer is detected about ten seconds later. */
 const KEEP_ALIVE_MS = 5_000;
 
 /**
- * Dials the manager that waits for this line. Nothing is said to another one.
- * @throws {ClusterError} unavailable, deadline; unauthenticated when it is not that manager.
+ * Dials the node that issued `token`. The token is sent only after that node's certificate is verified.
+ * @throws {ClusterError} unavailable or deadline; unauthenticated if a different node responds.
  */
-export async function dialLine(options: {
+export async function dialStream(options: {
   addr: string;
-  nodeId: string;
+  /** The node that must be listening at `addr`. */
+  peer: { nodeId: string; role: NodeRole };
   tls: TlsIdentity;
   token: string;
   timeoutMs: number;
 }): Promise<TLSSocket> {
-  const { addr, tls, token } = options;
+  const { addr, peer, tls, token } = options;
   const trust = trustOfNode(tls);
   const socket = await openSocket(addr, options.timeoutMs, {
     ...contextOptions(tls),
     ca: trust.authorities.map((authority) => authority.toString()),
-    ALPNProtocols: [LINE_PROTOCOL],
-    // verifyPeer() does.
+    ALPNProtocols: [STREAM_ALPN],
+    // verifyPeer() checks the certificate instead, against the cluster's time.
     rejectUnauthorized: false,
-    // One side of a terminal's stream ends before the other. Bun's types do not know it here.
+    // Exec streams close one direction before the other. Bun's types lack this option.
     ...({ allowHalfOpen: true } as object),
   });
   try {
-    const peer = verifyPeer(socket, trust);
-    if (peer.role !== "manager" || peer.nodeId !== options.nodeId) {
+    const { nodeId, role } = verifyPeer(socket, trust);
+    if (role !== peer.role || nodeId !== peer.nodeId) {
       throw new ClusterError(
         "unauthenticated",
-        `Cannot use the node at ${addr}: it is not manager ${options.nodeId}`,
+        `Cannot use the node at ${addr}: it is not ${peer.role} ${peer.nodeId}`,
       );
     }
   } catch (error) {
@@ -52,7 +56,7 @@ export async function dialLine(options: {
   return socket;
 }
 
-/** The token that a new line begins with; undefined when it ends before. Bytes after it are nobody's: none may come. */
+/** Reads the token at the start of a stream. Returns undefined if the stream ends first or sends extra bytes. */
 export function readToken(socket: TLSSocket): Promise<string | undefined> {
   socket.setKeepAlive(true, KEEP_ALIVE_MS);
   return new Promise((resolve) => {

@@ -13,7 +13,13 @@ import { watchDepartures } from "../../manager/departures.ts";
 import { admit } from "../../manager/peer-admission.ts";
 import { relaysOf } from "../../manager/relays.ts";
 import { startRoleManager } from "../../manager/role-manager.ts";
-import { createLines, type Lines, relayLine } from "../../streams/streams.ts";
+import {
+  createStreams,
+  forwardToNode,
+  type Streams,
+  sendStreamRequest,
+  streamHandlers,
+} from "../../streams/streams.ts";
 import {
   keepManagers,
   type Life,
@@ -52,17 +58,17 @@ export async function startManaging(
   });
   const beside = ports.startBeside(life, member, { manager, rpc });
   started.defer(beside.stop);
-  const lines = linesOver(life, member, { manager, rpc });
+  const streams = streamsOver(life, member, { manager, rpc });
   const serving: ListenOptions = {
     handlers: relays.handlers({
       ...rpc.handlers,
       ...beside.handlers,
-      "line-open": async (wish, connection) => {
+      ...streamHandlers(async (request, connection) => {
         rpc.admitManager(connection);
-        return relayLine(rpc.sessionOf, wish);
-      },
+        return forwardToNode(rpc.sessionOf, request);
+      }),
     }),
-    onLine: lines.take,
+    onLine: streams.accept,
     notes: {
       ...relays.notes,
       raft: (body, connection) => rpc.onRaftNote(connection, body.data),
@@ -91,7 +97,7 @@ export async function startManaging(
     roles,
     disk: threads.disk,
     beside,
-    lines,
+    streams,
     level: FIRST_LEVEL,
     stop: () => running.disposeAsync(),
   };
@@ -103,25 +109,29 @@ export async function startManaging(
 }
 
 /** The leader has the nodes dial: it holds their sessions. */
-function linesOver(
+function streamsOver(
   { random }: Life,
   member: Member,
   { manager, rpc }: Pick<ManagerParts, "manager" | "rpc">,
-): Lines {
+): Streams {
   const { identity, pool } = member;
-  return createLines({
-    me: () => ({ nodeId: identity.nodeId, addr: identity.advertiseAddr }),
-    askLeader: async (wish) => {
+  return createStreams({
+    self: () => ({ nodeId: identity.nodeId, addr: identity.advertiseAddr }),
+    askLeader: async (request) => {
       const { isLeader, leaderId, members } = manager.status();
-      if (isLeader) return relayLine(rpc.sessionOf, wish);
+      if (isLeader) return forwardToNode(rpc.sessionOf, request);
       const leader = members.find(({ nodeId }) => nodeId === leaderId);
       if (!leader) throw new ClusterError("unavailable", "there is no leader at the moment");
-      return pool.request(leader.nodeId, leader.addr, "line-open", wish);
+      return sendStreamRequest(
+        { request: (...call) => pool.request(leader.nodeId, leader.addr, ...call) },
+        request,
+      );
     },
-    // Once this manager stops, all of them.
+    // A removed node counts as down, and so does every node once this manager has stopped.
     isDown: (id) =>
-      managerOf(member)?.manager.readLocal((view) => view.node(id)?.status.state === "down") ??
-      true,
+      managerOf(member)?.manager.readLocal(
+        (view) => (view.node(id)?.status.state ?? "down") === "down",
+      ) ?? true,
     random,
   });
 }

@@ -11,14 +11,14 @@ import type { RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcHandlers, RpcServer } from "../../../net/rpc/server.ts";
 import type { NodeIdentity } from "../../host/identity.ts";
 import type { Journal } from "../../event-log/event-log.ts";
-import type { LogRelay } from "../../logs/relay.ts";
+import type { LogRelay } from "../../logs/legacy-relay.ts";
 import type { Departures } from "../../manager/departures.ts";
 import type { Relays } from "../../manager/relays.ts";
 import type { DiskWatch } from "../../manager/disk-space.ts";
 import type { ManagerRpc } from "../../manager/manager-handlers.ts";
 import type { Manager } from "../../manager/manager.ts";
 import type { RaftMember } from "../../manager/raft-member.ts";
-import type { Lines } from "../../streams/streams.ts";
+import type { Streams } from "../../streams/streams.ts";
 import type { CertificateKeeper } from "../certificates/certificate.ts";
 import type { LocalParts } from "../local/components.ts";
 import type { Session } from "../session/session.ts";
@@ -70,7 +70,7 @@ export type ManagerParts = {
   readonly disk: Pick<DiskWatch, "space">;
   readonly beside: Beside;
   /** The way to containers on other nodes. */
-  readonly lines: Lines;
+  readonly streams: Streams;
   /** The cluster's feature level, as applied here. */
   level: number;
   /** All of it ends; may be called once. */

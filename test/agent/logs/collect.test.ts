@@ -47,10 +47,9 @@ function world() {
   cluster.put("service", SERVICE);
   const streams: FakeStream[] = [];
   const listeners = new Set<() => void>();
-  const state = { isLinkClosed: false, links: 0, isLost: false };
+  const state = { isLinkClosed: false };
   const ports: LogPorts = {
     link: async () => {
-      state.links += 1;
       return {
         open: (open, sink) => {
           const stream: FakeStream = {
@@ -76,7 +75,6 @@ function world() {
             },
           };
         },
-        isLost: () => state.isLost,
         close: () => {
           state.isLinkClosed = true;
         },
@@ -230,18 +228,17 @@ describe("collectLogs() with follow", () => {
     collection.close();
   });
 
-  test("makes another way when the leader is lost", async () => {
+  test("reopens a stream that was lost with the leader", async () => {
     const { ports, streams, put, state } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, FOLLOW);
     await until(() => streams.length === 1);
-    state.isLost = true;
     streams[0]?.sink.end({ taskCount: 0, reason: "the leader is not available" });
-    state.isLost = false;
     await until(() => streams.length === 2);
     // Nothing of the past was wanted, but what was written meanwhile is.
     expect(Number(streams[1]?.open.tasks[0]?.since)).toBeGreaterThan(1_700_000_000);
     collection.close();
+    expect(state.isLinkClosed).toBe(true);
   });
 
   test("ends when the service and its tasks are gone", async () => {

@@ -1,7 +1,8 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { openOver, serveOver } from "../../../agent/logs/legacy-notes.ts";
 import { decodeRecords, type LogRecord, recordTime } from "../../../agent/logs/record.ts";
 import { createLogSource } from "../../../agent/logs/source.ts";
-import { type LogStream, openOver, serveOver } from "../../../agent/logs/stream.ts";
+import type { LogStream } from "../../../agent/logs/stream.ts";
 import type { LogEnd, LogOpen, LogTask } from "../../../net/rpc/methods.ts";
 import { type FakeConnection, fakePair } from "./fake-connection.ts";
 import {
@@ -203,6 +204,17 @@ describe("log streams", () => {
     opener(open, sink);
     await until(() => ends.length === 2);
     expect(ends[1]).toEqual({ taskCount: 1 });
+  });
+
+  test("number their tasks in order, even if more tasks arrive together with the request", async () => {
+    engine.add("a", frames(1, 1));
+    engine.add("b", frames(2, 1));
+    const records: LogRecord[] = [];
+    const source = createLogSource({ nodeId: () => "n1", socketPath: engine.socketPath });
+    const data = (bytes: Uint8Array) => void records.push(...(decodeRecords(bytes) ?? []));
+    source.open({ ...OPEN, tasks: [task("a")] }, { data, end: () => {} }).more([task("b")]);
+    await until(() => records.length === 2);
+    expect(lines(records)).toEqual(["0:1", "1:2"]);
   });
 
   test("for another node are refused", async () => {

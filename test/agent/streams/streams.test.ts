@@ -1,12 +1,17 @@
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import type { Socket } from "node:net";
-import { answerLine, createLines, type Lines, relayLine } from "../../../agent/streams/streams.ts";
+import {
+  createStreams,
+  dialManager,
+  forwardToNode,
+  type StreamRequest,
+  type Streams,
+} from "../../../agent/streams/streams.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { connectRpc } from "../../../net/rpc/client.ts";
-import { dialLine } from "../../../net/stream/dial.ts";
-import type { LineOpen } from "../../../net/rpc/methods.ts";
+import { dialStream } from "../../../net/stream/dial.ts";
 import { startRpcServer } from "../../../net/rpc/server.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 import { failureOf, makeCluster, makeNode, until } from "../../net/rpc/identities.ts";
@@ -27,12 +32,12 @@ afterEach(async () => {
 
 /** A manager whose nodes are asked by `ask`. */
 async function serve(
-  ask: (wish: LineOpen) => Promise<unknown>,
+  ask: (request: StreamRequest) => Promise<unknown>,
   options: { tls?: TlsIdentity; isDown?: () => boolean } = {},
-): Promise<{ lines: Lines; addr: string }> {
+): Promise<{ streams: Streams; addr: string }> {
   let addr = "";
-  const lines = createLines({
-    me: () => ({ nodeId: "m1", addr }),
+  const streams = createStreams({
+    self: () => ({ nodeId: "m1", addr }),
     askLeader: ask,
     isDown: options.isDown ?? (() => false),
     random: seededRandom(3),
@@ -42,11 +47,11 @@ async function serve(
     port: 0,
     tls: options.tls ?? manager,
     handlers: { "line-open": async () => ({}) },
-    onLine: lines.take,
+    onLine: streams.accept,
   });
   cleanups.push(() => server.close());
   addr = `127.0.0.1:${server.port}`;
-  return { lines, addr };
+  return { streams, addr };
 }
 
 /** Says everything again after its end. */
@@ -66,8 +71,8 @@ const textOf = (line: Socket) =>
   });
 
 test("a line carries bytes both ways, one half after the other", async () => {
-  const { lines } = await serve((wish) => answerLine(wish, { tls: worker, serve: echo }));
-  const line = await lines.open("w1");
+  const { streams } = await serve((request) => dialManager(request, worker, { http: echo }));
+  const line = await streams.open("w1", "http");
   const answer = textOf(line);
   const said = "word ".repeat(200_000);
   line.end(said);
@@ -75,14 +80,20 @@ test("a line carries bytes both ways, one half after the other", async () => {
 });
 
 test("a line is taken by its token, from the node that was asked, and once", async () => {
-  const wishes: LineOpen[] = [];
-  const { lines, addr } = await serve(async (wish) => void wishes.push(wish));
-  const opened = lines.open("w1");
-  await until("the wish", () => wishes.length === 1);
-  const token = wishes[0]?.token ?? "";
+  const requests: StreamRequest[] = [];
+  const { streams, addr } = await serve(async (request) => void requests.push(request));
+  const opened = streams.open("w1", "http");
+  await until("the request", () => requests.length === 1);
+  const token = requests[0]?.token ?? "";
   expect(token).toMatch(/^[0-9a-f]{32}$/);
   const dial = (tls: TlsIdentity, shown: string) =>
-    dialLine({ addr, nodeId: "m1", tls, token: shown, timeoutMs: HANG_MS });
+    dialStream({
+      addr,
+      peer: { nodeId: "m1", role: "manager" },
+      tls,
+      token: shown,
+      timeoutMs: HANG_MS,
+    });
   // Another node with the token, and the right node with another one.
   expect(await textOf(await dial(other, token))).toBe("");
   expect(await textOf(await dial(worker, "0".repeat(32)))).toBe("");
@@ -93,26 +104,26 @@ test("a line is taken by its token, from the node that was asked, and once", asy
 });
 
 test("a node dials managers only, and workers cannot ask for lines", async () => {
-  const { lines } = await serve((wish) => answerLine(wish, { tls: worker, serve: echo }), {
+  const { streams } = await serve((request) => dialManager(request, worker, { http: echo }), {
     tls: other,
   });
-  expect((await failureOf(lines.open("w1"))).message).toContain("it is not manager m1");
+  expect((await failureOf(streams.open("w1", "http"))).message).toContain("it is not manager m1");
 
   const { addr } = await serve(async () => undefined);
   const connection = await connectRpc({ addr, tls: worker, timeoutMs: HANG_MS });
   cleanups.push(() => connection.close());
-  const wish = { nodeId: "w2", managerId: "w1", addr, token: "0".repeat(32) };
-  expect(await failureOf(connection.request("line-open", wish))).toMatchObject({
+  const request = { nodeId: "w2", managerId: "w1", addr, token: "0".repeat(32) };
+  expect(await failureOf(connection.request("line-open", request))).toMatchObject({
     code: "forbidden",
   });
 });
 
 test("lines to a node that is down end", async () => {
   let isDown = false;
-  const { lines } = await serve((wish) => answerLine(wish, { tls: worker, serve: echo }), {
+  const { streams } = await serve((request) => dialManager(request, worker, { http: echo }), {
     isDown: () => isDown,
   });
-  const ended = textOf(await lines.open("w1"));
+  const ended = textOf(await streams.open("w1", "http"));
   isDown = true;
   expect(await ended).toBe("");
 });
@@ -123,9 +134,37 @@ test("a node of the first release is named as what it is", async () => {
       throw new ClusterError("not-implemented", '"line-open" is no method');
     },
   };
-  const wish = { nodeId: "w1", managerId: "m1", addr: "a:1", token: "" };
+  const request = { nodeId: "w1", managerId: "m1", addr: "a:1", token: "", protocol: "http" };
   // Only what is asked of it matters here.
   const sessionOf = () => session as never;
-  expect((await failureOf(relayLine(sessionOf, wish))).message).toContain("install this manager's");
-  expect((await failureOf(relayLine(() => undefined, wish))).message).toContain("not connected");
+  expect((await failureOf(forwardToNode(sessionOf, request))).message).toContain(
+    "the shoal there is older",
+  );
+  expect((await failureOf(forwardToNode(() => undefined, request))).message).toContain(
+    "not connected",
+  );
+});
+
+test("a node does not dial for a protocol that it does not serve", async () => {
+  const { streams } = await serve((request) => dialManager(request, worker, { http: echo }));
+  expect(await failureOf(streams.open("w1", "logs"))).toMatchObject({ code: "not-implemented" });
+});
+
+test("at most 32 log streams open at once, and they do not delay HTTP streams", async () => {
+  const pending: (() => void)[] = [];
+  const { streams } = await serve(async (request) => {
+    if (request.protocol === "http") return dialManager(request, worker, { http: echo });
+    await new Promise<void>((resolve) => void pending.push(resolve));
+    throw new ClusterError("unavailable", "no leader");
+  });
+  const failures = Array.from({ length: 33 }, () => failureOf(streams.open("w1", "logs")));
+  await until("the first requests", () => pending.length >= 32);
+  (await streams.open("w1", "http")).destroy();
+  expect(pending).toHaveLength(32);
+  pending[0]?.();
+  await until("the queued request", () => pending.length === 33);
+  for (const fail of pending) fail();
+  expect(new Set((await Promise.all(failures)).map(({ message }) => message))).toEqual(
+    new Set(["no leader"]),
+  );
 });

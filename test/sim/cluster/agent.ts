@@ -5,7 +5,7 @@
  */
 import { pino } from "pino";
 import { workerClient } from "../../../agent/host/worker-client.ts";
-import { createLogRelay } from "../../../agent/logs/relay.ts";
+import { createLogRelay } from "../../../agent/logs/legacy-relay.ts";
 import { startLevelKeeper } from "../../../agent/manager/level-controller.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import { type Manager, startManagerOver } from "../../../agent/manager/manager.ts";

@@ -24,7 +24,6 @@ beforeEach(() => {
         },
       };
     },
-    isLost: () => false,
     close: () => undefined,
   });
 });

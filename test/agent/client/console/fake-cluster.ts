@@ -75,7 +75,6 @@ export function startFakeCluster(): FakeCluster {
 
 function fakeLink(log: readonly string[]): Awaited<ReturnType<FakePorts["logs"]["link"]>> {
   return {
-    isLost: () => false,
     close: () => undefined,
     open: (open, sink) => {
       const records = log.map((text, index) => ({

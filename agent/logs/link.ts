@@ -1,0 +1,55 @@
+/** Chooses how one log request reaches each node: the local engine, a stream to the node, or the leader's relay. */
+import type { Socket } from "node:net";
+import { ClusterError } from "../../core/errors.ts";
+import type { NodeId } from "../../core/ids.ts";
+import { isNodeOffline } from "../streams/streams.ts";
+import { createRelayClient, noLeader, type RelayClientDeps } from "./legacy-relay.ts";
+import { requestLogs } from "./protocol.ts";
+import { deferredStream, type LogOpener } from "./stream.ts";
+
+/** How long a request waits for a leader. An election normally takes less than half of this. */
+const LEADER_TIMEOUT_MS = 5_000;
+const LEADER_POLL_MS = 200;
+
+/** Opens the log streams of one request. */
+export type LogLink = {
+  open: LogOpener;
+  /** Releases the connection to the leader, if one was needed. */
+  close(): void;
+};
+
+export type LogLinkDeps = RelayClientDeps & {
+  /** Reads this node's own logs. */
+  local: LogOpener;
+  openStream(nodeId: NodeId): Promise<Socket>;
+};
+
+/** @throws {ClusterError} unavailable if no leader is elected in time. Only the leader can contact the nodes. */
+export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
+  const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
+  while (!deps.leader()) {
+    if (performance.now() >= deadlineMs) throw noLeader();
+    await Bun.sleep(LEADER_POLL_MS);
+  }
+  const relay = createRelayClient(deps);
+  const connect = async (nodeId: NodeId): Promise<LogOpener> => {
+    try {
+      const socket = await deps.openStream(nodeId);
+      return (open, sink) => requestLogs(socket, open, sink);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      if (isNodeOffline(error)) {
+        throw new ClusterError("unavailable", `node ${nodeId} is not available`);
+      }
+      // The node or the leader runs a released version, or the node could not dial this manager.
+      return relay.opener();
+    }
+  };
+  return {
+    open: (open, sink) =>
+      open.nodeId === deps.selfId
+        ? deps.local(open, sink)
+        : deferredStream(connect(open.nodeId), open, sink),
+    close: relay.close,
+  };
+}

@@ -1,0 +1,102 @@
+/**
+ * Carries one node's log over a stream (net/stream).
+ *
+ * The manager sends JSON frames: the request, then any lists of further tasks. The node sends frames that start with a
+ * type byte: RECORDS with whole log records, and finally END with a JSON `LogEnd`. TCP provides the flow control, and
+ * the manager cancels by closing the socket.
+ */
+import type { Socket } from "node:net";
+import { z } from "zod";
+import { parseJson } from "../../core/parse-json.ts";
+import { FRAME_BYTES_MAX_WORKER } from "../../net/rpc/connection.ts";
+import { FRAME_BYTES_MAX } from "../../net/rpc/frame.ts";
+import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
+import { logEnd, logOpen, logTask } from "../../net/rpc/schemas.ts";
+import { frameStream } from "../../net/stream/frames.ts";
+import { type LogOpener, type LogSink, type LogStream, truncateReason } from "./stream.ts";
+
+const RECORDS = 0;
+const END = 1;
+/** How long the node waits for the request after it has dialled. */
+const REQUEST_TIMEOUT_MS = 10_000;
+
+/** The frame size bounds this list. */
+const taskList = z.array(logTask);
+const request = logOpen.extend({ tasks: taskList });
+
+const encodeJson = (value: unknown) => Buffer.from(JSON.stringify(value));
+const decodeJson = (bytes: Uint8Array) => parseJson(Buffer.from(bytes).toString());
+
+/** Requests a log from the node at the other end of `socket`, and closes the socket when the log ends. */
+export function requestLogs(socket: Socket, open: LogOpen, sink: LogSink): LogStream {
+  const lost: LogEnd = { taskCount: 0, reason: `node ${open.nodeId} disconnected unexpectedly` };
+  let unconsumedBytes = 0;
+  const frames = frameStream(socket, {
+    bytesMax: FRAME_BYTES_MAX_WORKER,
+    onLost: () => sink.end(lost),
+    onFrame: (frame) => {
+      const body = frame.subarray(1);
+      if (frame[0] === RECORDS) {
+        unconsumedBytes += body.length;
+        if (unconsumedBytes >= open.windowBytes) socket.pause();
+        sink.data(body);
+        return;
+      }
+      frames.close();
+      const end = frame[0] === END ? logEnd.safeParse(decodeJson(body)).data : undefined;
+      sink.end(end ?? { taskCount: 0, reason: `node ${open.nodeId} sent an invalid log stream` });
+    },
+  });
+  frames.send(encodeJson(open));
+  return {
+    more: (tasks) => void frames.send(encodeJson(tasks)),
+    grant: (bytes) => {
+      unconsumedBytes -= bytes;
+      if (unconsumedBytes < open.windowBytes) socket.resume();
+    },
+    close: frames.close,
+  };
+}
+
+/** Serves one log request from the manager at the other end of `socket`. */
+export function serveLogs(socket: Socket, opener: LogOpener): void {
+  let stream: LogStream | undefined;
+  /** Bytes that were written while the socket's buffer was full. They are granted when it drains. */
+  let bufferedBytes = 0;
+  const stop = () => {
+    clearTimeout(timer);
+    frames.close();
+    stream?.close();
+  };
+  const timer = setTimeout(stop, REQUEST_TIMEOUT_MS);
+  const sink: LogSink = {
+    data: (bytes) => {
+      const hasSpace = frames.send(Uint8Array.of(RECORDS), bytes);
+      // Not synchronously: the writer starts to wait for the grant only after this call returns.
+      if (hasSpace) queueMicrotask(() => stream?.grant(bytes.length));
+      else bufferedBytes += bytes.length;
+    },
+    // The manager closes the socket once it has read this frame. Closing here could discard unread data.
+    end: (end) => void frames.send(Uint8Array.of(END), encodeJson(truncateReason(end))),
+  };
+  socket.on("drain", () => {
+    stream?.grant(bufferedBytes);
+    bufferedBytes = 0;
+  });
+  const frames = frameStream(socket, {
+    bytesMax: FRAME_BYTES_MAX,
+    onLost: stop,
+    onFrame: (frame) => {
+      clearTimeout(timer);
+      if (stream) {
+        const { data: tasks } = taskList.safeParse(decodeJson(frame));
+        if (tasks) stream.more(tasks);
+        else stop();
+        return;
+      }
+      const { data: open } = request.safeParse(decodeJson(frame));
+      if (open) stream = opener(open, sink);
+      else stop();
+    },
+  });
+}
