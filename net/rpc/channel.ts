@@ -29,8 +29,8 @@ import {
 import { FRAME_BYTES_MAX } from "./frame.ts";
 import { isBulkNote, paramsBytesMax } from "./methods.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
-import { createRequests } from "./requests.ts";
-import { type ServingOptions, createServing, encodeError } from "./serving.ts";
+import { createRequests, type Requests } from "./requests.ts";
+import { type Serving, type ServingOptions, createServing, encodeError } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
 /** `admit` is asked at a certified peer's hello too. */
@@ -80,9 +80,6 @@ const HOST_CLOCK: ConnectionClock = { toldMs: () => Date.now(), nowMs: () => Dat
 /** Begins at once: the client's hello goes out. */
 export function createExchange(options: ExchangeOptions): Exchange {
   const { peer, side, writer, bytesMax, clock = HOST_CLOCK, known } = options;
-  /** The parts of a message that has not come whole yet. */
-  let parts: Uint8Array[] = [];
-  let partsBytes = 0;
   let isOpen = known !== undefined;
   /** Known from its hello on, before which it is served nothing. */
   let hello: PeerHello = known ?? { level: FIRST_LEVEL };
@@ -133,13 +130,12 @@ export function createExchange(options: ExchangeOptions): Exchange {
       if (writer.isStuck) close("the peer does not read its answers");
     },
   });
-  // ---- closing ----------------------------------------------------------------------------------
 
   const close = (reason: string, failure = endedBy(reason)) => {
     if (closedReason !== undefined) return;
     closedReason = reason;
     closeError = failure;
-    parts = [];
+    receiver.discard();
     writer.end();
     options.onEnd();
     opening.reject(failure);
@@ -151,8 +147,6 @@ export function createExchange(options: ExchangeOptions): Exchange {
     send({ kind: "bye", error: toErrorBody(error) });
     close(error.message, error);
   };
-
-  // ---- reading ----------------------------------------------------------------------------------
 
   const sendHello = () => {
     const atMs = clock.toldMs();
@@ -187,6 +181,48 @@ export function createExchange(options: ExchangeOptions): Exchange {
     if (side === "server") sendHello();
     opening.resolve();
   };
+  const receiver = createReceiver({
+    writer,
+    bytesMax,
+    requests,
+    serving,
+    isOpen: () => isOpen,
+    onHello,
+    close,
+    refuse,
+  });
+
+  if (side === "client" && !known) sendHello();
+  return {
+    connection,
+    opened: opening.promise,
+    refuse,
+    close: (reason, code) => close(reason, endedBy(reason, code)),
+    get isClosed() {
+      return closedReason !== undefined;
+    },
+    get hello() {
+      return hello;
+    },
+    take: receiver.take,
+  };
+}
+
+/** Decodes the peer's messages, reassembles split notes, and dispatches each message by its kind. */
+function createReceiver(
+  options: Pick<ExchangeOptions, "writer" | "bytesMax"> & {
+    requests: Requests;
+    serving: Serving;
+    isOpen(): boolean;
+    onHello(message: Extract<RpcMessage, { kind: "hello" }>): void;
+    close(reason: string, failure?: ClusterError): void;
+    refuse(error: ClusterError): void;
+  },
+) {
+  const { writer, bytesMax, requests, serving, isOpen, onHello, close, refuse } = options;
+  /** The parts of a message that has not come whole yet. */
+  let parts: Uint8Array[] = [];
+  let partsBytes = 0;
   const onPart = ({ isLast, bytes }: Extract<RpcMessage, { kind: "part" }>) => {
     parts.push(bytes);
     partsBytes += bytes.length;
@@ -202,7 +238,12 @@ export function createExchange(options: ExchangeOptions): Exchange {
     else close("a malformed message");
   };
   const onMessage = (message: RpcMessage | OversizedRequest) => {
-    if (!isOpen && message.kind !== "hello" && message.kind !== "bye" && message.kind !== "ping") {
+    if (
+      !isOpen() &&
+      message.kind !== "hello" &&
+      message.kind !== "bye" &&
+      message.kind !== "ping"
+    ) {
       close(`"${message.kind}" before hello`);
       return;
     }
@@ -237,23 +278,14 @@ export function createExchange(options: ExchangeOptions): Exchange {
         return;
     }
   };
-
-  if (side === "client" && !known) sendHello();
   return {
-    connection,
-    opened: opening.promise,
-    refuse,
-    close: (reason, code) => close(reason, endedBy(reason, code)),
-    get isClosed() {
-      return closedReason !== undefined;
-    },
-    get hello() {
-      return hello;
-    },
-    take: (payload) => {
+    take: (payload: Uint8Array) => {
       const message = decodeMessage(payload, paramsBytesMax);
       if (message) onMessage(message);
       else close("a malformed message");
+    },
+    discard: () => {
+      parts = [];
     },
   };
 }

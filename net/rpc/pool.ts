@@ -102,7 +102,7 @@ export function createPool(options: PoolOptions): RpcPool {
   const forget = (peer: Peer) => {
     peers.delete(peer.nodeId);
     clearTimeout(peer.idleTimer);
-    peer.waiting = [];
+    takeQueuedNotes(peer);
     peer.connection?.close();
   };
 
@@ -115,16 +115,7 @@ export function createPool(options: PoolOptions): RpcPool {
       const [oldest] = peers.values();
       if (oldest) forget(oldest);
     }
-    const peer = {
-      nodeId,
-      addr,
-      askingCount: 0,
-      waiting: [],
-      waitingBytes: 0,
-      failures: 0,
-      retryAtMs: 0,
-      requestRetryAtMs: 0,
-    };
+    const peer = newPeer(nodeId, addr);
     peers.set(nodeId, peer);
     return peer;
   };
@@ -132,10 +123,7 @@ export function createPool(options: PoolOptions): RpcPool {
   const isCurrent = (peer: Peer) => !isClosed && peers.get(peer.nodeId) === peer;
 
   const backOff = (peer: Peer, reason: string) => {
-    const fullMs = backOffMs(peer.failures, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
-    peer.failures++;
-    peer.retryAtMs = performance.now() + scatterMs(fullMs, jitter());
-    peer.requestRetryAtMs = Math.min(peer.retryAtMs, performance.now() + BACKOFF_MS_MIN);
+    delayRetry(peer, jitter());
     if (!isCurrent(peer)) return;
     options.log?.(`Connection to manager ${peer.nodeId} at ${peer.addr}: ${reason}`);
     options.onUnreachable?.(peer.nodeId, reason);
@@ -166,14 +154,10 @@ export function createPool(options: PoolOptions): RpcPool {
         peer.retryAtMs = 0;
         peer.requestRetryAtMs = 0;
       });
-      const { waiting } = peer;
-      peer.waiting = [];
-      peer.waitingBytes = 0;
-      for (const send of waiting) send(connection);
+      for (const send of takeQueuedNotes(peer)) send(connection);
       return connection;
     } catch (error) {
-      peer.waiting = [];
-      peer.waitingBytes = 0;
+      takeQueuedNotes(peer);
       if (error instanceof ClusterError) backOff(peer, error.message);
       throw error;
     } finally {
@@ -229,15 +213,7 @@ export function createPool(options: PoolOptions): RpcPool {
       if (!peer.attempt && performance.now() < peer.retryAtMs) return false;
       void reach(peer);
       const sizeBytes = "data" in body ? body.data.length : 0;
-      if (
-        peer.waiting.length >= WAITING_NOTES_MAX ||
-        peer.waitingBytes + sizeBytes > WAITING_BYTES_MAX
-      ) {
-        return false;
-      }
-      peer.waitingBytes += sizeBytes;
-      peer.waiting.push((connection) => void connection.note(note, body));
-      return true;
+      return queueNote(peer, sizeBytes, (connection) => void connection.note(note, body));
     },
     request: async (nodeId, addr, method, params, { timeoutMs = 10_000 } = {}) => {
       if (isClosed) throw new ClusterError("unavailable", "This node stops");
@@ -266,6 +242,43 @@ export function createPool(options: PoolOptions): RpcPool {
       for (const peer of peers.values()) forget(peer);
     },
   };
+}
+
+function newPeer(nodeId: string, addr: string): Peer {
+  return {
+    nodeId,
+    addr,
+    askingCount: 0,
+    waiting: [],
+    waitingBytes: 0,
+    failures: 0,
+    retryAtMs: 0,
+    requestRetryAtMs: 0,
+  };
+}
+
+/** Records a failure and schedules the next connection attempt. `jitter` is a random number in [0, 1). */
+function delayRetry(peer: Peer, jitter: number): void {
+  const fullMs = backOffMs(peer.failures, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
+  peer.failures++;
+  peer.retryAtMs = performance.now() + scatterMs(fullMs, jitter);
+  peer.requestRetryAtMs = Math.min(peer.retryAtMs, performance.now() + BACKOFF_MS_MIN);
+}
+
+/** Queues a note until the peer is connected. Returns false if the queue is full. */
+function queueNote(peer: Peer, sizeBytes: number, send: Peer["waiting"][number]): boolean {
+  const { waiting, waitingBytes } = peer;
+  if (waiting.length >= WAITING_NOTES_MAX || waitingBytes + sizeBytes > WAITING_BYTES_MAX) {
+    return false;
+  }
+  peer.waitingBytes += sizeBytes;
+  waiting.push(send);
+  return true;
+}
+
+function takeQueuedNotes(peer: Peer): Peer["waiting"] {
+  peer.waitingBytes = 0;
+  return peer.waiting.splice(0);
 }
 
 /** The pool has been closed, or was told another address, or to forget the peer. */

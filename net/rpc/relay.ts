@@ -83,23 +83,7 @@ export function createRelay(options: {
       connection.close();
       throw error;
     }
-    const nodes = new Map<number, Node>();
-    const drop = (id: number) => {
-      const node = nodes.get(id);
-      nodes.delete(id);
-      node?.connection.close();
-    };
-    const down = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
-      for (const id of body.ids) {
-        const node = nodes.get(id);
-        // It does not read: a node that misses something begins anew.
-        if (node && !node.send(body.message, isBulk)) node.connection.close();
-      }
-    };
-    connection.onNote("relay-down", down(false));
-    connection.onNote("relay-down-bulk", down(true));
-    connection.onNote("relay-end", ({ id }) => drop(id));
-    connection.onNote("relay-tick", ({ id, tickMs }) => nodes.get(id)?.connection.setTick(tickMs));
+    const nodes = routeLeaderNotes(connection);
     if (isStopped || leader !== target) {
       connection.close();
       return;
@@ -208,4 +192,26 @@ export function createRelay(options: {
       for (const resolve of waiting) resolve();
     },
   };
+}
+
+/** Delivers the notes from the leader to the nodes in the returned map, which starts empty. */
+function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
+  const nodes = new Map<number, Node>();
+  const drop = (id: number) => {
+    const node = nodes.get(id);
+    nodes.delete(id);
+    node?.connection.close();
+  };
+  const down = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
+    for (const id of body.ids) {
+      const node = nodes.get(id);
+      // It does not read: a node that misses something begins anew.
+      if (node && !node.send(body.message, isBulk)) node.connection.close();
+    }
+  };
+  connection.onNote("relay-down", down(false));
+  connection.onNote("relay-down-bulk", down(true));
+  connection.onNote("relay-end", ({ id }) => drop(id));
+  connection.onNote("relay-tick", ({ id, tickMs }) => nodes.get(id)?.connection.setTick(tickMs));
+  return nodes;
 }

@@ -68,6 +68,14 @@ export type RpcServerLimits = {
   tickMs: number;
 };
 
+const DEFAULT_LIMITS: RpcServerLimits = {
+  connectionsMax: CONNECTIONS_MAX,
+  openingMax: OPENING_MAX,
+  unauthenticatedMax: UNAUTHENTICATED_MAX,
+  unauthenticatedLifeMs: UNAUTHENTICATED_LIFE_MS,
+  tickMs: 1_000,
+};
+
 export type RpcServer = {
   readonly port: number;
   /** @throws {ClusterError} invalid-argument when the certificate is unreadable; the old one stays. */
@@ -82,17 +90,8 @@ export type RpcServer = {
 
 /** @throws {ClusterError} unavailable when the address cannot be listened on. */
 export async function startRpcServer(options: RpcServerOptions): Promise<RpcServer> {
-  const limits: RpcServerLimits = {
-    connectionsMax: CONNECTIONS_MAX,
-    openingMax: OPENING_MAX,
-    unauthenticatedMax: UNAUTHENTICATED_MAX,
-    unauthenticatedLifeMs: UNAUTHENTICATED_LIFE_MS,
-    tickMs: 1_000,
-    ...options.limits,
-  };
-  const sockets = new Set<TLSSocket>();
-  /** Sockets that are not yet through handshake and hello. */
-  const opening = new Map<TLSSocket, Timer>();
+  const limits = { ...DEFAULT_LIMITS, ...options.limits };
+  const { sockets, opening, onSocket, ready } = trackSockets(limits);
   const open = new Map<RpcConnection, OwnedConnection & { certificate?: X509Certificate }>();
   let unauthenticatedCount = 0;
   const trustFor = (identity: TlsIdentity): Trust =>
@@ -109,28 +108,6 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     rejectUnauthorized: false,
     ALPNProtocols: [STREAM_ALPN],
   });
-
-  const onSocket = (socket: TLSSocket) => {
-    if (sockets.size >= limits.connectionsMax || opening.size >= limits.openingMax) {
-      socket.destroy();
-      return;
-    }
-    sockets.add(socket);
-    opening.set(
-      socket,
-      setTimeout(() => socket.destroy(), limits.unauthenticatedLifeMs),
-    );
-    // Until the connection takes over; an unheard error would end the process.
-    socket.on("error", () => socket.destroy());
-    socket.on("close", () => {
-      sockets.delete(socket);
-      ready(socket);
-    });
-  };
-  const ready = (socket: TLSSocket) => {
-    clearTimeout(opening.get(socket));
-    opening.delete(socket);
-  };
 
   const onSecure = (socket: TLSSocket) => {
     if (socket.destroyed) return;
@@ -216,18 +193,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
   server.on("connection", (socket) => onSocket(socket as TLSSocket));
   server.on("tlsClientError", (_error, socket) => socket?.destroy());
 
-  await new Promise<void>((resolve, reject) => {
-    server.once("error", (cause) =>
-      reject(
-        new ClusterError(
-          "unavailable",
-          `Cannot listen on ${options.host}:${options.port}: ${describe(cause)}`,
-          { cause },
-        ),
-      ),
-    );
-    server.listen(options.port, options.host, resolve);
-  });
+  await listen(server, options);
   server.on("error", (error) => options.onError?.("listener", error));
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : options.port;
@@ -264,4 +230,49 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       for (const socket of sockets) socket.destroy();
     },
   };
+}
+
+/** Enforces the limits on sockets, and closes each socket that is not `ready` within the handshake timeout. */
+function trackSockets(limits: RpcServerLimits) {
+  const sockets = new Set<TLSSocket>();
+  /** Sockets that are not yet through handshake and hello. */
+  const opening = new Map<TLSSocket, Timer>();
+  const onSocket = (socket: TLSSocket) => {
+    if (sockets.size >= limits.connectionsMax || opening.size >= limits.openingMax) {
+      socket.destroy();
+      return;
+    }
+    sockets.add(socket);
+    opening.set(
+      socket,
+      setTimeout(() => socket.destroy(), limits.unauthenticatedLifeMs),
+    );
+    // Until the connection takes over; an unheard error would end the process.
+    socket.on("error", () => socket.destroy());
+    socket.on("close", () => {
+      sockets.delete(socket);
+      ready(socket);
+    });
+  };
+  const ready = (socket: TLSSocket) => {
+    clearTimeout(opening.get(socket));
+    opening.delete(socket);
+  };
+
+  return { sockets, opening, onSocket, ready };
+}
+
+function listen(server: Server, options: Pick<RpcServerOptions, "host" | "port">): Promise<void> {
+  return new Promise<void>((resolve, reject) => {
+    server.once("error", (cause) =>
+      reject(
+        new ClusterError(
+          "unavailable",
+          `Cannot listen on ${options.host}:${options.port}: ${describe(cause)}`,
+          { cause },
+        ),
+      ),
+    );
+    server.listen(options.port, options.host, resolve);
+  });
 }
