@@ -1,4 +1,7 @@
-/** Who is asked for a report: the leader about all nodes; without one, or on a worker, this node about itself. */
+/**
+ * Routes a `net doctor` request. The leader checks all nodes; a worker, or a manager without a leader, checks only
+ * itself.
+ */
 import { hostname } from "node:os";
 import { ClusterError } from "../../core/errors.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
@@ -10,25 +13,24 @@ import { DOCTOR_TIMEOUT_MS, examineCluster, examineHere, type NodeDoctor } from 
 export type AskDoctorPorts = {
   doctor: NodeDoctor;
   nodeId: string;
-  /** The manager here, with its way to the others; `why` there is none. */
+  /** The local manager and its connections, or the reason why this node has no manager. */
   manager: { manager: Manager; rpc: ManagerRpc; pool: RpcPool } | { why: string };
 };
 
 export type AskDoctor = {
-  /** On the leader: all nodes, or the one that is named. */
+  /** Checks all nodes, or the node named by `ref`. Runs on the leader. */
   examineAll(parts: { manager: Manager; rpc: ManagerRpc }, ref?: string): Promise<NetReport>;
-  /** @throws {ClusterError} unavailable when another node is named and cannot be asked. */
+  /** @throws {ClusterError} unavailable if `ref` names another node and the leader cannot be reached. */
   examine(ref?: string): Promise<NetReport>;
 };
 
 export function createAskDoctor(ports: AskDoctorPorts): AskDoctor {
   const { doctor, nodeId } = ports;
 
-  /** On the leader. */
   const examineAll: AskDoctor["examineAll"] = ({ manager, rpc }, ref) =>
     examineCluster(
       {
-        // What is applied here: who lost its quorum must be able to look, too.
+        // Read the local state so that the doctor also works without a quorum.
         read: async (read) => manager.readLocal(read),
         sessionOf: (nodeId) => rpc.sessionOf(nodeId),
         selfId: nodeId,
@@ -38,24 +40,36 @@ export function createAskDoctor(ports: AskDoctorPorts): AskDoctor {
       ref,
     );
 
-  /** This node alone. @throws {ClusterError} unavailable when another one was asked for. */
+  /**
+   * Checks only this node.
+   * @throws {ClusterError} unavailable if `ref` names another node.
+   */
   const examineOnlyHere = async (why: string, ref?: string) => {
     const name = hostname();
     if (ref !== undefined && ref !== name && ref !== "self" && !nodeId.startsWith(ref)) {
-      throw new ClusterError("unavailable", `Cannot ask node ${ref}: ${why}`, { retry: "later" });
+      throw new ClusterError("unavailable", `Cannot check node ${ref}: ${why}`, { retry: "later" });
     }
-    return examineHere({ doctor, nodeId, hostname: name, note: `this node only: ${why}` });
+    return examineHere({
+      doctor,
+      nodeId,
+      hostname: name,
+      note: `only this node was checked: ${why}`,
+    });
   };
 
   const examine = async (ref?: string) => {
     const parts = ports.manager;
     if ("why" in parts) {
-      return examineOnlyHere(`${parts.why}, and managers alone can ask the others`, ref);
+      return examineOnlyHere(`${parts.why}, and only a manager can check other nodes`, ref);
     }
     const { isLeader, leaderId, members } = parts.manager.status();
     if (isLeader) return examineAll(parts, ref);
     const leader = members.find((member) => member.nodeId === leaderId);
-    if (!leader) return examineOnlyHere("there is no leader, who alone can ask the others", ref);
+    if (!leader)
+      return examineOnlyHere(
+        "the cluster has no leader, and only the leader can check other nodes",
+        ref,
+      );
     try {
       const { report } = await parts.pool.request(
         leader.nodeId,
@@ -73,7 +87,7 @@ export function createAskDoctor(ports: AskDoctorPorts): AskDoctor {
         ["unavailable", "deadline", "not-leader", "busy", "no-quorum"].includes(error.code);
       if (!isAway) throw error;
       return examineOnlyHere(
-        `the leader at ${leader.addr} does not answer (${error.message})`,
+        `the leader at ${leader.addr} did not respond (${error.message})`,
         ref,
       );
     }

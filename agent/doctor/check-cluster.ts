@@ -1,4 +1,4 @@
-/** The state and all nodes' answers → findings about the cluster and between nodes. Pure. */
+/** Checks that need the cluster state or the reports of several nodes. Pure. */
 import {
   explainExhaustion,
   freeCount,
@@ -19,11 +19,11 @@ import { error, ok, warning } from "./report.ts";
 const POOL_WARNING = 0.8;
 const CLOCK_WARNING_MS = 500;
 const CLOCK_ERROR_MS = 5_000;
-/** How long after a change a service may still be starting. */
+/** For this long after an update, a service without ready tasks is a warning instead of an error. */
 const STARTING_MS = 60_000;
 const NAMES_MAX = 5;
 
-/** Address use of each network. */
+/** Reports networks that are running out of IP addresses. */
 export function checkPools(view: ClusterView): NetFinding[] {
   const findings: NetFinding[] = [];
   let good = 0;
@@ -47,18 +47,18 @@ export function checkPools(view: ClusterView): NetFinding[] {
           "addresses",
           spec.Name,
           seen,
-          "make a network with a larger subnet (docker network create --subnet) before it is full",
+          "create a network with a larger subnet (docker network create --subnet) before this network runs out of addresses",
         ),
       );
     } else good += 1;
   }
   if (good > 0) {
-    findings.push(ok("addresses", many(good, "network"), "addresses are left", good));
+    findings.push(ok("addresses", many(good, "network"), "free addresses are available", good));
   }
   return findings;
 }
 
-/** Services that should serve and have nobody to. */
+/** Reports services that have no ready task. */
 export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
   const findings: NetFinding[] = [];
   const running = new Set(
@@ -105,7 +105,8 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
       ),
     );
   }
-  if (good > 0) findings.push(ok("services", many(good, "service"), "with ready tasks", good));
+  if (good > 0)
+    findings.push(ok("services", many(good, "service"), "at least one ready task each", good));
   return findings;
 }
 
@@ -115,39 +116,40 @@ export function checkEngines(view: ClusterView): NetFinding[] {
     const outage = engineOutageOf(node);
     if (!outage || !mayServe(node)) return [];
     const name = nodeName(node) || node.id;
-    const seen = `the ${describeOutage(outage)}: the node takes no tasks, and containers that still run there cannot resolve names`;
+    const seen = `the ${describeOutage(outage)}: the node accepts no tasks, and containers that still run on it cannot resolve names`;
     return [error("engine", name, seen, outageRemedy(name))];
   });
 }
 
-/** Encrypted networks whose tasks do not all reach each other. */
+/** Reports encrypted networks with tasks on both sides of a NAT, which encrypted traffic cannot cross. */
 export function checkParted(view: ClusterView): NetFinding[] {
   return partedNetworks(view).map(({ name, seen, fix }) => error("encryption", name, seen, fix));
 }
 
-/** How a node's clock stands to the leader's. */
+/** Compares a node's clock with the leader's. */
 export function checkClock(clock: {
   hostname: string;
-  /** The leader's clock when it asked and when it had the answer. */
+  /** The leader's clock when it sent the request and when it received the response. */
   sentAtMs: number;
   gotAtMs: number;
   answer: Pick<NetNodeReport, "receivedAtMs" | "answeredAtMs">;
 }): NetFinding {
   const { sentAtMs, gotAtMs, answer, hostname } = clock;
-  // Source: NTP (RFC 5905 §8): the way there and the way back are taken to be equally long.
+  // Assumes equal latency in both directions, as NTP does (RFC 5905 §8).
   const aheadMs = (answer.receivedAtMs - sentAtMs + (answer.answeredAtMs - gotAtMs)) / 2;
   const offMs = Math.round(Math.abs(aheadMs));
-  if (offMs <= CLOCK_WARNING_MS) return ok("clock", hostname, `${offMs} ms off the leader's`);
+  if (offMs <= CLOCK_WARNING_MS)
+    return ok("clock", hostname, `within ${offMs} ms of the leader's clock`);
   const far = offMs >= 10_000 ? `${Math.round(offMs / 1_000)} s` : `${offMs} ms`;
-  const seen = `its clock is ${far} ${aheadMs > 0 ? "ahead of" : "behind"} the leader's`;
+  const seen = `the clock of ${hostname} is ${far} ${aheadMs > 0 ? "ahead of" : "behind"} the leader's clock`;
   const fix =
-    "set the clocks by NTP (timedatectl set-ntp true, chrony): certificates, logs and restart windows go by them";
+    "synchronize the clocks with NTP (timedatectl set-ntp true, or chrony); certificates, logs and restart windows depend on them";
   return offMs > CLOCK_ERROR_MS
     ? error("clock", hostname, seen, fix)
     : warning("clock", hostname, seen, fix);
 }
 
-/** Devices below the mesh that carry packets of different sizes. */
+/** Warns if the hosts' network interfaces have different MTUs. */
 export function checkUnderlays(
   nodes: readonly { hostname: string; report?: NetNodeReport }[],
 ): NetFinding[] {
@@ -166,14 +168,14 @@ export function checkUnderlays(
     warning(
       "mtu",
       "underlay",
-      `the devices below the mesh have different MTUs: ${parts.join("; ")}: large packets to the smaller ones are lost, transfers hang`,
-      `give all the same MTU (ip link set DEVICE mtu ${Math.min(...groups.keys())}), then make the overlay networks anew or restart their tasks`,
+      `the hosts' network interfaces have different MTUs (${parts.join("; ")}): large packets to hosts with a smaller MTU are lost, so transfers hang`,
+      `set the same MTU on all hosts (ip link set DEVICE mtu ${Math.min(...groups.keys())}), then recreate the overlay networks or restart their tasks`,
       known.length,
     ),
   ];
 }
 
-/** A data path that takes another network than the node's connection to the managers. */
+/** Checks a node's data path address against the address it connects from, which reveals NAT or a second network. */
 export function checkDataPath(
   node: Pick<NodeObject, "dataPathAddr" | "status" | "description" | "spec" | "managerAddr">,
   hostname: string,
@@ -190,28 +192,34 @@ export function checkDataPath(
         error(
           "data path",
           hostname,
-          `it is to be a manager, and the others cannot reach it: it is behind address translation (${addr}, its own address is ${node.dataPathAddr})`,
-          `docker node demote ${hostname}; or let 2377/tcp through to it, and start its agent with --advertise-addr ${addr}`,
+          `${hostname} was promoted to manager, but the other managers cannot reach it behind NAT (public address ${addr}, local address ${node.dataPathAddr})`,
+          `run docker node demote ${hostname}, or forward 2377/tcp to the node and start its agent with --advertise-addr ${addr}`,
         ),
       ];
     }
-    const seen = `${node.dataPathAddr}, behind address translation (${addr}): it dials the others`;
+    const seen = `${node.dataPathAddr} is behind NAT (public address ${addr}) and uses the NAT tunnel`;
     return [ok("data path", hostname, seen)];
   }
   if (isInBlock(block, value)) {
-    return [ok("data path", hostname, `${node.dataPathAddr}, the network of its connection`)];
+    return [
+      ok(
+        "data path",
+        hostname,
+        `${node.dataPathAddr} is on the same subnet as the node's connection to the leader`,
+      ),
+    ];
   }
   return [
     warning(
       "data path",
       hostname,
-      `its data path is ${node.dataPathAddr}/${prefixLength}, but it is connected from ${addr}: other nodes may not reach it there (address translation, two networks)`,
-      `nothing, if that is meant and the tunnels work; else leave and join again with --data-path-addr ${addr}`,
+      `the data path address is ${node.dataPathAddr}/${prefixLength}, but the node connects to the leader from ${addr}: other nodes may be unable to reach the data path address (NAT or separate networks)`,
+      `no action is needed if this is intended and the tunnel checks pass; otherwise leave the swarm and rejoin with --data-path-addr ${addr}`,
     ),
   ];
 }
 
-/** A node that could not be asked. */
+/** Returns the finding for a node that did not respond. */
 export function unanswered(
   node: Pick<NodeObject, "status" | "spec">,
   hostname: string,
@@ -220,10 +228,10 @@ export function unanswered(
   return error(
     "node",
     hostname,
-    `${hostname} does not answer: ${why} (docker node ls: ${node.status.state})`,
+    `${hostname} did not respond: ${why} (docker node ls: ${node.status.state})`,
     node.status.addr === ""
-      ? "it has not connected yet: look at its agent's log"
-      : `look at its agent (systemctl status shoal) and its way to the leader's port; it was last seen at ${node.status.addr}`,
+      ? "the node has never connected: check its agent's log (journalctl -u shoal)"
+      : `check that the node's agent is running (systemctl status shoal) and can reach the leader's port; the node was last seen at ${node.status.addr}`,
   );
 }
 

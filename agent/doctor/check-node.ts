@@ -1,4 +1,4 @@
-/** Facts of one node → findings. Pure: what is good, bad and to be done is decided here and in check-cluster.ts. */
+/** Turns one node's probe results into findings. Pure. The cluster-wide checks are in check-cluster.ts. */
 import { unreachable } from "../../core/assert.ts";
 import {
   DNS_SERVER_PORT,
@@ -15,10 +15,9 @@ import { error, ok, warning } from "./report.ts";
 
 const CONNTRACK_WARNING = 0.8;
 const CONNTRACK_ERROR = 0.95;
-/** How many names one sentence lists. */
+/** The maximum number of names listed in one finding. */
 const NAMES_MAX = 5;
 
-/** All checks of one node. */
 export function checkNode(facts: NodeFacts): NetFinding[] {
   return [
     ...checkMesh(facts),
@@ -37,7 +36,7 @@ export function checkNode(facts: NodeFacts): NetFinding[] {
   ];
 }
 
-/** The mesh thread: does it serve, has it had to leave something out, was drift mended. */
+/** Reports the mesh thread's status: errors, skipped entries, repaired drift and missing kernel features. */
 export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
   if (mesh.type === "unknown") {
     return [
@@ -45,7 +44,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "mesh",
         "data path",
         mesh.message,
-        'look at the agent\'s log ("journalctl -u shoal"), and restart the agent: containers and traffic go on meanwhile',
+        "check the agent's log (journalctl -u shoal), then restart the agent; a restart does not interrupt containers or their traffic",
       ),
     ];
   }
@@ -59,8 +58,8 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "data path",
         `${mesh.backend}: ${mesh.lastError}`,
         mesh.hasConflicts
-          ? "mend what is named, or remove one of two that contradict each other; the rest works"
-          : "do what the message says; the agent tries again every 5 s",
+          ? "correct the listed entries, or remove one of each conflicting pair; all other entries are applied"
+          : "fix the cause of this error; the agent retries every 5 s",
       ),
     );
   } else if (!self) {
@@ -68,8 +67,8 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
       warning(
         "mesh",
         "data path",
-        `${mesh.backend}: the managers have not told this node its place in the mesh yet`,
-        "wait for its session with the leader (docker node ls, agent's log)",
+        `${mesh.backend}: this node has not received its network configuration from the managers yet`,
+        "wait for the node to connect to the leader; if it does not, check docker node ls and the agent's log",
       ),
     );
   } else if (devices && devices.mesh?.isUp !== true) {
@@ -77,15 +76,15 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
       error(
         "mesh",
         MESH_DEVICE,
-        `the device ${MESH_DEVICE} is ${devices.mesh ? "down" : "not there"}`,
-        "it is made again within 5 s; if not, the agent's log says why",
+        `the VXLAN device ${MESH_DEVICE} is ${devices.mesh ? "down" : "missing"}`,
+        "the agent recreates the device within 5 s; if it does not, check the agent's log (journalctl -u shoal)",
       ),
     );
   } else {
     const mended =
-      repairs === "" ? "nothing had to be mended" : `mended since the start: ${repairs}`;
+      repairs === "" ? "no repairs were needed" : `repairs since the agent started: ${repairs}`;
     const hiding = self.hidesClients
-      ? "; tasks elsewhere see this host's address for clients who come by it, as 4,095 hosts were there before"
+      ? "; tasks on other nodes see this host's address instead of the client's, because only the first 4,095 nodes preserve client addresses"
       : "";
     findings.push(ok("mesh", "data path", `${mesh.backend}, ${mended}${hiding}`));
   }
@@ -95,7 +94,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "mesh",
         self.dataPathAddr,
         `no network device of this host has the data path address ${self.dataPathAddr}`,
-        "give the host its address back, or leave and join again with --data-path-addr",
+        "restore that address on the host, or leave the swarm and rejoin with --data-path-addr",
       ),
     );
   }
@@ -105,21 +104,21 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "mesh",
         "data path",
         note,
-        "nothing, unless you need it: then give the host what is named, and restart the agent",
+        "no action is needed unless you rely on this feature; if you do, install the missing component and restart the agent",
       ),
     );
   }
   return findings;
 }
 
-/** What must be let through between this node and the peer. */
+/** Describes the firewall opening that the tunnel to this peer needs. */
 function waysTo({ translation, dataPathAddr }: PeerFact, from: string, port: number): string {
   if (translation === "here") return `UDP ${passagePort(port)} from ${from} to ${dataPathAddr}`;
   if (translation === "there") return `UDP ${passagePort(port)} from anywhere to ${from}`;
   return `UDP ${port} between ${from} and ${dataPathAddr}, in both directions`;
 }
 
-/** Do packets come back from each peer through the tunnel. */
+/** Checks that each peer responds through the VXLAN tunnel. */
 export function checkTunnels(facts: NodeFacts): NetFinding[] {
   const { self, peers, dataPathPort } = facts;
   const findings = peers.flatMap((peer) => {
@@ -131,8 +130,8 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
         error(
           "tunnel",
           peer.hostname,
-          `${peer.meshAddress} cannot be tried: ${peer.tcp.message}`,
-          `look at the mesh check of this node; the way is ${ways}`,
+          `failed to probe mesh address ${peer.meshAddress}: ${peer.tcp.message}`,
+          `see this node's mesh check; the tunnel needs ${ways}`,
         ),
       ];
     }
@@ -141,8 +140,8 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
         warning(
           "tunnel",
           peer.hostname,
-          `${peer.meshAddress} answers ping through the tunnel, but no TCP connection`,
-          `a firewall on ${peer.hostname} drops TCP on ${MESH_DEVICE}: accept it, if nodes are to reach each other there. On VMware (driver vmxnet3), checksum offload corrupts tunnelled TCP: on both hosts run ethtool -K DEVICE tx-checksum-ip-generic off (here: ${facts.devices?.underlay?.name ?? "the device of the data path address"})`,
+          `${peer.meshAddress} responds to ping through the tunnel, but TCP connections time out`,
+          `a firewall on ${peer.hostname} may drop TCP on ${MESH_DEVICE}: allow that traffic if nodes should reach each other there. On VMware (driver vmxnet3), checksum offload corrupts tunnelled TCP: on both hosts run ethtool -K DEVICE tx-checksum-ip-generic off (here: ${facts.devices?.underlay?.name ?? "the device of the data path address"})`,
         ),
       ];
     }
@@ -151,23 +150,23 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
         error(
           "tunnel",
           peer.hostname,
-          `nothing comes back through the tunnel (${peer.meshAddress} is silent); both hosts are behind address translation`,
-          `at one place: open ${ways}. At two: say so by different labels (docker node update --label-add shoal.site=NAME), and a node that both reach forwards`,
+          `no response from ${peer.meshAddress} through the tunnel; both hosts are behind NAT`,
+          `if the hosts are at the same site, open ${ways}. If they are at different sites, give them different site labels (docker node update --label-add shoal.site=NAME), so that a node that both can reach relays their traffic`,
         ),
       ];
     }
     const host =
       peer.underlayPing === "answered"
-        ? `; the host itself answers at ${peer.dataPathAddr}, so it is a firewall on the way`
+        ? `; the host responds to ping at ${peer.dataPathAddr}, so a firewall is probably blocking the tunnel`
         : peer.underlayPing === "silent"
-          ? `; the host does not answer ping at ${peer.dataPathAddr} either`
+          ? `; the host does not respond to ping at ${peer.dataPathAddr} either`
           : "";
     return [
       error(
         "tunnel",
         peer.hostname,
-        `nothing comes back through the tunnel (${peer.meshAddress} is silent)${host}`,
-        `open ${ways}: firewalls of both hosts, security groups, the network between; and see that ${peer.hostname} is up`,
+        `no response from ${peer.meshAddress} through the tunnel${host}`,
+        `check that ${peer.hostname} is up, and open ${ways} (host firewalls, security groups and any firewall in between)`,
       ),
     ];
   });
@@ -180,7 +179,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
       ok(
         "tunnel",
         listNames(good.map((peer) => peer.hostname)),
-        `answered through the tunnel in ${range} ms${leftOut(facts.leftOut.peers)}`,
+        `responded through the tunnel in ${range} ms${leftOut(facts.leftOut.peers)}`,
         good.length,
       ),
     );
@@ -188,7 +187,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
   return findings;
 }
 
-/** Can this node carry the cluster's encrypted networks, and do encrypted packets come through. */
+/** Checks that this node supports encrypted networks and that peers respond through the encrypted tunnel. */
 export function checkEncryption({ encryption, self, peers }: NodeFacts): NetFinding[] {
   if (!encryption) return [];
   if (encryption.lack !== undefined) {
@@ -196,8 +195,8 @@ export function checkEncryption({ encryption, self, peers }: NodeFacts): NetFind
       warning(
         "encryption",
         "this node",
-        `it cannot carry encrypted networks, so it gets no tasks of them, and ports that those publish do not answer here: ${encryption.lack}`,
-        "modprobe esp4, and have it loaded at boot (/etc/modules-load.d): the agent sees it within a minute",
+        `encrypted networks are not supported here, so their tasks are not scheduled on this node and their published ports are closed on it: ${encryption.lack}`,
+        "run modprobe esp4 and add the module to /etc/modules-load.d; the agent detects it within a minute",
       ),
     ];
   }
@@ -205,7 +204,7 @@ export function checkEncryption({ encryption, self, peers }: NodeFacts): NetFind
   const findings: NetFinding[] = [];
   const good: string[] = [];
   for (const { hostname, dataPathAddr, tcp, encryptedTcp } of peers) {
-    // What does not come through in clear, the check of the tunnel has told.
+    // checkTunnels already reports peers that are unreachable without encryption.
     if (!encryptedTcp || !isReached(tcp)) continue;
     if (isReached(encryptedTcp)) {
       good.push(hostname);
@@ -215,20 +214,20 @@ export function checkEncryption({ encryption, self, peers }: NodeFacts): NetFind
       error(
         "encryption",
         hostname,
-        "it answers through the tunnel, but nothing comes back through the encrypted one",
-        `open IP protocol 50 (ESP) between ${from} and ${dataPathAddr}, in both directions: firewalls of both hosts, security groups, the network between`,
+        "the peer responds through the unencrypted tunnel, but not through the encrypted tunnel",
+        `open IP protocol 50 (ESP) between ${from} and ${dataPathAddr}, in both directions (host firewalls, security groups and any firewall in between)`,
       ),
     );
   }
   if (good.length > 0) {
     findings.push(
-      ok("encryption", listNames(good), "answered through the encrypted tunnel", good.length),
+      ok("encryption", listNames(good), "responded through the encrypted tunnel", good.length),
     );
   }
   return findings;
 }
 
-/** Do the largest packets of overlay networks come through. */
+/** Checks that full-size overlay packets reach each peer. */
 export function checkMtu(facts: NodeFacts): NetFinding[] {
   const { devices, peers } = facts;
   const findings: NetFinding[] = [];
@@ -238,8 +237,8 @@ export function checkMtu(facts: NodeFacts): NetFinding[] {
       warning(
         "mtu",
         MESH_DEVICE,
-        `${MESH_DEVICE} has MTU ${mesh.mtu}, ${underlay.name} below it ${underlay.mtu}: ${overlayMtu(underlay.mtu)} would fit`,
-        "it is set again within 5 s; if not, look at the mesh check",
+        `${MESH_DEVICE} has MTU ${mesh.mtu}, expected ${overlayMtu(underlay.mtu)} because ${underlay.name} has MTU ${underlay.mtu}`,
+        "the agent corrects the MTU within 5 s; if it does not, see this node's mesh check",
       ),
     );
   }
@@ -253,26 +252,26 @@ export function checkMtu(facts: NodeFacts): NetFinding[] {
         error(
           "mtu",
           peer.hostname,
-          `packets of ${mesh?.mtu ?? "full"} bytes do not come through the tunnel to ${peer.hostname}, small ones do: transfers hang`,
-          `give the network between ${facts.self?.dataPathAddr ?? "this node"} and ${peer.dataPathAddr} an MTU of ${underlay?.mtu ?? "the devices'"}, or lower the MTU of ${underlay?.name ?? "the device"} on all nodes to what it carries`,
+          `the tunnel to ${peer.hostname} passes small packets but drops ${mesh ? `packets of ${mesh.mtu} bytes` : "full-size packets"}, so transfers hang`,
+          `raise the path MTU between ${facts.self?.dataPathAddr ?? "this node"} and ${peer.dataPathAddr} to ${underlay?.mtu ?? "the interface's MTU"}, or lower the MTU of ${underlay?.name ?? "the network interface"} on all nodes to the path MTU`,
         ),
       );
     } else isSilent += 1;
   }
   if (good.length > 0) {
-    const size = `packets of ${mesh?.mtu ?? "full"} bytes come through whole`;
+    const size = `${mesh ? `packets of ${mesh.mtu} bytes` : "full-size packets"} pass without fragmentation`;
     findings.push(ok("mtu", listNames(good.map((peer) => peer.hostname)), size, good.length));
   }
   const missing = peers.filter((peer) => isReached(peer.tcp)).length - tried.length + isSilent;
   if (missing > 0) {
     const why =
-      isSilent > 0 ? "ping gets no answer" : "the program ping (iputils) is not on this host";
+      isSilent > 0 ? "no response to ping" : "ping (package iputils) is not installed on this host";
     findings.push(ok("mtu", `${missing} of ${peers.length} peers`, `not checked: ${why}`, 0));
   }
   return findings;
 }
 
-/** Can the managers' port be reached from here. */
+/** Checks that this node can connect to each manager. */
 export function checkManagers({ managers }: NodeFacts): NetFinding[] {
   const bad = managers
     .filter(({ tcp }) => tcp.type !== "connected")
@@ -281,16 +280,16 @@ export function checkManagers({ managers }: NodeFacts): NetFinding[] {
         "managers",
         hostname,
         `manager ${hostname} at ${addr}: ${said(tcp)}`,
-        `open TCP ${addr.split(":").at(-1) ?? "2377"} from this node to it, and see that its agent runs; without another manager this node cannot follow a change of leader`,
+        `check that the manager's agent is running, and open TCP ${addr.split(":").at(-1) ?? "2377"} from this node to the manager; the node needs that connection when the leader changes`,
       ),
     );
   const good = managers.filter(({ tcp }) => tcp.type === "connected");
   if (good.length === 0) return bad;
   const names = listNames(good.map(({ hostname }) => hostname));
-  return [...bad, ok("managers", names, "the managers' port can be reached", good.length)];
+  return [...bad, ok("managers", names, "the manager port is reachable", good.length)];
 }
 
-/** Does each ready task answer at its port, over the data path. */
+/** Checks that each ready task accepts connections on its target port through the overlay. */
 export function checkEndpoints(facts: NodeFacts): NetFinding[] {
   const { endpoints } = facts;
   const good = endpoints.filter(({ tcp }) => tcp.type === "connected");
@@ -308,15 +307,15 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
     const where = `${hostname}${first.isLocal ? " (this node)" : ""}`;
     const fix =
       tcp.type === "refused"
-        ? `see that the program in the container listens on 0.0.0.0:${port}, correct the target port of ${service}, or give it a health check, so that it gets no connections before it can serve`
+        ? `check that the process in the container listens on 0.0.0.0:${port} and that the target port of ${service} is correct; add a health check if the process needs time to start`
         : first.isLocal
-          ? "look at the container's own firewall and at the settings and firewall checks of this node"
-          : `look at the tunnel to ${hostname} and at the firewall checks there; if the tunnel works, a firewall on ${hostname} drops what is forwarded to containers`;
+          ? "check the firewall inside the container, and see this node's settings and firewall checks"
+          : `see the tunnel check for ${hostname} and that node's firewall checks; if the tunnel works, a firewall on ${hostname} drops traffic forwarded to containers`;
     findings.push(
       error(
         "endpoints",
         `${service} on ${where}`,
-        `ready, but port ${port} ${saidOfMany(tcp)}: ${names}`,
+        `port ${port} of ready tasks ${saidOfMany(tcp)}: ${names}`,
         fix,
         group.length,
       ),
@@ -328,7 +327,7 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
       ok(
         "endpoints",
         listNames(services),
-        `${good.length} ready ${good.length === 1 ? "task answers" : "tasks answer"}${leftOut(facts.leftOut.endpoints)}`,
+        `${good.length} ready ${good.length === 1 ? "task accepts" : "tasks accept"} connections${leftOut(facts.leftOut.endpoints)}`,
         good.length,
       ),
     );
@@ -336,7 +335,7 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
   return findings;
 }
 
-/** Does each published port answer on this node's own address. */
+/** Checks that each published port accepts connections on this node's address. */
 export function checkPorts(facts: NodeFacts): NetFinding[] {
   const { ports } = facts;
   const failing = new Set(
@@ -348,16 +347,19 @@ export function checkPorts(facts: NodeFacts): NetFinding[] {
       error(
         "ports",
         `${publishedPort}/tcp of ${service}`,
-        `${address}:${publishedPort} on this node: ${said(tcp)}, though ${service} has ready tasks`,
+        `${address}:${publishedPort} on this node: ${said(tcp)}, although ${service} has ready tasks`,
         failing.has(service)
-          ? `mend the endpoints of ${service} first (above)`
-          : "its tasks answer this node directly, so its rules are at fault: look at its mesh, settings and firewall checks",
+          ? `fix the endpoints errors of ${service} first (listed above)`
+          : "the tasks are reachable directly, so this node's load balancing rules are at fault: see its mesh, settings and firewall checks",
       ),
     );
   const good = ports.filter(({ tcp }) => tcp.type === "connected");
   if (good.length > 0) {
     const names = listNames(good.map(({ publishedPort }) => String(publishedPort)));
-    const many = good.length === 1 ? "published port answers" : "published ports answer";
+    const many =
+      good.length === 1
+        ? "published port accepts connections"
+        : "published ports accept connections";
     findings.push(
       ok(
         "ports",
@@ -370,7 +372,7 @@ export function checkPorts(facts: NodeFacts): NetFinding[] {
   return findings;
 }
 
-/** Does the DNS server of the overlay networks answer, and for what is not there with authority. */
+/** Checks that shoal's DNS server responds on each overlay network, and answers authoritatively for unknown names. */
 export function checkDns(facts: NodeFacts): NetFinding[] {
   const findings: NetFinding[] = [];
   const good: string[] = [];
@@ -381,8 +383,8 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
         error(
           "dns",
           about,
-          `the DNS server of network ${network} at ${gateway}:53 does not answer: containers on it find no names`,
-          `allow UDP and TCP ${DNS_SERVER_PORT} to ${gateway} on this host (port 53 is redirected there), and check that no other program holds that port (ss -ulnp)`,
+          `the DNS server of network ${network} at ${gateway}:53 does not respond, so containers on that network cannot resolve names`,
+          `allow UDP and TCP ${DNS_SERVER_PORT} to ${gateway} on this host (port 53 is redirected there), and check that no other process uses that port (ss -ulnp)`,
         ),
       );
     } else if (unknown.code !== "NXDOMAIN" || !unknown.isAuthority) {
@@ -390,8 +392,8 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
         error(
           "dns",
           about,
-          `another DNS server answers at ${gateway}:53: a name that does not exist got ${unknown.code}${unknown.isAuthority ? "" : " without authority"}`,
-          `remove any NAT rule that takes port 53 of ${gateway} ahead of shoal's (nft list ruleset), or stop the program that holds port ${DNS_SERVER_PORT} (ss -ulnp)`,
+          `a DNS server other than shoal's responds at ${gateway}:53: a query for a nonexistent name returned ${unknown.code}${unknown.isAuthority ? "" : " (not authoritative)"}`,
+          `remove any NAT rule that matches port 53 of ${gateway} before shoal's rule (nft list ruleset), or stop the process that uses port ${DNS_SERVER_PORT} (ss -ulnp)`,
         ),
       );
     } else if (!own.isAuthority) {
@@ -399,8 +401,8 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
         error(
           "dns",
           about,
-          `the DNS server at ${gateway}:53 does not know network ${network} yet`,
-          "look at this node's mesh check and at its session with the leader; restart the agent if it stays so",
+          `the DNS server at ${gateway}:53 has no records for network ${network} yet`,
+          "see this node's mesh check and its connection to the leader (docker node ls); restart the agent if the error persists",
         ),
       );
     } else if (task && inside?.type === "silent") {
@@ -408,8 +410,8 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
         error(
           "dns",
           about,
-          `containers on network ${network} get no answer from their DNS server ${gateway}:53, this host does (asked in ${task.container})`,
-          `a firewall of this host drops DNS from the network's bridge: accept UDP and TCP ${DNS_SERVER_PORT} on input for the devices sh*, since port 53 is redirected there (nft list ruleset, ufw, firewalld)`,
+          `the DNS server ${gateway}:53 responds to this host but not to containers on network ${network} (queried from ${task.container})`,
+          `a firewall on this host drops DNS queries from the network's bridge: accept incoming UDP and TCP ${DNS_SERVER_PORT} on the sh* interfaces, because port 53 is redirected there (nft list ruleset, ufw, firewalld)`,
         ),
       );
     } else if (task && inside?.type === "answered" && inside.code !== "NOERROR") {
@@ -417,8 +419,8 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
         error(
           "dns",
           about,
-          `service ${task.name} is not found on network ${network} (${inside.code} from ${gateway}:53, asked in ${task.container})`,
-          "look at this node's mesh check and at its session with the leader; restart the agent if it stays so",
+          `service ${task.name} does not resolve on network ${network} (${inside.code} from ${gateway}:53, queried from ${task.container})`,
+          "see this node's mesh check and its connection to the leader (docker node ls); restart the agent if the error persists",
         ),
       );
     } else good.push(network);
@@ -428,7 +430,7 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
       ok(
         "dns",
         listNames(good),
-        `the DNS server answers${countInside(facts)}${leftOut(facts.leftOut.networks)}`,
+        `the DNS server responds${countInside(facts)}${leftOut(facts.leftOut.networks)}`,
         good.length,
       ),
     );
@@ -438,19 +440,28 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
 
 function countInside({ dns }: NodeFacts): string {
   const count = dns.filter(({ inside }) => inside?.type === "answered").length;
-  return count > 0 ? `, on ${count} of ${dns.length} asked in a container too` : "";
+  return count > 0 ? `, also from inside a container on ${count} of ${dns.length} networks` : "";
 }
 
-/** Is there room in the kernel's table of connections. */
+/** Checks that the conntrack table has free capacity. */
 export function checkConntrack({ conntrack }: NodeFacts): NetFinding[] {
   if (!conntrack || conntrack.max <= 0) {
-    return [ok("conntrack", "connections", "not checked: the kernel does not tell", 0)];
+    return [
+      ok("conntrack", "connections", "not checked: the conntrack counters are unavailable", 0),
+    ];
   }
   const { count, max } = conntrack;
   const seen = `${count} of ${max} connections (${Math.floor((100 * count) / max)} %)`;
-  const fix = `raise it: sysctl -w net.netfilter.nf_conntrack_max=${max * 2} (and keep it in /etc/sysctl.d); "conntrack -S" counts what was dropped`;
+  const fix = `raise the limit with sysctl -w net.netfilter.nf_conntrack_max=${max * 2} and persist it in /etc/sysctl.d; "conntrack -S" shows the number of drops`;
   if (count >= max * CONNTRACK_ERROR) {
-    return [error("conntrack", "connections", `${seen}: new ones are being dropped or soon`, fix)];
+    return [
+      error(
+        "conntrack",
+        "connections",
+        `${seen}: the conntrack table is nearly full, and a full table drops new connections`,
+        fix,
+      ),
+    ];
   }
   if (count >= max * CONNTRACK_WARNING) return [warning("conntrack", "connections", seen, fix)];
   return [ok("conntrack", "connections", seen)];
@@ -459,33 +470,34 @@ export function checkConntrack({ conntrack }: NodeFacts): NetFinding[] {
 type SettingRule = {
   path: string;
   wanted: number;
-  /** What goes wrong otherwise. */
+  /** The consequence of a wrong value. */
   effect: string;
   fix: string;
 };
-const MENDED = "the agent sets it again within 5 s; find out what changes it (/etc/sysctl.d)";
+const MENDED =
+  "the agent restores the value within 5 s; find and remove the setting that overrides it (/etc/sysctl.d)";
 const SETTING_RULES: readonly SettingRule[] = [
   {
     path: "net/ipv4/ip_forward",
     wanted: 1,
-    effect: "this host forwards nothing to or from containers",
-    fix: "sysctl -w net.ipv4.ip_forward=1, and find out what turned it off (/etc/sysctl.d); dockerd sets it only when it starts",
+    effect: "this host does not forward container traffic",
+    fix: "run sysctl -w net.ipv4.ip_forward=1 and remove the setting that disabled it (/etc/sysctl.d); dockerd enables it only at startup",
   },
   {
     path: `net/ipv4/conf/${MESH_DEVICE}/rp_filter`,
     wanted: 2,
-    effect: "answers of published ports are dropped on the way back",
+    effect: "replies from published ports are dropped",
     fix: MENDED,
   },
   {
     path: `net/ipv4/conf/${MESH_DEVICE}/forwarding`,
     wanted: 1,
-    effect: "nothing comes from other nodes to containers here",
+    effect: "traffic from other nodes cannot reach containers on this node",
     fix: MENDED,
   },
 ];
 
-/** Are the kernel settings as the mesh needs them; those that the kernel does not have are not judged. */
+/** Checks the sysctls that the mesh depends on. Sysctls that this kernel lacks are skipped. */
 export function checkSettings({ settings }: NodeFacts): NetFinding[] {
   const present = SETTING_RULES.filter(({ path }) => settings[path] !== undefined);
   const bad = present.filter(({ path, wanted }) => settings[path] !== wanted);
@@ -493,22 +505,23 @@ export function checkSettings({ settings }: NodeFacts): NetFinding[] {
     error(
       "settings",
       path.replaceAll("/", "."),
-      `${path.replaceAll("/", ".")} is ${settings[path]}, needed is ${wanted}: ${effect}`,
+      `${path.replaceAll("/", ".")} is ${settings[path]}, expected ${wanted}: ${effect}`,
       fix,
     ),
   );
   const count = present.length - bad.length;
-  if (count > 0) findings.push(ok("settings", "kernel", "as the mesh needs them", count));
+  if (count > 0) findings.push(ok("settings", "kernel", "all required sysctls are set", count));
   return findings;
 }
 
 const MARK = `0x${MARK_PERMIT.toString(16)}`;
-/** A rule that ends the way of every packet. */
+/** Matches a rule that drops or rejects every packet. */
 const DROPS_ALL = /^-j (DROP|REJECT)\b/;
 
-/** Does our accept stand where forwarded packets meet it. */
+/** Checks that forwarded packets reach shoal's ACCEPT rule in DOCKER-USER. */
 export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
-  if (!firewall) return [ok("firewall", "iptables", "not checked: iptables does not tell", 0)];
+  if (!firewall)
+    return [ok("firewall", "iptables", "not checked: failed to list the iptables rules", 0)];
   if (!self) return [];
   const { forward, user } = firewall;
   if (firewall.isEngines) return [error("firewall", "nftables", FIREWALL_PROBLEM, FIREWALL_CURE)];
@@ -522,8 +535,8 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
       error(
         "firewall",
         "FORWARD",
-        "FORWARD has no jump to DOCKER-USER: packets of the mesh are judged by other rules only",
-        "it is put in again within 5 s; if it goes again, another tool rewrites iptables: let that keep DOCKER-USER",
+        "FORWARD has no jump to DOCKER-USER, so shoal's rules for accepting overlay traffic are skipped",
+        "the agent restores the jump within 5 s; if it disappears again, configure the tool that rewrites iptables to keep DOCKER-USER",
       ),
     );
   } else if (before.length > 0) {
@@ -531,8 +544,8 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
       warning(
         "firewall",
         "FORWARD",
-        `before the jump to DOCKER-USER stand ${before.length} other rules, first: ${before[0] ?? ""}`,
-        "the jump is put first again within 5 s; if it does not stay, another tool rewrites FORWARD: put its rules into DOCKER-USER",
+        `FORWARD has ${before.length} other rules before the jump to DOCKER-USER, starting with: ${before[0] ?? ""}`,
+        "the agent moves the jump back to the top within 5 s; if another tool keeps inserting rules before it, move those rules to DOCKER-USER",
       ),
     );
   }
@@ -541,8 +554,8 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
       error(
         "firewall",
         "DOCKER-USER",
-        `DOCKER-USER lacks the accept of the mesh (mark ${MARK}): what other nodes send to containers is dropped`,
-        "it is put in again within 5 s; if it goes again, another tool flushes DOCKER-USER",
+        `DOCKER-USER lacks shoal's ACCEPT rule (mark ${MARK}), so traffic from other nodes to containers is dropped`,
+        "the agent restores the rule within 5 s; if it disappears again, stop the tool that flushes DOCKER-USER from doing so",
       ),
     );
   }
@@ -552,27 +565,27 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
       error(
         "firewall",
         "DOCKER-USER",
-        `the rule "${blocker}" in DOCKER-USER drops everything before the mesh's accept`,
-        `make it narrower (-i with the device of the outside), or remove it: iptables -D DOCKER-USER ${blocker}`,
+        `the rule "${blocker}" in DOCKER-USER drops all traffic before shoal's ACCEPT rule`,
+        `restrict the rule to the external interface (-i DEVICE), or remove it: iptables -D DOCKER-USER ${blocker}`,
       ),
     );
   }
   if (findings.length === 0) {
     findings.push(
-      ok("firewall", "iptables", "DOCKER-USER is first in FORWARD and lets the mesh in"),
+      ok("firewall", "iptables", "DOCKER-USER is first in FORWARD and accepts overlay traffic"),
     );
   }
   return findings;
 }
 
-/** Does a host process want a port that a service has. */
+/** Reports host processes that listen on a port that a service publishes. */
 export function checkListeners({ listeners }: NodeFacts): NetFinding[] {
   return listeners.map(({ port, service, process }) =>
     error(
       "listeners",
       `${port}/tcp`,
-      `${process} on this host listens on port ${port}, which service ${service} publishes: connections go to the service, that program is not reached`,
-      `stop it, or have it listen elsewhere, or publish ${service} on another port (docker service update --publish-rm ${port} --publish-add …)`,
+      `${process} on this host listens on port ${port}, which service ${service} publishes: connections go to the service and never reach that process`,
+      `stop the process or move it to another port, or publish ${service} on another port (docker service update --publish-rm ${port} --publish-add …)`,
     ),
   );
 }
@@ -584,19 +597,19 @@ function isReached(outcome: TcpOutcome): boolean {
 function said(outcome: TcpOutcome): string {
   switch (outcome.type) {
     case "connected":
-      return "it answers";
+      return "connected";
     case "refused":
-      return "the connection is refused";
+      return "connection refused";
     case "silent":
-      return `no answer in ${outcome.ms} ms`;
+      return `connection timed out after ${outcome.ms} ms`;
     case "failed":
-      return `cannot be tried (${outcome.message})`;
+      return `connection failed (${outcome.message})`;
   }
   return unreachable(outcome);
 }
 
 function saidOfMany(outcome: TcpOutcome): string {
-  return outcome.type === "refused" ? "refuses connections" : `gives ${said(outcome)}`;
+  return outcome.type === "refused" ? "refuses connections" : `is unreachable, ${said(outcome)}`;
 }
 
 function listNames(names: readonly string[]): string {
@@ -606,5 +619,5 @@ function listNames(names: readonly string[]): string {
 }
 
 function leftOut(count: number): string {
-  return count > 0 ? `; ${count} are left for the next runs` : "";
+  return count > 0 ? `; ${count} more will be checked in later runs` : "";
 }

@@ -1,6 +1,5 @@
 /**
- * Which published ports have open connections now: on the node that each came to, and the task that answers it. Counted
- * in the kernel's table of connections while somebody asks, and not otherwise.
+ * Counts open connections to published ports, by ingress node and task. The conntrack table is read only on request.
  */
 import { type Flow, kernelFlows } from "../../net/mesh/flows.ts";
 import { addressDigits } from "../../net/mesh/plan/family.ts";
@@ -9,7 +8,7 @@ import type { PortConnections } from "../../net/rpc/methods.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import { PORT_CONNECTIONS_MAX } from "../../net/rpc/schemas.ts";
 
-/** Counts on this node, once at a time: who asks meanwhile gets the same. It fails when the kernel does not tell. */
+/** Returns a function that counts this node's connections. Concurrent callers share one read of the conntrack table. */
 export function createConnectionCount(
   loadTable: () => Promise<MeshTable>,
 ): () => Promise<PortConnections[]> {
@@ -24,7 +23,7 @@ export function createConnectionCount(
   };
 }
 
-/** @throws {ClusterError} unavailable */
+/** @throws {ClusterError} unavailable if the conntrack table cannot be read. */
 async function countConnections(table: MeshTable): Promise<PortConnections[]> {
   const addresses = new Set(
     [...table.endpoints.values()].flatMap((endpoint) => endpoint.addresses.flatMap(bothOf)),
@@ -37,7 +36,7 @@ async function countConnections(table: MeshTable): Promise<PortConnections[]> {
   }
 }
 
-/** Pure. What was asked at a service's own address came from within the cluster, and is no published port's. */
+/** Groups flows by published port and task. Flows to a virtual IP are cluster-internal and are skipped. Pure. */
 export function connectionsOf(
   table: Pick<MeshTable, "services" | "endpoints">,
   flows: readonly Pick<

@@ -1,10 +1,10 @@
 /**
- * `shoal net doctor`: a node looks at its own network; the leader has all nodes look and compares.
+ * `shoal net doctor`: each node probes its own network, and the leader collects and compares the results.
  *
- * 1. Nothing is changed anywhere, and nothing is kept but the turn of the samples.
- * 2. A node looks once at a time: who asks meanwhile gets the same report.
- * 3. The leader waits for each node until the `net-check` query times out; a missing response is a finding.
- * 4. A node's answer is checked for its shape before it is believed or shown.
+ * - The checks are read-only. The only state is a counter that rotates the sample of targets.
+ * - A node runs one check at a time, and concurrent callers share its report.
+ * - A node that does not respond before the `net-check` query times out is reported as a finding.
+ * - The leader validates and sanitizes each node's report before using it.
  */
 import type { NodeObject } from "../../core/objects/node.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -29,12 +29,11 @@ import { gatherFacts } from "./gather.ts";
 import type { Probes } from "./probes.ts";
 import { inOrder, makeReport, sanitizeReport } from "./report.ts";
 
-/** How long the leader's answer may take. */
+/** Timeout for the leader's response. */
 export const DOCTOR_TIMEOUT_MS = 9_000;
-/** How many nodes one report has, all asked at once; with ?node= each can be had. */
+/** The maximum number of nodes in one report, all queried in parallel. Others can be selected with `?node=`. */
 const NODES_MAX = 256;
 
-/** How a node examines itself. */
 export type NodeDoctor = {
   /** Finishes within the timeout of the `net-check` query. */
   examine(): Promise<NetNodeReport>;
@@ -70,7 +69,7 @@ export function createNodeDoctor(options: {
   };
 }
 
-/** The report of one node alone, with why it is no more. */
+/** Returns a report for this node only. `note` explains why the other nodes were not checked. */
 export async function examineHere(options: {
   doctor: NodeDoctor;
   nodeId: string;
@@ -93,8 +92,8 @@ export type ClusterDoctorPorts = {
 type Seen = { node: NodeObject; hostname: string; findings: NetFinding[]; report?: NetNodeReport };
 
 /**
- * On the leader: every node, or the one that `ref` names.
- * @throws {ClusterError} not-found, invalid-argument for `ref`; as read.
+ * Checks all nodes, or the node named by `ref`. Runs on the leader.
+ * @throws {ClusterError} not-found or invalid-argument for a bad `ref`, and any error of `read`.
  */
 export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): Promise<NetReport> {
   const { nodes, cluster, leftOut } = await ports.read((view) => {
@@ -118,7 +117,7 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
   return makeReport({
     scope: "cluster",
     ...(leftOut > 0
-      ? { note: `${leftOut} nodes were not asked: ask for each by shoal net doctor --node` }
+      ? { note: `${leftOut} nodes were not checked; check each with shoal net doctor --node` }
       : {}),
     cluster: [...cluster, ...checkUnderlays(seen)],
     nodes: seen.map(({ node, hostname, findings }) => ({ nodeId: node.id, hostname, findings })),

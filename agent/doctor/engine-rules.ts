@@ -92,7 +92,9 @@ export function findMissingRules(
   return { shared, networks };
 }
 
-/** Keeps the rules that both checks missed: the engine may have been moving a jump or removing a network. */
+/**
+ * Keeps the rules that were missing in both checks, since the engine may have been moving a jump or removing a network.
+ */
 export function missingInBoth(first: EngineRulesFact, second: EngineRulesFact): EngineRulesFact {
   const missed = new Set(first.networks.flatMap(({ rules }) => rules));
   return {
@@ -104,7 +106,7 @@ export function missingInBoth(first: EngineRulesFact, second: EngineRulesFact): 
 }
 
 const RESTART =
-  'restart Docker, which writes its rules again: systemctl restart docker. Without "live-restore": true that stops the containers of this host, so drain the node first';
+  'restart Docker to recreate its rules: systemctl restart docker. Unless "live-restore" is true, this stops the host\'s containers, so drain the node first';
 
 /** Reports missing rules of the engine. */
 export function checkEngineRules({ engineRules, firewall }: NodeFacts): NetFinding[] {
@@ -114,7 +116,7 @@ export function checkEngineRules({ engineRules, firewall }: NodeFacts): NetFindi
       error(
         "firewall",
         "Docker's chains",
-        `iptables lacks ${rule}: Docker cannot create networks, isolate them or publish ports as it should`,
+        `iptables lacks ${rule}, so Docker may fail to create networks, isolate them or publish ports`,
         `${RESTART}. The usual cause is "nft flush ruleset", which systemctl restart nftables runs, or iptables -F`,
       ),
     ),

@@ -1,6 +1,6 @@
-/** What the probes of one node saw; the checks (check-node.ts) make findings of it. */
+/** The probe results of one node, from which check-node.ts derives findings. */
 
-/** How an attempt to connect ended. Refused is an answer: the way there and back works. */
+/** The result of a TCP connection attempt. `refused` proves that the path works in both directions. */
 export type TcpOutcome =
   | { type: "connected" | "refused"; ms: number }
   | { type: "silent"; ms: number }
@@ -17,11 +17,11 @@ export type PeerTarget = {
   hostname: string;
   dataPathAddr: string;
   meshAddress: string;
-  /** It is on the other side of an address translation; `both`: so is this node, at another place or not. */
+  /** Which side is behind NAT: this node (`here`), the peer (`there`) or both. */
   translation?: "here" | "there" | "both";
-  /** Beyond the marks (core/objects/node.ts, `isMarked`): tasks elsewhere see its address in place of a client's. */
+  /** The node's index is above 4,095 (`isMarked`), so tasks on other nodes see its address instead of the client's. */
   hidesClients?: true;
-  /** Reached by encrypted packets only; where both nodes carry encrypted networks. */
+  /** A probe address that only encrypted packets can reach. Set if both nodes support encryption. */
   encryptedAddress?: string;
 };
 export type ManagerTarget = { nodeId: string; hostname: string; addr: string };
@@ -39,25 +39,25 @@ export type PortTarget = { service: string; address: string; publishedPort: numb
 export type DnsTarget = {
   network: string;
   gateway: string;
-  /** A ready task of this node on the network: its container, and a name that it must find. */
+  /** A ready local task on the network: its container, and a name that must resolve inside that container. */
   task?: { container: string; name: string };
 };
 
 export type PeerFact = PeerTarget & {
   tcp: TcpOutcome;
-  /** To `encryptedAddress`. */
+  /** The result of connecting to `encryptedAddress`. */
   encryptedTcp?: TcpOutcome;
-  /** Of the largest packet of an overlay network; absent where it was not tried. */
+  /** The result of a ping at the full overlay MTU. Absent if it was not attempted. */
   ping?: PingOutcome;
-  /** Of a small packet, tried when the large one or TCP got no answer. */
+  /** The result of a small ping, sent if the full-size ping or TCP got no response. */
   smallPing?: PingOutcome;
-  /** To the underlay address, tried when nothing comes back through the tunnel. */
+  /** The result of pinging the host's own address, sent if the tunnel does not respond. */
   underlayPing?: PingOutcome;
 };
 
 /** The iptables rules of Docker Engine that are missing. */
 export type EngineRulesFact = {
-  /** Chains and jumps that all networks need, in words. */
+  /** Descriptions of missing chains and jumps that all networks need. */
   shared: string[];
   networks: { network: string; rules: string[] }[];
 };
@@ -65,7 +65,7 @@ export type EngineRulesFact = {
 export type NodeFacts = {
   nodeId: string;
   hostname: string;
-  /** Absent: the table does not hold this node. */
+  /** Absent if the endpoint table has no entry for this node. */
   self?: PeerTarget;
   dataPathPort: number;
   mesh:
@@ -76,15 +76,15 @@ export type NodeFacts = {
         lastError?: string;
         /** `lastError` lists conflicting entries that were skipped; everything else was applied. */
         hasConflicts?: true;
-        /** What is done in another way than it could be, since the kernel lacks something. */
+        /** Limitations caused by missing kernel features. */
         notes?: string[];
       }
     | { type: "unknown"; message: string };
-  /** While the cluster has an encrypted network; `lack`: why this node cannot carry it. */
+  /** Set if the cluster has an encrypted network. `lack` explains why this node cannot support it. */
   encryption?: { lack?: string };
-  /** Absent: could not be read in time. */
+  /** Absent if listing the interfaces timed out. */
   devices?: {
-    /** Of the device with the data path address. */
+    /** The interface that has the data path address. */
     underlay?: { name: string; mtu: number; prefixLength: number };
     mesh?: { mtu: number; isUp: boolean };
   };
@@ -93,21 +93,21 @@ export type NodeFacts = {
   endpoints: (EndpointTarget & { tcp: TcpOutcome })[];
   ports: (PortTarget & { tcp: TcpOutcome })[];
   /**
-   * `unknown`: of a name that nobody has; `own`: of an address of the network; `inside`: of the task's
-   * question, asked in its network namespace; absent where that was not possible.
+   * Results of three queries: `unknown` for a nonexistent name, `own` for the gateway's PTR record, and `inside` for a
+   * service name from a task's network namespace, where that is possible.
    */
   dns: (DnsTarget & { unknown: DnsOutcome; own: DnsOutcome; inside?: DnsOutcome })[];
-  /** Targets that were not looked at this time. */
+  /** The number of targets that this run skipped. */
   leftOut: { peers: number; endpoints: number; ports: number; networks: number };
   conntrack?: { count: number; max: number };
-  /** Kernel settings by key; those that the kernel does not have are absent. */
+  /** Sysctl values by path. Sysctls that the kernel lacks are absent. */
   settings: Record<string, number>;
   /**
-   * `iptables -S` of FORWARD and DOCKER-USER; absent where it cannot be read. `isEngines`: the engine filters by
-   * nftables, whatever these say.
+   * The `iptables -S` rules of FORWARD and DOCKER-USER, absent if they cannot be read. `isEngines` is set if Docker
+   * uses its nftables firewall backend, in which case these rules are irrelevant.
    */
   firewall?: { forward: string[]; user: string[]; isEngines?: boolean };
-  /** Absent when the engine does not use iptables, or when that or its rules cannot be read. */
+  /** Absent if the engine does not use iptables, or if its configuration or rules cannot be read. */
   engineRules?: EngineRulesFact;
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];

@@ -1,9 +1,9 @@
 /**
- * One look at this node: targets of the table, probes on them, facts. Bounded in time: each probe has a
- * limit, and what has not ended by {@link GATHER_TIMEOUT_MS} is not in the facts.
+ * Runs the probes of one node. Each probe has a timeout, and results that arrive after {@link GATHER_TIMEOUT_MS} are
+ * dropped.
  *
- * A target that does not answer is tried once more, after the table was read again: in a rolling update a
- * task may be gone before the table on disk says so.
+ * A target that does not respond is probed again after reloading the endpoint table: during a rolling update, a task
+ * may be gone before the table on disk is updated.
  */
 import { randomUUID } from "node:crypto";
 import { emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
@@ -16,23 +16,23 @@ import type { NodeFacts, PeerFact, PeerTarget, TcpOutcome } from "./facts.ts";
 import type { DnsQuestion, Probes } from "./probes.ts";
 import { chooseTargets } from "./targets.ts";
 
-/** How long a node gathers its facts: less than the leader waits for them (5 s). */
+/** The deadline for all probes. It is shorter than the 5 s that the leader waits for a node. */
 export const GATHER_TIMEOUT_MS = 4_300;
 const TCP_TIMEOUT_MS = 1_000;
 const DNS_TIMEOUT_MS = 1_600;
 const MESH_STATUS_TIMEOUT_MS = 2_000;
-/** How long after a failure the mesh's table is read again: the one on disk is at most that old. */
+/** The delay before a retry. It exceeds the delay with which the endpoint table is saved to disk. */
 const SECOND_TRY_DELAY_MS = 1_100;
-/** How many pings run at once, each a process, and how many peers one run pings. */
+/** Limits on concurrent ping processes and on the peers pinged in one run. */
 const PINGS_AT_ONCE_MAX = 8;
 const PINGS_MAX = 32;
-/** How long before the end pings are given up, so that what is known of a peer without them is kept. */
+/** Pings stop this long before the deadline, so that the peer's TCP result is still reported. */
 const PINGS_SPARE_MS = 200;
 const ROUND_TRIPS_MAX = 16;
-/** A port that nobody uses (tcpmux): the peer's kernel refuses it when the tunnel works. */
+/** An unused port (tcpmux). If the tunnel works, the peer's kernel refuses the connection. */
 export const UNUSED_PORT = 1;
 
-/** Kernel settings that are read, as paths below /proc/sys; check-node.ts says which values are right. */
+/** The sysctls to read, as paths under /proc/sys. check-node.ts has the expected values. */
 export const SETTINGS = [
   "net/ipv4/ip_forward",
   `net/ipv4/conf/${MESH_DEVICE}/rp_filter`,
@@ -43,7 +43,7 @@ const CONNTRACK_MAX = "net/netfilter/nf_conntrack_max";
 
 export type GatherOptions = {
   probes: Probes;
-  /** The last table of the mesh. */
+  /** Loads the endpoint table that the mesh saved last. */
   loadTable(): Promise<MeshTable>;
   meshStatus(timeoutMs: number): Promise<NodeFacts["mesh"]>;
   turn: number;
@@ -64,7 +64,9 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const overlayMtu = devices?.find((device) => device.name === MESH_DEVICE)?.mtu;
   const port = targets.published.has(UNUSED_PORT) ? UNUSED_PORT + 1 : UNUSED_PORT;
 
-  /** What went wrong is tried again, if the newest table still has it. */
+  /**
+   * The endpoint table as reloaded before the retries. Failures of tasks that it no longer lists as ready are dropped.
+   */
   const second: { table?: Promise<MeshTable> } = {};
   const again = async () => {
     second.table ??= Bun.sleep(SECOND_TRY_DELAY_MS).then(() => options.loadTable());
@@ -80,7 +82,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const gate = createGate(PINGS_AT_ONCE_MAX);
   const lookAtPeer = createPeerProbe({ probes, gate, inTime, tryTwice, port, overlayMtu });
 
-  /** All that ended in time; `place` counts the targets. */
+  /** Probes all targets in parallel and returns the results that arrive before the deadline. */
   const each = async <T, R>(
     list: readonly T[],
     look: (target: T, place: number) => Promise<R>,
@@ -111,8 +113,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
         const ask = (question: DnsQuestion) => probes.dns(target.gateway, question, DNS_TIMEOUT_MS);
         const [unknown, own] = await Promise.all([
           ask({ type: "A", name: unknownName }),
-          // The host's own questions do not come from the network's addresses, so names of services
-          // are hidden from it. But only who knows the network is the authority for its addresses.
+          // The host's queries do not come from an overlay address, so service names are hidden from it. An
+          // authoritative PTR answer still proves that the server knows the network.
           ask({ type: "PTR", name: pointerOf(target.gateway) }),
         ]);
         const { task } = target;
@@ -126,7 +128,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
       inTime(findListeners(probes, targets.published)),
     ]);
 
-  // All at once they wait for each other; the round trip is taken when it is quiet.
+  // Parallel probes delay each other, so measure the round-trip times again, one at a time.
   const quiet = await inTime(measure(probes, peers.slice(0, ROUND_TRIPS_MAX), port));
 
   const newest = second.table ? await inTime(second.table) : undefined;
@@ -141,7 +143,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     ...(targets.self ? { self: targets.self } : {}),
     ...(targets.encryption ? { encryption: targets.encryption } : {}),
     dataPathPort: settings?.dataPathPort ?? 4_789,
-    mesh: mesh ?? { type: "unknown", message: "the mesh thread does not answer" },
+    mesh: mesh ?? { type: "unknown", message: "the agent's network thread did not respond" },
     ...(devices ? { devices: describeDevices(devices, targets.self?.dataPathAddr) } : {}),
     peers: peers.map((peer, place) => ({ ...peer, tcp: quiet?.[place] ?? peer.tcp })),
     managers,
@@ -250,12 +252,12 @@ function isConnected(outcome: TcpOutcome): boolean {
   return outcome.type === "connected";
 }
 
-/** Refused is an answer of the peer, too. */
+/** A refused connection also proves that the peer is reachable. */
 function isReached(outcome: TcpOutcome): boolean {
   return outcome.type === "connected" || outcome.type === "refused";
 }
 
-/** Of those that answered, the outcome of a second attempt, one after the other. */
+/** Probes the reachable peers again, sequentially, for accurate round-trip times. */
 async function measure(
   probes: Probes,
   peers: readonly PeerFact[],
@@ -305,7 +307,7 @@ function describeDevices(
   return mesh ? { mesh: { mtu: mesh.mtu, isUp: mesh.isUp } } : {};
 }
 
-/** Runs at most so many at once; the others wait their turn. */
+/** Limits concurrency to `max`. Further calls wait in order. */
 function createGate(max: number) {
   let free = max;
   const waiting: (() => void)[] = [];

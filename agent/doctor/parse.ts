@@ -1,11 +1,11 @@
-/** What the kernel and its tools show, read. Pure; malformed text gives nothing, never an exception. */
+/** Parsers for /proc files and command output. They skip malformed input instead of throwing. */
 import { z } from "zod";
 import type { DnsOutcome, PingOutcome } from "./facts.ts";
 
 /** State LISTEN in /proc/net/tcp. */
 const LISTEN = "0A";
 
-/** Local ports with a listener, with the inode of its socket, of /proc/net/tcp or tcp6. */
+/** Parses /proc/net/tcp or tcp6 into the listening ports and their socket inodes. */
 export function parseListeners(text: string): { port: number; inode: string }[] {
   return text.split("\n").flatMap((line) => {
     const fields = line.trim().split(/\s+/);
@@ -17,7 +17,7 @@ export function parseListeners(text: string): { port: number; inode: string }[] 
   });
 }
 
-/** Rules of one chain, of `iptables -S CHAIN`, without the chain's name. */
+/** Extracts a chain's rules from `iptables -S` output, without the `-A CHAIN` prefix. */
 export function parseRules(text: string, chain: string): string[] {
   const head = `-A ${chain} `;
   return text
@@ -25,7 +25,7 @@ export function parseRules(text: string, chain: string): string[] {
     .flatMap((line) => (line.startsWith(head) ? [line.slice(head.length).trim()] : []));
 }
 
-/** The end of `ping -M do`: busybox has no such option. */
+/** Interprets the result of `ping -M do`. BusyBox ping lacks that option and counts as not installed. */
 export function readPing(result: { code: number; stdout: string; stderr: string }): PingOutcome {
   if (result.code === 0) return "answered";
   const said = `${result.stdout}\n${result.stderr}`;
@@ -37,7 +37,7 @@ export function readPing(result: { code: number; stdout: string; stderr: string 
   return "silent";
 }
 
-/** A file of /proc/sys with one number. */
+/** Parses a /proc/sys file that contains one number. */
 export function parseNumber(text: string): number | undefined {
   const match = /^\s*(-?\d+)\s*$/.exec(text);
   return match ? Number(match[1]) : undefined;
@@ -53,7 +53,7 @@ const asked: z.ZodType<DnsOutcome> = z.discriminatedUnion("type", [
   z.object({ type: z.literal("silent") }),
 ]);
 
-/** What `shoal net ask` prints. */
+/** Parses the output of `shoal net ask`. */
 export function parseAsked(text: string): DnsOutcome | undefined {
   try {
     return asked.safeParse(JSON.parse(text)).data;

@@ -1,4 +1,4 @@
-/** The thin ends that touch this host: connect, ask, ping, read. None changes anything; each has a time limit. */
+/** The doctor's I/O: TCP connects, DNS queries, pings and reads of host state. All are read-only and have timeouts. */
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { connect } from "node:net";
 import dnsPacket from "dns-packet";
@@ -16,28 +16,28 @@ export type DnsQuestion = { type: "A" | "PTR"; name: string };
 
 export type Probes = {
   tcp(address: string, port: number, timeoutMs: number): Promise<TcpOutcome>;
-  /** One packet of this size, headers included, that must not be cut. */
+  /** Sends one ping of this size, headers included, with fragmentation disabled. */
   ping(address: string, sizeBytes: number, timeoutMs: number): Promise<PingOutcome>;
-  /** One question over UDP, asked twice if need be. */
+  /** Sends a DNS query over UDP, with one retry. */
   dns(server: string, question: DnsQuestion, timeoutMs: number): Promise<DnsOutcome>;
-  /** A question of a task, in the network namespace of its container; undefined when it cannot be asked. */
+  /** Sends a DNS query from a container's network namespace. Returns undefined if that is not possible. */
   dnsOf(
     target: { gateway: string },
     task: { container: string; name: string },
     timeoutMs: number,
   ): Promise<DnsOutcome | undefined>;
   interfaces(): Promise<Interface[]>;
-  /** A kernel setting by its key; undefined where the kernel has none. */
+  /** Reads a sysctl. Returns undefined if the kernel does not have it. */
   setting(path: string): Promise<number | undefined>;
   firewall(): Promise<NodeFacts["firewall"]>;
   engineRules(): Promise<NodeFacts["engineRules"]>;
   /** Listening TCP ports of this host with the socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
-  /** The programs that hold these sockets, by inode. */
+  /** Maps socket inodes to the processes that own them. */
   processes(inodes: readonly string[]): Promise<Map<string, string>>;
 };
 
-/** How many bytes of an IPv4 echo request are headers. */
+/** The size of the IPv4 and ICMP headers in an echo request. */
 const PING_HEADER_BYTES = 28;
 const DNS_TRIES = 2;
 /** How many processes are searched for the owner of a socket. */
@@ -45,7 +45,7 @@ const PROCESSES_MAX = 4_096;
 const FILES_MAX = 4_096;
 const SYS = "/proc/sys/";
 
-/** `askCommand` begins a command line that asks a DNS server: `shoal net ask`. */
+/** Returns the real probes. `askCommand` is the command line of `shoal net ask`, which sends a DNS query. */
 export function hostProbes(options: { engineSocket: string; askCommand: string[] }): Probes {
   const run = commandRunner();
   return {
@@ -117,7 +117,7 @@ async function readEngineRules(
   return findMissingRules(parseBridges(networks), listings);
 }
 
-/** Of a running container. */
+/** Returns the PID of a container, or undefined if it is not running. */
 async function pidOf(
   engineSocket: string,
   container: string,
@@ -135,7 +135,7 @@ async function pidOf(
   }
 }
 
-/** Never throws. */
+/** Attempts a TCP connection. Never throws. */
 function tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpOutcome> {
   return new Promise((resolve) => {
     const startedMs = performance.now();
@@ -157,7 +157,7 @@ function tryTcp(address: string, port: number, timeoutMs: number): Promise<TcpOu
   });
 }
 
-/** One question over UDP, asked twice if need be. Never throws. */
+/** Sends a DNS query over UDP, with one retry. Never throws. */
 export async function askDns(
   server: string,
   question: DnsQuestion,
@@ -185,7 +185,7 @@ async function askDnsOnce(
         const outcome = readDns(bytes, id, performance.now() - startedMs);
         if (outcome) asked.resolve(outcome);
       },
-      // Nobody listens there: as no answer.
+      // An ICMP "port unreachable" error is treated as no response.
       error: () => undefined,
     },
   }).catch(() => undefined);

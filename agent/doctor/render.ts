@@ -1,9 +1,9 @@
-/** The report as text for a terminal. Pure. */
+/** Formats a doctor report for a terminal. */
 import type { NetFinding, NetReport } from "../../net/rpc/methods.ts";
 
 const MARKS = { error: "ERROR", warning: "WARN", ok: "ok" } as const;
 
-/** Groups with something wrong first, errors first in each, the sums last. */
+/** Prints the findings grouped by node, in the report's order, followed by the totals. */
 export function renderReport(report: NetReport): string {
   const groups: { title: string; findings: NetFinding[] }[] = report.nodes.map(
     ({ hostname, findings }) => ({ title: hostname, findings }),

@@ -1,11 +1,11 @@
-/** Findings and reports: how they are made, counted, bounded, and read when they come from a node. Pure. */
+/** Builds, sorts and validates doctor findings and reports. */
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
 import { FINDINGS_MAX } from "../../net/rpc/schemas.ts";
 import { plainLine } from "../host/plain-text.ts";
 
 const TEXT_CHARACTERS_MAX = 600;
 
-/** All is well with so many targets of a check. */
+/** Returns a passing finding that covers `count` targets. */
 export function ok(check: string, about: string, seen: string, count = 1): NetFinding {
   return { check, severity: "ok", about, seen, count };
 }
@@ -32,22 +32,30 @@ export function error(
 
 const SEVERITIES = { error: 0, warning: 1, ok: 2 } as const;
 
-/** Errors first, otherwise in the order of the checks; not more than {@link FINDINGS_MAX}. */
+/** Sorts findings by severity and truncates the list to {@link FINDINGS_MAX}. */
 export function inOrder(findings: readonly NetFinding[]): NetFinding[] {
   const sorted = findings.toSorted((a, b) => SEVERITIES[a.severity] - SEVERITIES[b.severity]);
   if (sorted.length <= FINDINGS_MAX) return sorted;
   const rest = sorted.slice(FINDINGS_MAX - 1);
   const [first] = rest;
   const count = rest.reduce((sum, finding) => sum + finding.count, 0);
-  const what = `${rest.length} more findings are left out`;
+  const what = `${rest.length} more findings were omitted`;
   const last: NetFinding =
     first && first.severity !== "ok"
-      ? { ...warning("findings", "more", what, "mend the first ones, then look again"), count }
+      ? {
+          ...warning(
+            "findings",
+            "more",
+            what,
+            "fix the findings above, then run shoal net doctor again",
+          ),
+          count,
+        }
       : ok("findings", "more", what, count);
   return [...sorted.slice(0, FINDINGS_MAX - 1), last];
 }
 
-/** A whole report: groups with errors first, then by host name, and the sums. */
+/** Assembles a report with totals. Nodes are sorted by their worst finding, then by hostname. */
 export function makeReport(
   parts: Pick<NetReport, "scope" | "cluster" | "nodes"> & { note?: string },
 ): NetReport {

@@ -1,6 +1,6 @@
 /**
- * What one node looks at, of its endpoint table. Pure. Every list is bounded; where there is more, `turn`
- * (which counts the runs) moves the window, so that in time everything is looked at.
+ * Selects probe targets from the endpoint table. Each list has a size limit. For longer lists, the run counter `turn`
+ * shifts the sample so that repeated runs cover every target. Pure.
  */
 import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
@@ -32,12 +32,12 @@ export type Targets = {
   endpoints: EndpointTarget[];
   ports: PortTarget[];
   dns: DnsTarget[];
-  /** Published TCP ports with their services: where no host process should listen. */
+  /** The service name for each published TCP port. No host process should listen on these ports. */
   published: Map<number, string>;
   leftOut: NodeFacts["leftOut"];
 };
 
-/** `devices`: names of the network devices that are here. */
+/** `devices` holds the names of this host's network interfaces. */
 export function chooseTargets(
   told: MeshTable,
   devices: ReadonlySet<string>,
@@ -47,7 +47,7 @@ export function chooseTargets(
   const all = [...told.peers.values()];
   const me = all.find((peer) => peer.nodeId === settings?.nodeId);
   const encryption = encryptionOf(told, me);
-  // That tasks on encrypted networks cannot be reached from here is one finding, not one for each.
+  // A node without encryption support gets one finding instead of one for each task on an encrypted network.
   const table = encryption?.lack === undefined ? told : withoutEncrypted(told);
   const hostnames = new Map(all.map((peer) => [peer.nodeId, peer.hostname || peer.nodeId]));
   const nameOf = (nodeId: string) => hostnames.get(nodeId) ?? nodeId;
@@ -58,7 +58,7 @@ export function chooseTargets(
     meshAddress: peer.meshAddress,
     ...translationOf(me, peer),
     ...(isMarked(peer) ? {} : { hidesClients: true as const }),
-    // Encrypted packets do not cross address translation: whether that cuts tasks off, the cluster's part says.
+    // Encrypted packets cannot cross NAT, so such peers are not probed. `checkParted` reports the affected networks.
     ...(encryption && encryption.lack === undefined && mayBeEncrypted(me, peer)
       ? { encryptedAddress: encryptedProbeAddress(peer.index) }
       : {}),
@@ -105,10 +105,11 @@ function translationOf(me: Peer | undefined, peer: Peer): Pick<PeerTarget, "tran
   return me.behind && peer.behind ? { translation: "both" } : {};
 }
 
-/** Undefined while the cluster has no encrypted network. */
+/** Returns this node's encryption support, or undefined if the cluster has no encrypted network. */
 function encryptionOf(table: MeshTable, me: Peer | undefined): Targets["encryption"] {
   if (!me || ![...table.networks.values()].some(isEncrypted)) return undefined;
-  if (!me.encryption) return { lack: "it has not told the managers yet whether it can" };
+  if (!me.encryption)
+    return { lack: "the node has not reported its encryption support to the managers yet" };
   const { lack } = me.encryption;
   return lack === undefined ? {} : { lack };
 }
@@ -127,14 +128,14 @@ function canEncrypt({ encryption }: Peer): boolean {
   return encryption !== undefined && encryption.lack === undefined;
 }
 
-/** A window of the list that moves by its own length with each turn, round the end. */
+/** Returns `max` consecutive items. Each `turn` advances by `max` items and wraps around. */
 export function window<T>(list: readonly T[], max: number, turn: number): T[] {
   if (list.length <= max) return [...list];
   const start = (turn * max) % list.length;
   return [...list.slice(start), ...list.slice(0, start)].slice(0, max);
 }
 
-/** Ready tasks of services with published TCP ports, at the address to which those lead. */
+/** Returns the ready tasks of services that publish TCP ports, at the addresses that those ports forward to. */
 function endpointTargets(table: MeshTable, nameOf: (nodeId: string) => string): EndpointTarget[] {
   const networkById = new Map([...table.networks.values()].map((one) => [one.id, one]));
   const targets: EndpointTarget[] = [];
@@ -163,7 +164,7 @@ function endpointTargets(table: MeshTable, nameOf: (nodeId: string) => string): 
   return targets;
 }
 
-/** Published TCP ports of services with ready tasks, on this node's own address. */
+/** Returns the published TCP ports of services with ready tasks, at this node's address. */
 function portTargets(table: MeshTable, address: string | undefined): PortTarget[] {
   if (address === undefined) return [];
   const readyOf = readyByService(table);
@@ -176,7 +177,7 @@ function portTargets(table: MeshTable, address: string | undefined): PortTarget[
     );
 }
 
-/** The DNS servers of the networks that are here; each with a ready task that can be asked from, if there is one. */
+/** Returns the DNS server address of each local network, with a ready task to query from if there is one. */
 function dnsTargets(table: MeshTable, devices: ReadonlySet<string>): DnsTarget[] {
   const services = new Map([...table.services.values()].map((one) => [one.serviceId, one.name]));
   const tasks = new Map<string, DnsTarget["task"]>();

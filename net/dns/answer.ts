@@ -1,19 +1,19 @@
 /**
- * Question × names × asker → answer. Pure.
+ * Answers a DNS question from the name table. Pure.
  *
- * Who asks decides what is seen: a task finds the names of the networks it is on, and nothing of
- * others. Names:
- *   `web`            the service's address on the asker's network, or (dnsrr) its listed tasks
- *   `tasks.web`      its listed tasks: started, and healthy if they have a health check
- *   `web.1.<id>`     one task, listed or not
- *   `web-1`          the task in that slot of a stateful service, listed or not
- *   an alias         as the services that have it, also after `tasks.` and before `-1`
- *   a hostname or a short container ID: the listed containers that have it
- *   `<name>.<network>` the same, on that network only
- * A name of ours has A records, and AAAA records on networks with IPv6; every other type is answered
- * with "no such record", because "no such name" for one type would make resolvers drop the answer of
- * the other as well. A single label that is not ours may be a host of the LAN: its own servers are asked, and when they
- * know nothing it does not exist.
+ * A client sees only the names on its own networks:
+ *
+ * - `web`: the service's virtual IP on the client's network, or its listed tasks in dnsrr mode
+ * - `tasks.web`: its listed tasks, which are those that have started and pass their health check
+ * - `web.1.<id>`: one task, listed or not
+ * - `web-1`: the task in that slot of a stateful service, listed or not
+ * - an alias: the services that have it; also works with `tasks.` and `-1`
+ * - a hostname or short container ID: the listed containers that have it
+ * - `<name>.<network>`: any of these, on that network only
+ *
+ * Cluster names have A records, and AAAA records on IPv6 networks. Other types get an empty answer rather than
+ * NXDOMAIN, which would make resolvers discard the other type's answer too. An unknown single label may be a host on
+ * the LAN, so it is forwarded upstream.
  */
 import { formatAddress6, parseAddress6, parseCidr6 } from "../../core/store/cidr6.ts";
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
@@ -26,10 +26,10 @@ import {
   stackOfTask,
 } from "../endpoints/name-table.ts";
 
-/** How long an answer may be kept by who asked. Lists of tasks change at any time; a service's address stays. */
+/** TTLs in seconds. Task lists can change at any time, while a virtual IP is stable. */
 export const LIST_TTL_S = 3;
 export const ADDRESS_TTL_S = 30;
-/** Records of one answer; the rest is left out (and is in another order next time). */
+/** The maximum number of records in one answer. Lists are shuffled, so each answer omits different records. */
 const RECORDS_MAX = 512;
 
 export type DnsQuestion = { name: string; type: string };
@@ -38,12 +38,12 @@ export type DnsReply = {
   code: "NOERROR" | "NXDOMAIN";
   records: { name: string; type: "A" | "AAAA" | "PTR"; ttlS: number; data: string }[];
 };
-/** `isBare`: a single label; without an answer it does not exist. */
+/** `isBare` marks a single-label name, which gets NXDOMAIN unless an upstream server resolves it. */
 export type DnsAnswer = DnsReply | { type: "forward"; isBare?: true };
 
 /**
- * What to answer to the asker at this address; `random` (uniform in [0, 1)) shuffles lists.
- * `forward` means that the name is not ours.
+ * Returns the answer for the client at address `asker`, or `forward` if the name is not a cluster name. `random`
+ * returns values in [0, 1) and is used to shuffle records.
  */
 export function answerQuestion(
   question: DnsQuestion,
@@ -56,18 +56,18 @@ export function answerQuestion(
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
   const found = findName(networks, name, stackOfTask(table, asker));
   if (!found) {
-    // The root (an empty name) belongs to others: clients ask it for name servers.
+    // The root zone (an empty name) is always forwarded: clients query it for NS records.
     const isBare = name !== "" && !name.includes(".");
-    // On a network that the asker is not on: what is ours is not told to others.
-    // Hostnames do not count: `{{.Node.Hostname}}` must not hide that host of the LAN from other networks.
+    // Names on other overlay networks get NXDOMAIN, so that they do not leak to upstream servers. Hostnames are exempt:
+    // `{{.Node.Hostname}}` must not hide that LAN host from other networks.
     const isOurs = isBare && table.ordered.some((network) => network.sources.has(name));
     if (isOurs || /^tasks\.[^.]*$/.test(name)) {
       return { type: "reply", code: "NXDOMAIN", records: [] };
     }
     return isBare ? { type: "forward", isBare } : { type: "forward" };
   }
-  // No ready task for now. An empty answer would say so as well, but c-ares (Node, Bun, curl) keeps that
-  // one for an hour, as it has no record with a time to live.
+  // The service has no ready task. An empty answer would also be correct, but it carries no TTL, and c-ares (Node, Bun,
+  // curl) caches it for an hour.
   if (found.v4.length === 0 && found.v6.length === 0) {
     return { type: "reply", code: "NXDOMAIN", records: [] };
   }
@@ -85,14 +85,17 @@ export function answerQuestion(
   };
 }
 
-/** The networks of the task with this address; else (a container made by hand) the one it lies in. */
+/**
+ * Returns the networks of the task with this address. For any other client, returns the network whose subnet contains
+ * the address.
+ */
 export function networksOfAsker(table: NameTable, asker: string): NetworkNames[] {
   const known = networksOfTask(table, asker);
   if (known) return known;
   return table.ordered.filter((network) => isOn(network, asker));
 }
 
-/** True for addresses of the network, of either family. */
+/** Reports whether the IPv4 or IPv6 address is in the network's subnet. */
 function isOn({ block, subnet6 }: NetworkNames, address: string): boolean {
   const value = parseIpv4(address);
   if (value !== undefined) return block !== undefined && isInBlock(block, value);
@@ -102,7 +105,7 @@ function isOn({ block, subnet6 }: NetworkNames, address: string): boolean {
   return value6 >= range.first && value6 <= range.last;
 }
 
-/** The address that a name for PTR stands for; undefined for other names. */
+/** Parses a reverse-lookup name into an address. Returns undefined for other names. */
 function pointedAddress(name: string): string | undefined {
   const [kind, labels] = name.endsWith(".in-addr.arpa")
     ? ["v4", name.slice(0, -".in-addr.arpa".length).split(".").reverse()]
@@ -114,7 +117,7 @@ function pointedAddress(name: string): string | undefined {
     const address = labels.join(".");
     return parseIpv4(address) === undefined ? undefined : address;
   }
-  // Source: RFC 3596 §2.5: one label a digit.
+  // Each label is one hex digit (RFC 3596 §2.5).
   if (labels.length !== 32 || !labels.every((label) => /^[0-9a-f]$/.test(label))) return undefined;
   return formatAddress6(BigInt(`0x${labels.join("")}`));
 }

@@ -1,8 +1,8 @@
 /**
- * DNS messages as bytes. Pure.
+ * Encodes and decodes DNS messages. Pure.
  *
- * By hand and not by a library: an answer repeats the question's bytes, and each record is a pointer
- * to its name with a few more bytes behind it, which is several times faster than building it anew.
+ * This is several times faster than a general library, because an answer copies the question's bytes and each record
+ * only points to the question's name.
  * Source: RFC 1035 §4 (messages), RFC 3596 (AAAA), RFC 6891 (EDNS).
  */
 import { parseIpv4 } from "../../core/ipv4.ts";
@@ -13,25 +13,25 @@ export type DecodedQuery = {
   isRecursionDesired: boolean;
   /** `type` is a name such as `A`, or `TYPE65`. A dot within a label is given as `\.`. */
   question: { name: string; type: string };
-  /** Name, type and class as they came. */
+  /** The raw question section: name, type and class. */
   questionBytes: Uint8Array;
-  /** Largest UDP answer that the asker takes. */
+  /** The largest UDP response that the client accepts. */
   sizeBytesMax: number;
   hasEdns: boolean;
 };
 
 /** Without EDNS an answer has at most this size. Source: RFC 1035 §4.2.1. */
 const UDP_SIZE_BYTES = 512;
-/** What we take and send over UDP with EDNS: fits one packet of the overlay. */
+/** The EDNS limit for UDP responses, chosen to fit in one overlay packet. */
 const EDNS_SIZE_BYTES_MAX = 1_232;
 const TCP_SIZE_BYTES_MAX = 65_535;
 const HEADER_BYTES = 12;
 const OPT_BYTES = 11;
 const LABEL_BYTES_MAX = 63;
 const NAME_BYTES_MAX = 255;
-/** A name that is the question's, which stands right after the header. */
+/** A compression pointer to the question's name, which directly follows the header. */
 const POINTER_TO_QUESTION = 0xc000 | HEADER_BYTES;
-/** Records looked through for EDNS; a question has one or two. */
+/** The maximum number of records searched for the EDNS option. A normal query has one or two. */
 const EXTRA_RECORDS_MAX = 8;
 
 const FLAG_RESPONSE = 0x8000;
@@ -60,7 +60,7 @@ const TYPE_NAMES = new Map<number, string>([
 const CODES = { NOERROR: 0, SERVFAIL: 2, NXDOMAIN: 3, NOTIMP: 4 } as const;
 export type AnswerCode = keyof typeof CODES;
 
-/** Undefined for anything that is not one well-formed standard question. */
+/** Decodes a standard query with one question. Returns undefined for any other or malformed message. */
 export function decodeQuery(given: Uint8Array): DecodedQuery | undefined {
   const bytes = Buffer.from(given.buffer, given.byteOffset, given.byteLength);
   if (bytes.length < HEADER_BYTES) return undefined;
@@ -84,7 +84,7 @@ export function decodeQuery(given: Uint8Array): DecodedQuery | undefined {
   };
 }
 
-/** A name without pointers, as the first name of a message is. */
+/** Reads an uncompressed name. The first name in a message is never compressed. */
 function readName(bytes: Buffer, start: number): { text: string; end: number } | undefined {
   let text = "";
   let place = start;
@@ -102,14 +102,14 @@ function readName(bytes: Buffer, start: number): { text: string; end: number } |
   }
 }
 
-/** The size that an OPT record offers. Records that cannot be read end the search. */
+/** Returns the UDP payload size from the OPT record. A malformed record ends the search. */
 function findEdns(bytes: Buffer, start: number, count: number): number | undefined {
   let place = start;
   for (let seen = 0; seen < Math.min(count, EXTRA_RECORDS_MAX); seen += 1) {
     while ((bytes[place] ?? 0) > 0 && (bytes[place] ?? 0) <= LABEL_BYTES_MAX) {
       place += (bytes[place] ?? 0) + 1;
     }
-    // A pointer is two bytes long, the root one.
+    // A name ends with a two-byte pointer or the one-byte root label.
     place += (bytes[place] ?? 0) > LABEL_BYTES_MAX ? 2 : 1;
     if (place + 10 > bytes.length) return undefined;
     if (bytes.readUInt16BE(place) === TYPE_OPT) return bytes.readUInt16BE(place + 2);
@@ -119,8 +119,8 @@ function findEdns(bytes: Buffer, start: number, count: number): number | undefin
 }
 
 /**
- * An answer that is too large holds as many records as fit, and says that it is not all: resolvers
- * ask again over TCP, and those that cannot (musl before 1.2.4) have at least these.
+ * Encodes a response. If it is too large, it keeps the records that fit and sets the truncation flag. Resolvers then
+ * retry over TCP, and those that cannot (musl before 1.2.4) still get some records.
  */
 export function encodeAnswer(
   query: DecodedQuery,
@@ -194,7 +194,7 @@ function nameBytes(name: string): Buffer {
   return Buffer.concat([...parts, Buffer.alloc(1)]);
 }
 
-/** The bytes of a well-formed address, such as `fd00::1`. */
+/** Converts a valid IPv6 address, such as `fd00::1`, to bytes. */
 function ipv6Bytes(text: string): number[] {
   const [head = "", tail] = text.split("::");
   const groups = (part: string) => (part === "" ? [] : part.split(":"));

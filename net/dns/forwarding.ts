@@ -1,4 +1,4 @@
-/** Decides which servers get a query for a name that is not the cluster's. Pure. */
+/** Decides which upstream servers receive a query for a name outside the cluster. Pure. */
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
 import {
   type NameTable,
@@ -15,7 +15,7 @@ const DNS_PORT = 53;
 
 export type Asker = {
   address: string;
-  /** The overlay networks that it is on, in lookup order. */
+  /** The client's overlay networks, in lookup order. */
   networks: NetworkNames[];
   container: PlainContainer | undefined;
   /** Set if the query comes straight from a redirected container, not through its engine resolver. */
@@ -56,8 +56,9 @@ export function engineResolver({ container }: Asker): Resolver[] {
 }
 
 /**
- * Returns the servers that the user chose, or undefined for the host's. A container on internal networks alone gets
- * `none` unless it chose servers that it can reach itself: forwarded queries would otherwise be a way out.
+ * Returns the DNS servers that the user configured, or undefined to use the host's. A container with only internal
+ * networks gets `none` unless it can reach the configured servers itself, because forwarded queries would bypass its
+ * isolation.
  */
 export function allowedResolvers(names: NameTable, asker: Asker): Resolver[] | "none" | undefined {
   const { address, networks, container } = asker;

@@ -1,25 +1,25 @@
 /**
- * The mesh's end of the line to the DNS thread. Changes are cut into pieces, so that the other end
- * can answer questions between two of them.
+ * The mesh thread's client for the DNS thread. Changes are sent in small batches so that the DNS thread can answer
+ * queries between them.
  */
 import type { MessagePort } from "node:worker_threads";
 import type { NameChange } from "../endpoints/name-table.ts";
 import type { DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 
-/** How many names go in one message: some 0.2 ms of work for the other end. */
+/** Items per message. The DNS thread needs about 0.2 ms for a batch. */
 const PIECE_ITEMS_MAX = 50;
 
-/** Who answers names, as the mesh sees it. */
+/** The mesh's interface to the DNS server. */
 export type NameService = {
   change(change: NameChange): void;
-  /** The addresses to serve on; others are closed. */
+  /** Sets the addresses to listen on and closes all other listeners. */
   listen(addresses: string[]): void;
-  /** Resolves once all that was said before has taken effect. */
+  /** Resolves once the DNS thread has applied all earlier calls. */
   settled(): Promise<void>;
   close(): void;
 };
 
-/** Speaks over a port whose other end the DNS thread was given. */
+/** Creates the client. The DNS thread holds the other end of `port`. */
 export function linkNameService(port: MessagePort): NameService {
   const waiting = new Map<number, () => void>();
   let syncs = 0;

@@ -1,7 +1,7 @@
 /**
- * The plain containers (not tasks) of this node that need more than the cluster's table says about them: those on
- * several overlay networks, and those whose engine resolver does not forward to this server. The main thread finds
- * them (agent/node/local/container-dns.ts). The list is kept on disk, because DNS is served before the engine is asked.
+ * Tracks the standalone containers (not tasks) on this node that need special DNS handling: those on several overlay
+ * networks, and those whose embedded resolver does not forward to this server. The main thread finds them
+ * (agent/node/local/container-dns.ts). The list is saved to disk because DNS starts before the engine is queried.
  */
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";
@@ -12,17 +12,20 @@ const FILE_NAME = "dns-containers.json";
 
 export type PlainContainer = {
   id: string;
-  /** Its IPv4 address on each overlay network. */
+  /** The container's IPv4 address on each overlay network. */
   addresses: string[];
-  /** It is also on a network of this host that is not internal, so it may resolve outside names. */
+  /** The container is also on a non-internal local network, so it may resolve external names. */
   hasOutsideNetwork: boolean;
   /** Set if its resolv.conf must name this server, which then passes other names to the engine's resolver. */
   redirect?: {
     resolvConfPath: string;
     gateway: string;
-    /** Lower-case names of containers on its networks of this host alone. They win over the cluster's names. */
+    /** Lower-case names of the containers on its host-local networks. They take precedence over cluster names. */
     localNames: string[];
-    /** Its engine resolver forwards to the gateway of a network that it has left, so outside names are not sent there. */
+    /**
+     * The embedded resolver still forwards to the gateway of a network that the container has left, so it cannot
+     * resolve external names.
+     */
     isEngineUpstreamGone: boolean;
   };
 };

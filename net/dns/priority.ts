@@ -1,13 +1,12 @@
-/** The priority of one thread among all of the machine. */
+/** Raises the scheduling priority of a single thread. */
 import { dlopen, FFIType } from "bun:ffi";
 
 const PRIO_PROCESS = 0;
-/** The calling thread: on Linux a nice value is a thread's own. Source: setpriority(2), NOTES. */
+/** Selects the calling thread: on Linux, nice values are per thread. Source: setpriority(2), NOTES. */
 const CALLER = 0;
 
 /**
- * Asks the kernel to run the calling thread before others, for one that mostly sleeps and is waited
- * for. Without the right to it, or the call, all stays as it was.
+ * Sets the nice value of the calling thread. Does nothing if the process lacks the privilege or glibc is unavailable.
  */
 export function preferThisThread(nice: number): void {
   try {
@@ -17,6 +16,6 @@ export function preferThisThread(nice: number): void {
     libc.symbols.setpriority(PRIO_PROCESS, CALLER, nice);
     libc.close();
   } catch {
-    // Another C library: questions are then answered when it is this thread's turn.
+    // Without glibc, the thread keeps its default priority.
   }
 }

@@ -1,24 +1,23 @@
-/** Messages to the DNS thread: of main, and of the mesh over a port of their own. */
+/** Messages to the DNS thread, from the main thread and, over a separate port, from the mesh thread. */
 import type { PlainContainersConfig } from "./plain-containers.ts";
 import type { DnsCounts, DnsServer } from "./server.ts";
 
-/** Messages from main. `link` may come before init is done: what it brings waits for that. */
+/** Messages from the main thread. `link` may arrive before `init` completes; changes are queued until then. */
 export type DnsInput =
-  /** First message. Serves the names of the table on disk before it answers ready. */
+  /** The first message. Replies `ready` once the names from the table on disk are being served. */
   | {
       type: "init";
-      /** The directory of the mesh's table. */
+      /** The directory that holds the saved endpoint table. */
       dir: string;
       /** 0 lets the kernel choose, in tests. @default DNS_SERVER_PORT */
       port?: number;
     }
-  /** Brings the mesh's port, on which DnsLinkInput comes. Answer done. */
+  /** Transfers the port on which the mesh sends `DnsLinkInput`. Replies `done`. */
   | { type: "link" }
-  /** Replaces the list of plain containers. Answer containers-set, once their resolv.conf files are patched. */
+  /** Replaces the list of standalone containers. Replies `containers-set` once their resolv.conf files are patched. */
   | { type: "containers"; config: PlainContainersConfig }
-  /** Answer status. */
   | { type: "status" }
-  /** Answer done; no question is answered after it. */
+  /** Stops the server and replies `done`. */
   | { type: "stop" };
 
 export type DnsAnswer =
@@ -27,13 +26,13 @@ export type DnsAnswer =
   | { type: "containers-set"; problems: string[] }
   | { type: "done" };
 
-/** Messages from the mesh. They take effect in the order in which they come. */
+/** Messages from the mesh thread, applied in order. */
 export type DnsLinkInput =
-  /** JSON of a `NameChange`: cheaper to hand over than what it stands for. */
+  /** A `NameChange` as JSON, which is cheaper to pass between threads than the object. */
   | { type: "names"; text: string }
-  /** Where to serve, from now on. */
+  /** Replaces the addresses to listen on. */
   | { type: "listen"; addresses: string[] }
-  /** Answered once all before it has taken effect. */
+  /** Replies `synced` once all earlier messages have been applied. */
   | { type: "sync"; id: number };
 
 export type DnsLinkOutput = { type: "synced"; id: number };

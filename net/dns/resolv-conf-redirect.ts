@@ -20,12 +20,17 @@ export const ENGINE_RESOLVER = "127.0.0.11";
 const ENGINE_LINE = /^nameserver 127\.0\.0\.11$/m;
 const MARKER = FORMAT_MARKERS.resolvConf;
 const REDIRECTED_LINES = new RegExp(`^${RegExp.escape(MARKER)}\\nnameserver \\S+$`, "m");
-/** The container can write to the file. A larger one is not the engine's. */
+/** The container can write to the file. A file of this size was not written by the engine and is left alone. */
 const FILE_BYTES_MAX = 16_384;
-/** Bun drops an event that follows another within a millisecond, as the write follows the truncation. */
+/**
+ * Delays for checking the file again. Bun drops events that are less than a millisecond apart, such as a truncation and
+ * the write that follows it.
+ */
 const RECHECK_MS = [2, 20];
 
-/** The text with the gateway as its server, or with the engine's resolver again if `gateway` is undefined. */
+/**
+ * Rewrites resolv.conf text to use `gateway` as the name server, or restores the engine's resolver if it is undefined.
+ */
 export function redirectedText(text: string, gateway: string | undefined): string {
   const restored = text.replace(REDIRECTED_LINES, `nameserver ${ENGINE_RESOLVER}`);
   // Engines from 26 on write a copy of the host's file first, and do not start forwarding if that copy is modified.

@@ -1,11 +1,9 @@
 /**
- * The DNS server of a node: UDP and TCP on the gateway address of each overlay network that is here.
+ * The node's DNS server. It listens on UDP and TCP at the gateway address of each local overlay network.
  *
- * Docker's embedded resolver sends what it does not know to the gateway from inside the container's
- * namespace, so the asker's address tells who asks. A gateway address can be bound once its bridge
- * exists; until then binding is tried again. Sockets outlive a bridge that is made anew.
- * Bounds: TCP connections, questions per connection, questions sent on (`upstream.ts`). Malformed
- * messages are dropped and counted.
+ * Docker's embedded resolver forwards unknown names to the gateway from inside the container's namespace, so the source
+ * address identifies the client. Binding is retried until the gateway's bridge exists, and sockets survive when a
+ * bridge is recreated. Malformed messages are dropped and counted.
  */
 import { createServer, type Server, type Socket } from "node:net";
 import type { NameTable } from "../endpoints/name-table.ts";
@@ -18,21 +16,21 @@ import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
 
 const BIND_RETRY_MS = 1_000;
 const TCP_CONNECTIONS_MAX = 256;
-/** Of one container, so that the others of its network have theirs. */
+/** Per-client limit, so that one container cannot use up all connections. */
 const TCP_CONNECTIONS_OF_ASKER_MAX = 32;
 const TCP_IDLE_MS = 10_000;
-/** Questions of one connection that wait for an upstream; more end the connection. */
+/** A connection is closed if it has more queries than this waiting for upstream servers. */
 const TCP_PENDING_MAX = 16;
 
-/** How long the servers of others may take to answer for a single label. */
+/** Timeout for forwarded queries of single-label names. */
 const BARE_TIMEOUT_MS = 1_500;
 
 export type DnsCounts = { asked: number; forwarded: number; malformed: number; failed: number };
 
 export type DnsServer = {
-  /** The addresses to serve on; others are closed. */
+  /** Sets the addresses to listen on and closes all other listeners. */
   setAddresses(addresses: string[]): void;
-  /** Addresses with both transports bound, with their ports. */
+  /** Returns the addresses on which both UDP and TCP are bound. */
   bound(): { address: string; udpPort: number; tcpPort: number }[];
   counts(): DnsCounts;
   stop(): void;
@@ -41,7 +39,7 @@ export type DnsServer = {
 export type DnsServerOptions = {
   /** 0 lets the kernel choose, in tests. */
   port: number;
-  /** May change at any time. */
+  /** The caller updates this table in place while the server runs. */
   names: NameTable;
   containers?: Pick<PlainContainers, "at" | "engineSocket" | "engineServers">;
   findNamespace?: FindNamespace;
@@ -54,7 +52,7 @@ type Listener = {
   isOpening: boolean;
 };
 
-/** Serves nothing until it is given addresses. */
+/** Starts the server. It listens on no address until `setAddresses` is called. */
 export function startDnsServer(options: DnsServerOptions): DnsServer {
   const listeners = new Map<string, Listener>();
   const { containers } = options;
@@ -91,7 +89,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
             },
           );
         },
-        // An asker that is gone already: its next question is a new one.
+        // The error only means that a client closed its socket before the response arrived.
         error: () => undefined,
       },
     });
@@ -130,7 +128,7 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
       listener.udp ??= await openUdp(address);
       listener.tcp ??= await openTcp(address, listener.udp.port);
     } catch {
-      // The bridge is not there yet, or another server holds the port: both are tried again.
+      // The bridge does not exist yet, or another process uses the port. Retry in both cases.
       close(listener);
       retrySoon();
     } finally {
@@ -226,7 +224,7 @@ function createResponder(
     counts.forwarded += 1;
     const asked = ask(allowedResolvers(names, asker));
     if (!answer.isBare) return orFailure(query, transport, asked);
-    // Mostly a service that is not there yet: its clients are not kept for all servers that are silent.
+    // The name is usually a service that does not exist yet, so do not make the client wait for every upstream timeout.
     const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
     return Promise.race([asked, late]).then((found) =>
@@ -249,8 +247,8 @@ function createResponder(
 }
 
 /**
- * Sends an answer, if that can be done. A socket tells of the last answer that found nobody (its asker did not wait) at
- * the next one, which is another asker's: that one is sent again.
+ * Sends a UDP response, with retries. The ICMP error for an earlier response to a client that has gone makes the next
+ * send fail, even though it is for a different client.
  */
 function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: number, asker: string) {
   for (let tries = 0; tries < SEND_TRIES_MAX && !socket.closed; tries += 1) {
@@ -258,7 +256,7 @@ function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: numbe
       socket.send(answer, port, asker);
       return;
     } catch {
-      // Or the asker's network is gone, or a filter drops it: then nobody waits for the answer.
+      // Retry. A persistent error means that the client's network is gone or a firewall drops the packet.
     }
   }
 }
@@ -272,7 +270,7 @@ function askerOf({ remoteAddress = "" }: Socket): string {
   return remoteAddress.replace(/^::ffff:/, "");
 }
 
-/** Length-prefixed questions, answered in any order. Source: RFC 7766 §6. */
+/** Serves length-prefixed queries on a TCP connection, responding in any order (RFC 7766 §6). */
 function serveConnection(
   socket: Socket,
   respond: (bytes: Uint8Array) => Uint8Array | undefined | Promise<Uint8Array>,

@@ -1,10 +1,9 @@
 /**
- * Questions that are not ours, asked of the host's own resolvers.
+ * Forwards queries for external names to upstream DNS servers.
  *
- * One connected UDP socket per resolver (the kernel drops answers from anybody else), ids chosen at
- * random, the question compared with the one asked. A resolver that does not answer in time, or cannot, is
- * followed by the next. At most IN_FLIGHT_MAX questions are under way, a part of them for one asker; more
- * fail at once.
+ * To resist spoofing, each server has a connected UDP socket, query IDs are random, and a response must repeat the
+ * question. If a server times out or fails, the next is tried. Queries above the total or per-client in-flight limit
+ * fail immediately.
  */
 import { randomInt } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -12,22 +11,24 @@ import { connect } from "node:net";
 import { type AskInContainer, createContainerResolver } from "./container-resolver.ts";
 
 const IN_FLIGHT_MAX = 4_096;
-/** Open questions of one asker: a container that asks for names whose servers are dead has each of them for seconds. */
+/** Per-client limit, because each query to an unresponsive server holds a slot for seconds. */
 const IN_FLIGHT_OF_ASKER_MAX = 256;
 const TRY_TIMEOUT_MS = 2_000;
 const RESOLVERS_MAX = 3;
-/** Sockets to servers: users may choose others for each service; the one that was opened first goes. */
+/**
+ * The maximum number of upstream sockets, since each service may configure its own servers. The oldest is closed first.
+ */
 const SOCKETS_MAX = 64;
 const RESOLV_CONF_AGE_MS = 1_000;
 const TCP_MESSAGE_BYTES_MAX = 65_535;
 
-/** SERVFAIL and REFUSED: the next resolver may know. Source: RFC 1035 §4.1.1; libnetwork does so, too. */
+/** The response codes SERVFAIL and REFUSED (RFC 1035 §4.1.1). As in libnetwork, the next server is tried after them. */
 const REFUSALS = new Set([2, 5]);
 
 export type Upstream = {
   /**
-   * The answer's bytes with the query's own id; undefined when no resolver answered. `asker`: whose question it
-   * is. `chosen`: asked in place of the host's.
+   * Forwards a query and returns the response with the original ID, or undefined if no server responded. `asker` is the
+   * client's address. `chosen` replaces the host's servers.
    */
   ask(question: {
     query: Uint8Array;
@@ -48,15 +49,15 @@ type Socket = Bun.udp.ConnectedSocket<"buffer">;
 type Waiter = { query: Uint8Array; resolve(answer: Uint8Array | undefined): void };
 
 /**
- * Name servers in resolv.conf's text. Loopback ones (local stubs) come last: they are used when
- * there is nothing else, as we ask from the host's own namespace.
+ * Parses the name servers in a resolv.conf. Loopback servers (local stubs) are returned separately as a fallback; they
+ * are reachable because queries are sent from the host's namespace.
  */
 export function parseResolvers(text: string): { remote: string[]; loopback: string[] } {
   const remote: string[] = [];
   const loopback: string[] = [];
   for (const line of text.split("\n")) {
     const address = /^\s*nameserver\s+([^\s#;]+)/.exec(line)?.[1];
-    // A link-local one has the device behind it: `fe80::1%eth0`.
+    // A link-local address includes its interface: `fe80::1%eth0`.
     if (address === undefined || !/^[0-9a-fA-F.:]+(?:%[\w.-]+)?$/.test(address)) continue;
     if (address.startsWith("127.") || address === "::1") loopback.push(address);
     else remote.push(address);
@@ -64,14 +65,14 @@ export function parseResolvers(text: string): { remote: string[]; loopback: stri
   return { remote, loopback };
 }
 
-/** Where systemd-resolved listens; it writes whom it asks itself into the second file. */
+/** The stub addresses of systemd-resolved. Its upstream servers are in /run/systemd/resolve/resolv.conf. */
 const RESOLVED_STUBS = new Set(["127.0.0.53", "127.0.0.54"]);
 
-/** The host's resolvers, read again when the last reading is older than a second. */
+/** Returns a function that reads the host's DNS servers and caches them for a second. */
 export function hostResolvers(
   paths: readonly string[] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"],
 ): () => Promise<Resolver[]> {
-  // The promise is kept, so that queries which arrive during a reading wait for it.
+  // Cache the promise, so that queries arriving during a read wait for its result.
   let known = Promise.resolve<Resolver[]>([]);
   let readAtMs = Number.NEGATIVE_INFINITY;
   return () => {
@@ -92,15 +93,15 @@ async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
     const { remote, loopback } = parseResolvers(text);
     if (remote.length > 0) return resolversAt(remote);
     stubs.push(...loopback);
-    // A resolver of the host's own has names that nobody else knows.
+    // Any other local resolver may serve names that upstream servers do not know, so use it.
     if (loopback.some((address) => !RESOLVED_STUBS.has(address))) break;
   }
   return resolversAt(stubs);
 }
 
 /**
- * Sends questions on as they are (over UDP under a random id), to one resolver after the other until
- * one answers. `resolvers` is asked for each question; a socket is opened at the first one to it.
+ * Creates the forwarder. It calls `resolvers` for each query and tries those servers in order until one responds.
+ * Sockets are opened on first use.
  */
 export function startUpstream(
   resolvers: () => Promise<Resolver[]>,
@@ -140,7 +141,7 @@ export function startUpstream(
           waiting.delete(id);
           waiter.resolve(bytes);
         },
-        // Such as "connection refused": nobody listens there.
+        // For example "connection refused", when no server listens at that address.
         error: () => {
           const open = sockets.get(key);
           drop();
@@ -157,7 +158,7 @@ export function startUpstream(
   const askUdp = async (resolver: Resolver, query: Uint8Array): Promise<Uint8Array | undefined> => {
     const { socket: opening, waiting } = openSocket(resolver);
     const socket = await opening.catch(() => undefined);
-    // Another question's error may have closed it meanwhile.
+    // An error on another query may have closed the socket in the meantime.
     if (!socket || socket.closed) return undefined;
     let id = randomInt(0x1_0000);
     while (waiting.has(id)) id = (id + 1) & 0xffff;
@@ -175,7 +176,7 @@ export function startUpstream(
       try {
         socket.send(asked);
       } catch {
-        // Such as "network unreachable": the next resolver may be nearer.
+        // For example "network unreachable". Move on to the next server.
         waiting.get(id)?.resolve(undefined);
       }
     });
@@ -221,7 +222,7 @@ export function startUpstream(
   };
 }
 
-/** An answer repeats the question's bytes; anything else was not asked for. */
+/** Reports whether the message is a response that repeats the query's question. */
 function isAnswerTo(answer: Buffer, query: Uint8Array): boolean {
   if ((answer[2] ?? 0) < 0x80) return false;
   const end = endOfQuestion(query);

@@ -1,8 +1,8 @@
 /**
- * The DNS thread: answers names while the mesh plans, waits for the kernel, or hangs.
+ * The DNS thread. It keeps answering queries while the mesh thread is busy or hung.
  *
- * It begins with the table on disk, before any other part of the agent runs, and is told what
- * changes by the mesh (`link.ts`). Between two pieces of a change it looks for questions.
+ * It starts from the endpoint table on disk, before any other part of the agent, and then receives changes from the
+ * mesh (`link.ts`). It handles queries between batches of changes.
  */
 import { networkInterfaces } from "node:os";
 import type { MessagePort } from "node:worker_threads";
@@ -18,12 +18,12 @@ import { preferThisThread } from "./priority.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 import { startDnsServer } from "./server.ts";
 
-/** How long changes are taken in before questions are looked for again. */
+/** The longest time spent applying changes before yielding to queries. */
 const TURN_MS = 1;
-/** This thread goes first: an answer takes microseconds, and a busy machine's turn comes after tens of milliseconds. */
+/** High priority: a query takes microseconds, but waiting for a CPU on a busy host takes tens of milliseconds. */
 const NICE = -15;
 
-/** Serves the thread it is called in; call it once, from the worker's entry file. */
+/** Runs the DNS worker in the current thread. Call once, from the worker's entry file. */
 export function startDnsWorker(findNamespace: FindNamespace): void {
   preferThisThread(NICE);
   const names = createNameTable();
@@ -31,7 +31,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   let containers: PlainContainers | undefined;
   let link: MessagePort | undefined;
 
-  // --- changes, in order, a little at a time
+  // Changes are queued and applied in short time slices.
   const waiting: DnsLinkInput[] = [];
   let isTurnDue = false;
   const soon = () => {
@@ -54,7 +54,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   const take = (message: DnsLinkInput) => {
     switch (message.type) {
       case "names":
-        // Made by link.ts.
+        // link.ts serialized this value.
         changeNames(names, JSON.parse(message.text) as NameChange);
         return;
       case "listen":
@@ -92,7 +92,10 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
         });
         return { type: "done" };
       case "containers": {
-        assert(containers !== undefined, "containers are sent after init is answered");
+        assert(
+          containers !== undefined,
+          "The DNS worker must be initialized before it receives containers",
+        );
         return { type: "containers-set", problems: containers.set(input.config) };
       }
       case "status":
@@ -105,7 +108,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
         server?.stop();
         containers?.stop();
         link?.close();
-        // After this answer has been written.
+        // Exit after the reply has been sent.
         setImmediate(() => worker.exit());
         return { type: "done" };
       default:
@@ -114,7 +117,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   });
 }
 
-/** Gateways whose bridges stand since the run before this one; the mesh says later what else is here. */
+/** Returns the gateways whose bridges survive from the previous run. The mesh sends the full list later. */
 function gatewaysHere(table: MeshTable): string[] {
   const here = new Set(
     Object.values(networkInterfaces()).flatMap((device) => device?.map((one) => one.address) ?? []),

@@ -1,6 +1,6 @@
 /**
- * Where nodes are by their own word: their hosts' addresses have changed, and the managers cannot have told it yet.
- * The word stands over the one it has replaced, and goes as soon as managers tell another.
+ * Tracks address changes that nodes report themselves, before the managers know of them. A reported address overrides
+ * the old address in the managers' assignments, until the managers send any other address.
  */
 import type { AssignmentItem, Peer } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -9,17 +9,17 @@ import type { AssignmentsChange, MeshTable } from "./table.ts";
 export type Move = { nodeId: NodeId; dataPathAddr: string };
 
 export type Moves = {
-  /** What the word changes in the table; nothing when it is no news. */
+  /** Records a reported address and returns the resulting table updates, if any. */
   take(table: MeshTable, move: Move): AssignmentItem[];
-  /** The managers' change, where they say of a node what was so before it moved. */
+  /** Replaces outdated peer addresses in a change from the managers with the reported addresses. */
   correct<T extends AssignmentsChange>(change: T): T;
-  /** Leads back to the managers' word: of all but `selfId`, which knows its own address best. */
+  /** Drops all overrides except this node's own, and returns the updates that restore the managers' addresses. */
   end(table: MeshTable, selfId: NodeId | undefined): AssignmentItem[];
 };
 
-/** Of a node that was told nothing by others yet. */
+/** Creates a tracker without overrides. */
 export function createMoves(): Moves {
-  /** By node: what managers said when it moved, and where it is. */
+  /** For each node, the managers' address at the time of the move, and the reported address. */
   const moved = new Map<NodeId, { before: string; now: string }>();
   const correctItem = (item: AssignmentItem): AssignmentItem => {
     if (item.kind !== "peer") return item;

@@ -1,6 +1,6 @@
 /**
- * What the DNS thread has to be told: the mesh's items cut down to what names are made of, and of a
- * change only what differs. A complete set after a lost session usually differs in nothing. Pure.
+ * Computes the updates for the DNS thread: only the fields that names depend on, and only the items that changed. The
+ * full resync after a reconnect usually yields no updates. Pure.
  */
 import { isDeepStrictEqual } from "node:util";
 import { unreachable } from "../../core/assert.ts";
@@ -8,7 +8,7 @@ import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { applyAssignments, type AssignmentsChange, type MeshTable, tableItems } from "./table.ts";
 import type { NameChange, NameItem } from "./name-table.ts";
 
-/** Undefined for what names do not depend on. */
+/** Extracts the fields that DNS needs. Returns undefined for items that do not affect names. */
 function nameItem(item: AssignmentItem): NameItem | undefined {
   const { key } = item;
   switch (item.kind) {
@@ -62,7 +62,7 @@ function nameItem(item: AssignmentItem): NameItem | undefined {
   }
 }
 
-/** All items of a table that names depend on. */
+/** Returns all items of the table that affect names. */
 export function nameItems(table: MeshTable): NameItem[] {
   const items = tableItems(table).flatMap((item) => nameItem(item) ?? []);
   for (const [key, body] of table.resolvers) items.push({ key, kind: "resolver", body });
@@ -70,14 +70,13 @@ export function nameItems(table: MeshTable): NameItem[] {
 }
 
 /**
- * Applies the change to the table, and gives what it was for the names: keys without a difference
- * are left out. `isChanged` as of `applyAssignments`.
+ * Applies a change to the table and returns the resulting DNS updates. `isChanged` is the result of `applyAssignments`.
  */
 export function changeTable(
   table: MeshTable,
   change: AssignmentsChange,
 ): { isChanged: boolean; names: NameChange } {
-  // A complete set replaces the maps and leaves the old ones whole.
+  // A shallow copy is enough: a full resync replaces the maps instead of modifying them.
   const was = { ...table };
   const keys = change.isComplete ? itemKeys(table) : new Set(change.removed);
   for (const item of change.put) keys.add(item.key);

@@ -18,7 +18,7 @@ import {
 } from "./name-table.ts";
 
 export type FoundName = Addresses & {
-  /** Tasks, or several owners: in varying order, and not for long. */
+  /** The name resolves to tasks or has several owners, so the addresses can change and get a short TTL. */
   isList: boolean;
 };
 
@@ -27,8 +27,8 @@ type Slot = { kind: "slot"; service: ServiceRecord; group: TaskGroup; slot: stri
 type Owner = Source | Slot;
 
 /**
- * Returns the addresses from the first network on which the caller's `stack` has the name, or else from the first
- * network that has it at all.
+ * Returns the addresses from the first network where the name belongs to the client's `stack`, or else from the first
+ * network that has the name.
  */
 export function findNameOn(
   networks: readonly NetworkNames[],
@@ -71,8 +71,8 @@ function serviceOf(owner: Owner): ServiceRecord["body"] | undefined {
 }
 
 /**
- * Stacks that write the same alias on one network do so to form one pool, and keep seeing each other. The short name,
- * which every service of a stack gets, collides only by accident.
+ * Reports whether the name is an alias that the user declared. Stacks that declare the same alias on a network intend
+ * to share it. The implicit short name of a stack's service collides only by accident.
  */
 function isExplicitAlias(owner: Owner, name: string): boolean {
   if (owner.kind !== "service" && owner.kind !== "tasks") return false;
@@ -111,7 +111,7 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
     case "service": {
       const { mode, virtualIps } = owner.body;
       const virtual = mode === "vip" ? addressesOn(virtualIps, id) : undefined;
-      // A service whose tasks are all unready still exists: no address, but not "no such name".
+      // Without a virtual IP, the name resolves to the listed tasks, which may be none.
       return virtual && virtual.v4.length + virtual.v6.length > 0
         ? { ...virtual, isList: false }
         : { ...listedTasks(owner.group, id), isList: true };

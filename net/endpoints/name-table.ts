@@ -1,12 +1,11 @@
 /**
- * The names of the cluster, changed item by item.
+ * An index of the cluster's DNS names, updated incrementally.
  *
- * A change costs what it touches and never what the table holds: a name leads to who has it (the
- * service, its tasks, a task), and addresses are gathered when the name is asked for. An item that
- * is put again replaces what it was. Items may come in any order: a task before its service, a leg
- * before its network; what is not known yet is not answered.
+ * The cost of an update does not depend on the table's size: a name maps to its owners (a service, its task group or a
+ * task), and addresses are collected at query time. Putting an item again replaces it. Items may arrive in any order,
+ * such as a task before its service or network; names resolve once their data is complete.
  *
- * Lookups are in `name-lookup.ts`; `../dns/answer.ts` decides which networks a caller sees.
+ * Lookups are in `name-lookup.ts`. `../dns/answer.ts` decides which networks a client sees.
  */
 import type { EndpointEntry, ServiceEntry } from "../../core/dispatcher/assignment.ts";
 import type { NetworkId, ServiceId } from "../../core/ids.ts";
@@ -14,14 +13,14 @@ import { type Ipv4Block, parseIpv4Block } from "../../core/ipv4.ts";
 import type { MeshTable } from "./table.ts";
 import { nameItems } from "./name-change.ts";
 
-/** The name servers that a task's user chose, for names that are not the cluster's. */
+/** The upstream DNS servers configured for a task. */
 export type ResolverEntry = {
-  /** The task's own addresses: who asks from there. */
+  /** The task's addresses, which identify its queries. */
   addresses: string[];
   nameservers: string[];
 };
 
-/** What DNS needs of each kind of item. */
+/** The fields that DNS needs from each kind of item. */
 export type NameBodies = {
   network: {
     id: NetworkId;
@@ -36,7 +35,7 @@ export type NameBodies = {
     EndpointEntry,
     "serviceId" | "name" | "addresses" | "aliases" | "hostnames" | "isOutOfSlot"
   > & {
-    /** Ready, or only waiting for its ports: peers find it in lists of tasks and by its hostnames. */
+    /** The task is ready, or only waiting for its ports to open. It appears in task lists and under its hostnames. */
     isListed: boolean;
   };
   resolver: ResolverEntry;
@@ -47,13 +46,13 @@ export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodi
 export type NameChange = { put: NameItem[]; removed: string[] };
 
 export type Leg = { networkId: NetworkId; address: string; address6?: string };
-/** There are many of them, so few objects each: the table is what the thread's garbage collector goes through. */
+/** A task's record. There are many, so each uses few objects to keep garbage collection fast. */
 export type EndpointRecord = {
   kind: "endpoint";
   key: string;
   name: string;
   group: TaskGroup;
-  /** Nearly all have one. */
+  /** The task's network attachments. A single attachment, the usual case, is stored without an array. */
   legs: Leg | Leg[];
   aliases: string[] | undefined;
   hostnames: string[] | undefined;
@@ -65,7 +64,7 @@ export type ServiceRecord = {
   key: string;
   body: NameBodies["service"];
   group: TaskGroup;
-  /** Where its names are: networks with an address, an alias or a task of it. */
+  /** The networks that have the service's names: those where it has a virtual IP, an alias or a task. */
   places: NetworkId[];
 };
 /** The tasks of one service: `tasks.<service>`. */
@@ -73,11 +72,11 @@ export type TaskGroup = {
   kind: "tasks";
   serviceId: ServiceId;
   tasks: Set<EndpointRecord>;
-  /** How many of them are on each network. */
+  /** The number of tasks on each network. */
   legCounts: Map<NetworkId, number>;
-  /** Addresses of the listed tasks by network, once asked for; dropped at any change. */
+  /** A cache of the listed tasks' addresses by network, cleared on every change. */
   listed: Map<NetworkId, Addresses> | undefined;
-  /** Services of this id: one, but for the time between two messages. */
+  /** The records with this service ID. There is normally one, and briefly more during an update. */
   services: ServiceRecord[];
 };
 export type Source = EndpointRecord | ServiceRecord | TaskGroup;
@@ -86,13 +85,13 @@ export type Addresses = { v4: string[]; v6: string[] };
 
 export type NetworkNames = {
   id: NetworkId;
-  /** Lower-case; undefined until the network itself has come. */
+  /** The lower-case network name. Undefined until the network's item arrives. */
   name: string | undefined;
   block: Ipv4Block | undefined;
   subnet6: string | undefined;
   isInternal: boolean;
   isIngress: boolean;
-  /** Sources by lower-case name. */
+  /** The owners of each lower-case name. */
   sources: OwnersBy<Source>;
   /** Listed containers by lower-case hostname and short ID. */
   hosts: OwnersBy<EndpointRecord>;
@@ -100,18 +99,18 @@ export type NetworkNames = {
 
 export type NameTable = {
   networks: Map<NetworkId, NetworkNames>;
-  /** Networks whose names are known, in the order in which a name on two networks is looked for. */
+  /** The networks that have been received, in lookup order. */
   ordered: NetworkNames[];
   endpoints: Map<string, EndpointRecord>;
   services: Map<string, ServiceRecord>;
   groups: Map<ServiceId, TaskGroup>;
-  /** Tasks' and services' addresses, of both families. */
+  /** The tasks and services that own each IPv4 or IPv6 address. */
   byAddress: OwnersBy<EndpointRecord | ServiceRecord>;
   resolvers: Map<string, ResolverEntry>;
   nameserversOf: Map<string, string[]>;
 };
 
-/** Nearly everything has one owner: a list only where there are more, or memory would double. */
+/** Nearly every key has one owner. Arrays are used only for several, since an array per key would double the memory. */
 type OwnersBy<T> = Map<string, T | T[]>;
 
 function addOwner<T>(map: OwnersBy<T>, name: string, owner: T): void {
@@ -125,7 +124,7 @@ function removeOwner<T>(map: OwnersBy<T>, name: string, owner: T): void {
   const known = map.get(name);
   if (known === owner) map.delete(name);
   if (!Array.isArray(known)) return;
-  // Only one entry goes: two records of one service each add their task group.
+  // Remove only one occurrence: two records of a service each add the same task group.
   const place = known.indexOf(owner);
   const left = known.filter((_, index) => index !== place);
   if (left.length > 1) map.set(name, left);
@@ -139,7 +138,7 @@ export function ownersOf<T>(map: OwnersBy<T>, name: string): readonly T[] {
   return Array.isArray(known) ? known : [known];
 }
 
-/** A table without names. */
+/** Creates an empty name table. */
 export function createNameTable(): NameTable {
   return {
     networks: new Map(),
@@ -153,14 +152,14 @@ export function createNameTable(): NameTable {
   };
 }
 
-/** The table of all names that the mesh's table holds. */
+/** Builds a name table from an endpoint table. */
 export function nameTable(table: MeshTable): NameTable {
   const names = createNameTable();
   changeNames(names, { put: nameItems(table), removed: [] });
   return names;
 }
 
-/** Changes the table in place: first what is put, then what is removed. */
+/** Applies a change in place: first the puts, then the removals. */
 export function changeNames(table: NameTable, change: NameChange): void {
   for (const item of change.put) putName(table, item);
   for (const key of change.removed) removeName(table, key);
@@ -270,7 +269,7 @@ export function legsOf({ legs }: EndpointRecord): readonly Leg[] {
   return Array.isArray(legs) ? legs : [legs];
 }
 
-/** A task's own names on each of its networks. */
+/** Visits a task's name and aliases on each of its networks. */
 function forEndpointNames(
   record: EndpointRecord,
   visit: (networkId: NetworkId, name: string) => void,
@@ -295,7 +294,7 @@ function forHostnames(
 }
 
 function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]): void {
-  // The network's own copy of its id, for each message brings a new one.
+  // Share the network's ID string to save memory, since each message carries its own copy.
   const legs = body.addresses.map((leg) => ({
     ...leg,
     networkId: networkOf(table, leg.networkId).id,
@@ -345,7 +344,10 @@ function removeSource(table: NameTable, id: NetworkId, name: string, source: Sou
   forgetEmptyNetwork(table, network);
 }
 
-/** A service's name appears on a network with its first task there, and goes with the last. */
+/**
+ * Updates the task count per network. A service's names are added to a network with its first task there, and removed
+ * with the last.
+ */
 function countLegs(table: NameTable, group: TaskGroup, legs: readonly Leg[], step: 1 | -1): void {
   let isPlaced = true;
   for (const { networkId } of legs) {
@@ -418,12 +420,12 @@ function removeResolver(table: NameTable, key: string): void {
   }
 }
 
-// --- reading
+// Lookups.
 
 function endpointAt(table: NameTable, address: string): EndpointRecord | undefined {
   let owner: EndpointRecord | undefined;
   for (const one of ownersOf(table.byAddress, address)) {
-    // Two tasks cannot have one address; if they do, the order in which they came decides nothing.
+    // Addresses should be unique. If they are not, choose by key so that arrival order does not matter.
     if (one.kind === "endpoint" && (!owner || one.key > owner.key)) owner = one;
   }
   return owner;
@@ -434,7 +436,7 @@ export function stackOfTask(table: NameTable, address: string): string | undefin
   return endpointAt(table, address)?.group.services[0]?.body.stack;
 }
 
-/** Networks of the task with this address, in order; undefined when no task has it. */
+/** Returns the networks of the task with this address in lookup order, or undefined if there is no such task. */
 export function networksOfTask(table: NameTable, address: string): NetworkNames[] | undefined {
   const owner = endpointAt(table, address);
   if (!owner) return undefined;
@@ -447,7 +449,7 @@ export function networksOfTask(table: NameTable, address: string): NetworkNames[
   return table.ordered.filter((network) => ids.has(network.id));
 }
 
-/** Name of the task or service with this address on this network. */
+/** Returns the name of the task or service that has this address on the network. */
 export function ownerOn(
   table: NameTable,
   network: NetworkNames,
@@ -464,7 +466,7 @@ export function ownerOn(
   return owner.kind === "endpoint" ? owner.name : owner.body.name;
 }
 
-/** Name servers that the task with this address asks beside the cluster's; undefined: the host's. */
+/** Returns the upstream DNS servers configured for the task with this address, or undefined to use the host's. */
 export function nameserversOf(table: NameTable, address: string): string[] | undefined {
   return table.nameserversOf.get(address);
 }

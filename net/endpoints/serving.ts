@@ -1,33 +1,33 @@
 /**
- * Which tasks serve, by the word of the nodes that run them, while no manager is in reach. It stands over what the
- * managers told last, and goes as soon as they tell of the same task, or are heard for a while.
+ * Tracks the task readiness that nodes report to each other while no manager is reachable. These reports override the
+ * managers' last state, until the managers update the same task or the node has reconnected to them.
  */
 import type { AssignmentItem, EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
 
-/** `taskIds`: those of the node's tasks that serve. `silent`: it says nothing, and cannot be reached. */
+/** A node's report. `taskIds` lists its ready tasks, or is `silent` if the node is unreachable. */
 export type ServingWord = {
   nodeId: NodeId;
   taskIds: readonly string[] | "silent";
-  /** Tasks that have started and do not listen yet: DNS lists them, so that they can find each other. */
+  /** Tasks that have started but do not listen yet. DNS lists them so that they can find each other. */
   awaitingIds?: readonly string[];
 };
 
 export type ServingWords = {
-  /** What the word changes in the table. */
+  /** Records a report and returns the resulting table updates. */
   take(table: MeshTable, word: ServingWord): AssignmentItem[];
-  /** Managers have told of these. */
+  /** Discards the overrides that a change from the managers supersedes. */
   managersTold(change: AssignmentsChange): void;
-  /** What leads back to the managers' word. */
+  /** Drops all overrides and returns the updates that restore the managers' state. */
   end(): AssignmentItem[];
 };
 
-/** Of a node that was told nothing by others yet. */
+/** Creates a tracker without reports. */
 export function createServingWords(): ServingWords {
-  /** The entries as the managers told them, by key; of those that others have changed. */
+  /** The managers' version of each overridden endpoint, by key. */
   const managers = new Map<string, EndpointEntry>();
-  /** What each node has said last, and whether it can still be reached; until managers tell of its tasks. */
+  /** Each node's last report and whether it is reachable. Cleared when the managers update one of its tasks. */
   const words = new Map<
     NodeId,
     { serving?: ReadonlySet<string>; awaiting?: ReadonlySet<string>; isSilent: boolean }
@@ -42,7 +42,7 @@ export function createServingWords(): ServingWords {
           isSilent: false,
         });
       const found: { key: string; endpoint: EndpointEntry; isReady: boolean }[] = [];
-      /** Services with a task that serves on a node that can be reached. */
+      /** The services that have a ready task on a reachable node. */
       const served = new Set<string>();
       for (const [key, endpoint] of table.endpoints) {
         const { serviceId, taskId } = endpoint;
@@ -56,7 +56,7 @@ export function createServingWords(): ServingWords {
       const put: AssignmentItem[] = [];
       for (const { key, endpoint, isReady } of found) {
         const { isSilent, awaiting } = words.get(endpoint.nodeId) ?? {};
-        // Who cannot be reached may be behind a firewall: where nobody else serves there is nothing better.
+        // An unreachable node may only be firewalled, so keep its tasks if the service has no others.
         const mayServe = isReady && !(isSilent && served.has(endpoint.serviceId));
         const { isAwaitingPorts: wasAwaiting = false, ...rest } = endpoint;
         const isAwaiting = !isSilent && awaiting?.has(endpoint.taskId) === true;

@@ -1,8 +1,7 @@
 /**
- * What this node knows of the cluster's network: its settings, the peers, networks, services and
- * endpoints, as the dispatcher sent them. A copy on disk lets a node that starts without any manager
- * program its kernel and answer names again. The copy may be seconds old: the next complete set
- * replaces it, so it is never merged with anything.
+ * The endpoint table: this node's settings and the cluster's peers, networks, services and endpoints, as sent by the
+ * dispatcher. A copy on disk lets a node restore its kernel state and DNS without a manager. The copy may be a few
+ * seconds old; the next full resync replaces it without merging.
  */
 import { mkdir, open, readFile, rename, rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -21,22 +20,22 @@ import type { Network } from "../../core/objects/network.ts";
 import type { Task } from "../../core/objects/task.ts";
 import type { ResolverEntry } from "./name-table.ts";
 
-/** What the mesh knows, by assignment key. Kinds that are not the mesh's are not kept. */
+/** The network-related assignments, by assignment key. */
 export type MeshTable = {
   settings: NodeSettings | undefined;
   peers: Map<string, Peer>;
   networks: Map<string, Network>;
   services: Map<string, ServiceEntry>;
   endpoints: Map<string, EndpointEntry>;
-  /** Name servers of this node's tasks whose user chose name servers; nothing else of a task is kept. */
+  /** The custom DNS servers of this node's tasks. No other task data is kept. */
   resolvers: Map<string, ResolverEntry>;
-  /** The keys of encrypted networks. Not in the copy on disk: secrets, and of no use without the managers. */
+  /** The keys of encrypted networks. They are not saved to disk: they are secret, and unusable without the managers. */
   keys: MeshKeys | undefined;
 };
 
 export type AssignmentsChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
 
-/** A table of a node that was told nothing yet. */
+/** Returns a table without entries. */
 export function emptyTable(): MeshTable {
   return {
     settings: undefined,
@@ -49,7 +48,7 @@ export function emptyTable(): MeshTable {
   };
 }
 
-/** Changes the table in place; false when the message held nothing for the mesh. */
+/** Applies a change in place. Returns false if the change contains nothing that affects the table. */
 export function applyAssignments(table: MeshTable, change: AssignmentsChange): boolean {
   let isChanged = change.isComplete;
   if (change.isComplete) Object.assign(table, emptyTable());
@@ -112,7 +111,7 @@ function resolverOf(task: Task): ResolverEntry | undefined {
   return { addresses, nameservers };
 }
 
-/** The table as the items it was made of, but for the resolvers and the keys. */
+/** Converts the table back to assignment items, without the resolvers and keys. */
 export function tableItems(table: MeshTable): AssignmentItem[] {
   const items: AssignmentItem[] = [];
   if (table.settings) {
@@ -132,11 +131,11 @@ export function tableItems(table: MeshTable): AssignmentItem[] {
 const FILE_NAME = "mesh-table.json";
 const FORMAT = 1;
 
-/** The last saved table, or an empty one when there is none or it cannot be read. */
+/** Loads the saved table. Returns an empty table if the file is missing or unreadable. */
 export async function loadTable(dir: string): Promise<MeshTable> {
   const table = emptyTable();
   try {
-    // Our own file, written by saveTable; the format number guards against another version's.
+    // saveTable wrote this file. The format number guards against files from other versions.
     const saved = JSON.parse(await readFile(join(dir, FILE_NAME), "utf8")) as {
       format: number;
       items: AssignmentItem[];
@@ -152,7 +151,7 @@ export async function loadTable(dir: string): Promise<MeshTable> {
   return table;
 }
 
-/** Replaces the file in one step: a crash leaves the old one or the new one. */
+/** Saves the table atomically: a crash leaves either the old or the new file. */
 export async function saveTable(dir: string, table: MeshTable): Promise<void> {
   await mkdir(dir, { recursive: true, mode: 0o700 });
   const path = join(dir, FILE_NAME);

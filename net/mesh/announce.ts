@@ -1,12 +1,10 @@
 /**
- * Tells the containers on a bridge that an address is now reached by the bridge itself, because its task
- * lives on another node: gratuitous ARP, in IPv6 an unsolicited neighbour advertisement. Whoever spoke with
- * it while it was a container on the same bridge has that container's MAC address in its neighbour table, and
- * would go on sending there for up to 44 s (measured). The other way round nothing is needed: what is sent to
- * the bridge is routed on.
+ * Announces on a bridge that a task's address has moved to another node, with a gratuitous ARP or an unsolicited IPv6
+ * neighbour advertisement. Otherwise local containers keep sending to the old container's MAC address for up to 44 s
+ * (measured). An address that moves to this node needs no announcement, because the bridge routes its packets.
  *
- * By a packet socket, since a process for each address would cost more than all the rest of a change.
- * It is a hint: failures are of no consequence but the wait above.
+ * A packet socket is used because a process per address would dominate the cost of a change. Announcements are best
+ * effort: a lost announcement only causes that delay.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { assert } from "../../core/assert.ts";
@@ -17,7 +15,7 @@ import { inNamespace } from "./kernel/netlink.ts";
 import type { Interface } from "./kernel/observe.ts";
 import type { FilterPlan, MeshPlan } from "./plan/plan.ts";
 
-/** Where the address is to be found: the bridge by its index and MAC address. */
+/** An address to announce, with the interface index and MAC address of its bridge. */
 export type Announcement = { address: string; deviceIndex: number; mac: string };
 export type Announcer = { announce(items: readonly Announcement[]): void; stop(): void };
 
@@ -26,25 +24,30 @@ const SOCK_RAW_CLOEXEC = 0x80003;
 const ETHERTYPE_ARP = 0x0806;
 const ETHERTYPE_IPV6 = 0x86dd;
 const BROADCAST = Buffer.alloc(6, 0xff);
-/** The Ethernet address of ff02::1, which all nodes of a link hear. */
+/** The Ethernet address of ff02::1, the all-nodes multicast group. */
 const ALL_NODES_MAC = Buffer.from("333300000001", "hex");
 const ALL_NODES = addressBytes6("ff02::1");
 const BRIDGE_ADDRESS = addressBytes6(BRIDGE_LINK_LOCAL);
 const ICMPV6 = 58;
 const NEIGHBOUR_ADVERTISEMENT = 136;
-/** "Override" alone: nobody has asked, and it is to replace what is known. */
+/** Sets only the Override flag: the advertisement is unsolicited and replaces cached entries. */
 const OVERRIDE_FLAG = 0x20;
 const TARGET_MAC_OPTION = 2;
-/** The highest hop limit: routers lower it, so that it says "from the link itself". */
+/** Receivers require the maximum hop limit, which proves that no router forwarded the packet. */
 const HOP_LIMIT = 255;
-/** Addresses announced after one change; on a bridge with more the rest waits for the kernel's own time-outs. */
+/** The limit per change. Further addresses wait for the kernel's neighbour cache to expire. */
 const ANNOUNCEMENTS_MAX = 1_024;
-/** All is announced again after this long: of two words of ARP within a second the kernel believes the first. */
+/**
+ * Announcements are repeated after this delay, because the kernel ignores an ARP update within a second of the last.
+ */
 const AGAIN_MS = 1_200;
 
 type Bridge<T> = { first: T; last: T; deviceIndex: number; mac: string };
 
-/** Addresses of tasks that are on another node now, on bridges of this one. `come`: legs new in the plan. */
+/**
+ * Returns announcements for new addresses of remote tasks on local bridges. `come` lists the attachments added to the
+ * plan.
+ */
 export function announcementsOf(
   plan: Pick<MeshPlan, "filter" | "filter6">,
   come: MeshPlan["legs"],
@@ -84,7 +87,7 @@ function bridgeOf<T extends number | bigint>(
   return bridges.find(({ first, last }) => value >= first && value <= last);
 }
 
-/** An announcement as it goes over the wire; undefined for what is no address, or no MAC address. */
+/** Builds the Ethernet frame of an announcement. Returns undefined if the IP or MAC address is invalid. */
 export function announcementFrame(address: string, mac: string): Buffer | undefined {
   const sender = Buffer.from(mac.replaceAll(":", ""), "hex");
   if (sender.length !== 6) return undefined;
@@ -95,20 +98,20 @@ export function announcementFrame(address: string, mac: string): Buffer | undefi
     : advertisementFrame(addressBytes6(address), sender);
 }
 
-/** Source: RFC 5227. */
+/** Builds an ARP announcement (RFC 5227). */
 function arpFrame(address: number, sender: Buffer): Buffer {
   const ip = Buffer.alloc(4);
   ip.writeUInt32BE(address);
-  // Ethernet, IPv4, lengths, "request": the target's MAC address is not asked for.
+  // Hardware type Ethernet, protocol IPv4, address lengths 6 and 4, operation "request".
   const kind = Buffer.from([0, 1, 8, 0, 6, 4, 0, 1]);
   const type = bytes16(ETHERTYPE_ARP);
   return Buffer.concat([BROADCAST, sender, type, kind, sender, ip, Buffer.alloc(6), ip]);
 }
 
-/** Source: RFC 4861, 4.4. */
+/** Builds a neighbour advertisement (RFC 4861 §4.4). */
 function advertisementFrame(address: Buffer, sender: Buffer): Buffer {
   const flags = Buffer.from([OVERRIDE_FLAG, 0, 0, 0]);
-  // Its length is counted in units of 8 bytes.
+  // The option's length is in units of 8 bytes.
   const option = Buffer.concat([Buffer.from([TARGET_MAC_OPTION, 1]), sender]);
   const body = Buffer.concat([flags, address, option]);
   const message = (checksum: number) =>
@@ -136,11 +139,11 @@ function bytes16(value: number): Buffer {
 
 function addressBytes6(address: string): Buffer {
   const value = parseAddress6(address);
-  assert(value !== undefined, `"${address}" is IPv6`);
+  assert(value !== undefined, `"${address}" must be an IPv6 address`);
   return Buffer.from(value.toString(16).padStart(32, "0"), "hex");
 }
 
-/** `struct sockaddr_ll` of the device, towards where the frame goes. */
+/** Builds the `struct sockaddr_ll` for sending the frame on this interface. */
 function packetAddress(deviceIndex: number, frame: Buffer): Buffer {
   const bytes = Buffer.alloc(20);
   bytes.writeUInt16LE(AF_PACKET, 0);
@@ -151,7 +154,10 @@ function packetAddress(deviceIndex: number, frame: Buffer): Buffer {
   return bytes;
 }
 
-/** An announcer of this network namespace, or the one at `namespacePath`; says nothing where no socket can be had. */
+/**
+ * Opens an announcer in the current network namespace, or in `namespacePath`. It does nothing if the socket cannot be
+ * opened.
+ */
 export function startAnnouncer(namespacePath?: string): Announcer {
   const { i32, u64, ptr: pointer } = FFIType;
   const c = dlopen("libc.so.6", {
@@ -159,13 +165,13 @@ export function startAnnouncer(namespacePath?: string): Announcer {
     sendto: { args: [i32, pointer, u64, i32, pointer, FFIType.u32], returns: FFIType.i64 },
     close: { args: [i32], returns: i32 },
   }).symbols;
-  // Protocol 0: it receives nothing.
+  // Protocol 0 makes the socket send-only.
   const open = () => c.socket(AF_PACKET, SOCK_RAW_CLOEXEC, 0);
   let socket = -1;
   try {
     socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   } catch {
-    // as if the socket was refused
+    // Continue without a socket.
   }
   const send = (items: readonly Announcement[]) => {
     for (const { address, deviceIndex, mac } of items) {

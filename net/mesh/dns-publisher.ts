@@ -1,19 +1,19 @@
 /**
- * What the DNS thread is told of names, and when: a service's address is given out once this node balances it. Tasks
- * need no such care, since their routes stand before they are ready.
+ * Publishes name changes to the DNS thread. A service is held back until this node load-balances its virtual IP. Tasks
+ * are published at once, because their routes exist before they become ready.
  */
 import type { NameService } from "../dns/link.ts";
 import type { NameChange, NameItem } from "../endpoints/name-table.ts";
 
 export type NameTeller = {
-  /** The table has changed. */
+  /** Publishes a change, except for services, which are held back. */
   change(change: NameChange): void;
-  /** Services that nobody is told of yet: for `balanced`, after a round that began now. */
+  /** Returns the services that are held back. Call this before a round and pass the result to `balanced` afterwards. */
   waiting(): NameItem[];
   balanced(items: readonly NameItem[]): void;
 };
 
-/** Without a name service nobody is told, and nothing is kept. */
+/** Creates the publisher. It does nothing if `dns` is undefined. */
 export function tellNames(dns: NameService | undefined): NameTeller {
   const unbalanced = new Map<string, NameItem>();
   return {
@@ -25,7 +25,7 @@ export function tellNames(dns: NameService | undefined): NameTeller {
     },
     waiting: () => [...unbalanced.values()],
     balanced: (items) => {
-      // One that has changed or gone meanwhile waits for the round after its change.
+      // Skip services that were changed or removed during the round. The next round handles them.
       const put = items.filter((item) => unbalanced.get(item.key) === item);
       for (const item of put) unbalanced.delete(item.key);
       if (put.length > 0) dns?.change({ put, removed: [] });

@@ -1,18 +1,13 @@
 /**
- * Flows (the kernel's conntrack entries) that were translated to a task which is gone. They are
- * forgotten, so that clients are told at their next packet, and UDP does not follow them to whoever has
- * the address next. An earlier run of this agent may have left some, too: it died between programming
- * the kernel and forgetting.
+ * Lists and deletes conntrack entries (flows) over netlink. Flows to a removed task must be deleted, so that clients
+ * get an error on their next packet and UDP traffic does not reach the address's next owner.
  *
- * By netlink, not by the conntrack tool: tool (and engine) list flows, and then delete what they found
- * by the client's side of each. A client that in between uses its source port again has another flow
- * there, to a task that lives, and that one is deleted: its next packet is balanced anew, in the middle
- * of a connection. (A client that opens connections fast uses all its ports within some seconds.) Here a
- * flow is named by the task's side, which no other task's flow has. The flow's id would not do: the
- * kernel makes it from the client's side and the entry's place in memory, and both come again.
+ * The `conntrack` tool and Docker list flows and then delete each by its original tuple. If the client reuses its
+ * source port in between, which a busy client does within seconds, they delete a live connection to another task. This
+ * code deletes by the reply tuple, which contains the task's address. The conntrack ID is not unique enough: it is
+ * derived from the original tuple and a memory address, and both get reused.
  *
- * Numbers are of the kernel's stable interface (linux/netfilter/nfnetlink_conntrack.h); attributes'
- * values are in the network's byte order, but for those of the filter.
+ * Constants are from linux/netfilter/nfnetlink_conntrack.h. Attribute values are big-endian, except in the filter.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { addressDigits, formatDigits } from "./plan/family.ts";
@@ -47,7 +42,7 @@ const PROTOCOL_NUMBER = 1;
 const PROTOCOL_TARGET_PORT = 3;
 const PROTOCOL_TCP = 1;
 const TCP_STATE = 1;
-/** States of a TCP connection that has ended: TIME_WAIT and CLOSE. */
+/** The conntrack states of a closed TCP connection: TIME_WAIT and CLOSE. */
 const TCP_STATES_OVER: readonly number[] = [7, 8];
 const FILTER_REPLY = 2;
 const FILTER_SOURCE = 1;
@@ -56,37 +51,37 @@ const TARGET_ATTRIBUTE: Record<Family, number> = { ipv4: 2, ipv6: 4 };
 const ENOENT = 2;
 
 const FLOWS_MAX = 65_536;
-/** So many addresses are asked for one by one; for more, all flows are listed. */
+/** Up to this many addresses are queried individually. For more, the whole table is dumped. */
 const QUESTIONS_MAX = 8;
-/** Deletions in one datagram to the kernel; others may go on after each. */
+/** The number of deletions per netlink datagram. The code yields to the event loop after each datagram. */
 const DELETIONS_AT_ONCE = 64;
-/** Datagrams (of up to 32 KiB) after which others may go on. */
+/** A dump yields to the event loop after this many datagrams of up to 32 KiB. */
 const DATAGRAMS_AT_ONCE = 8;
 
-/** The network namespace's flows. Failures are `ClusterError` unavailable. */
+/** Access to a network namespace's conntrack table. Methods throw `ClusterError` unavailable on failure. */
 export type Flows = {
   /**
-   * The flows whose answers come from one of the addresses; at most 65,536, others are left to their time-outs. However
-   * many addresses there are, the flows are gone through a few times at most.
+   * Returns up to 65,536 flows whose replies come from one of the addresses. The table is scanned only a few times,
+   * however many addresses there are.
    */
   find(addresses: ReadonlySet<string>): Promise<Flow[]>;
-  /** The flows that came to one of some addresses and ports. Goes through all flows of the family. */
+  /** Returns the flows with the given original destinations. Scans all flows of the address family. */
   findAsked(wanted: Asked): Promise<Flow[]>;
-  /** Deletes the flows but for those that have ended meanwhile or are others by now; gives how many it deleted. */
+  /** Deletes the flows that still exist and returns how many it deleted. */
   forget(found: readonly Flow[]): Promise<number>;
-  /** The addresses from which translated flows are answered. IPv4; goes through all flows. */
+  /** Returns the reply source addresses of all IPv4 flows with DNAT. Scans the whole table. */
   translatedSources(): Promise<Set<string>>;
-  /** Resolves when no question is under way any more. */
+  /** Waits for pending requests and closes the socket. */
   close(): Promise<void>;
 };
 
 export type Asked = {
   family: Family;
-  /** Addresses as `addressDigits` gives them. */
+  /** Destination addresses, formatted by `addressDigits`. */
   addresses: ReadonlySet<string>;
-  /** As `portKey` gives them. */
+  /** Destination ports, formatted by `portKey`. */
   ports: ReadonlySet<string>;
-  /** Addresses at which every port of UDP counts. */
+  /** Virtual IPs, which match on every UDP port. */
   services?: ReadonlySet<string>;
   isTranslated: boolean;
 };
@@ -95,24 +90,24 @@ export function portKey(protocol: keyof typeof PROTOCOL_NUMBERS, port: number): 
   return `${PROTOCOL_NUMBERS[protocol]} ${port}`;
 }
 
-/** What the kernel tells of one flow: enough to delete it and no other. */
+/** A conntrack entry, with enough data to delete exactly this entry. */
 export type Flow = {
   family: Family;
-  /** Where its answers come from, as hex digits. */
+  /** The source address of replies, in hex. */
   replySource: string;
-  /** The address that the client asked, as hex digits, and its port, where the protocol has any. */
+  /** The original destination address in hex. `askedPort` is its port, or 0 for protocols without ports. */
   asked: string;
   askedPort: number;
   protocol: number;
-  /** The client asked for another address than answers. */
+  /** DNAT was applied: replies come from an address other than the original destination. */
   isTranslated: boolean;
-  /** A TCP connection that has ended; the entry stays for two minutes. */
+  /** The TCP connection is closed. The kernel keeps its entry for two minutes. */
   isOver: boolean;
-  /** The attributes that name it. */
+  /** The netlink attributes that identify the flow for deletion. */
   name: Buffer;
 };
 
-/** The flow in an answer to `GET`, after the header; undefined for what has no addresses of the family. */
+/** Parses the attributes of a conntrack message. Returns undefined if it has no addresses of this family. */
 export function parseFlow(family: Family, attributes: Buffer): Flow | undefined {
   const parts = parseAttributes(attributes);
   const within = (bytes: Buffer | undefined, type: number) =>
@@ -140,7 +135,10 @@ export function parseFlow(family: Family, attributes: Buffer): Flow | undefined 
   };
 }
 
-/** Flows of this network namespace, or of the one at `namespacePath`. Opens its socket when first asked. */
+/**
+ * Returns the conntrack table of the current network namespace, or of `namespacePath`. The socket is opened on first
+ * use.
+ */
 export function kernelFlows(namespacePath?: string): Flows {
   let socket: NetlinkSocket | undefined;
   let sequence = 0;
@@ -148,7 +146,7 @@ export function kernelFlows(namespacePath?: string): Flows {
     socket?.close();
     socket = undefined;
   };
-  // One question at a time.
+  // Requests share one socket, so they run one at a time.
   let tail: Promise<unknown> = Promise.resolve();
   const inTurn = <T>(work: (socket: NetlinkSocket) => Promise<T>): Promise<T> => {
     const turn = tail.then(async () => {
@@ -156,7 +154,7 @@ export function kernelFlows(namespacePath?: string): Flows {
       try {
         return await work(socket);
       } catch (error) {
-        // What is still on its way would be taken for the next question's answer.
+        // Close the socket, or late responses would be mistaken for those of the next request.
         close();
         throw error;
       }
@@ -180,11 +178,12 @@ export function kernelFlows(namespacePath?: string): Flows {
       for (const answer of from.receive()) {
         if (answer.sequence !== sequence) continue;
         if (answer.type === NLMSG_DONE) return;
-        if (answer.type === NLMSG_ERROR) throw refused("list flows", errorNumber(answer));
+        if (answer.type === NLMSG_ERROR)
+          throw refused("list conntrack entries", errorNumber(answer));
         const flow = parseFlow(family, answer.payload.subarray(4));
         if (flow) see(flow);
       }
-      // The kernel goes on with the listing only as it is read: a round of the mesh may come between.
+      // The kernel pauses the dump until it is read, so it is safe to yield to other work here.
       if (datagrams % DATAGRAMS_AT_ONCE === 0) await new Promise((go) => setImmediate(go));
     }
   };
@@ -206,8 +205,8 @@ export function kernelFlows(namespacePath?: string): Flows {
           left -= 1;
           const error = errorNumber(answer);
           if (error === 0) count += 1;
-          // It has ended meanwhile, or is another one now.
-          else if (error !== ENOENT) throw refused("forget a flow", error);
+          // ENOENT means that the flow has expired or was replaced.
+          else if (error !== ENOENT) throw refused("delete a conntrack entry", error);
         }
       }
       await new Promise((go) => setImmediate(go));
@@ -263,8 +262,8 @@ export function kernelFlows(namespacePath?: string): Flows {
 }
 
 /**
- * For a few addresses the kernel looks itself, where it is of 5.8 or later, a tenth of the cost of having all
- * told. Not in IPv6: there kernels (6.18 still) leave out just the flows that are asked for.
+ * Returns the dump filters for these addresses. Linux 5.8 and later can filter in the kernel, at a tenth of the cost of
+ * a full dump. IPv6 uses no filter, because kernels up to at least 6.18 omit exactly the matching flows.
  */
 function questionsFor(family: Family, wanted: ReadonlySet<string>): Buffer[] {
   if (wanted.size === 0) return [];
@@ -278,19 +277,16 @@ function questionsFor(family: Family, wanted: ReadonlySet<string>): Buffer[] {
   });
 }
 
-/** The address from which a flow is answered. */
+/** Returns the source address of the flow's replies. */
 export function flowSource({ family, replySource }: Flow): string {
   return formatDigits(family, replySource);
 }
 
 function refused(what: string, error: number): ClusterError {
-  return new ClusterError(
-    "unavailable",
-    `Cannot ${what} by netlink: the kernel gives error ${error}`,
-  );
+  return new ClusterError("unavailable", `Failed to ${what} over netlink: errno ${error}`);
 }
 
-/** Sources in the cluster's networks that no task has. IPv4 only. Pure. */
+/** Returns the IPv4 addresses in `sources` that are in an overlay subnet but no longer in use. Pure. */
 export function strayFlowSources(plan: MeshPlan, sources: Iterable<string>): string[] {
   const blocks = plan.filter.subnets.flatMap((subnet) => parseIpv4Block(subnet) ?? []);
   const live = new Set([

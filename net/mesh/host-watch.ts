@@ -1,20 +1,20 @@
-/** When the mesh looks at its host: every few seconds, and at the kernel's link events. */
+/** Triggers the mesh's drift checks, periodically and on kernel link events. */
 import { type LinkMonitor, startLinkMonitor } from "./kernel/link-monitor.ts";
 import { isMeshDevice } from "./plan/names.ts";
 
-/** Drift is looked for this often; also the pause before a failed round is tried again. */
+/** The interval between drift checks, which is also the retry delay after a failed round. */
 const CHECK_PERIOD_MS = 5_000;
-/** A new port waits this long for others of the same start. */
+/** Debounces the events of bridge ports that are added together. */
 const PORT_DELAY_MS = 15;
-/** The time between a bridge's link event and the check of what the engine did around it. */
+/** The delay between a bridge's link event and the check of the iptables rules that Docker adds for it. */
 const RECHECK_DELAY_MS = 400;
 
 export type HostWatch = LinkMonitor & {
-  /** What the engine does around a new bridge is still to be looked at. */
+  /** Reports whether the delayed check after a bridge event is still pending. */
   isRecheckDue(): boolean;
 };
 
-/** `commandPrefix` enters the host's network namespace. */
+/** Starts the timer and the link monitor. Tests use `commandPrefix` to enter another network namespace. */
 export function watchHost(options: {
   commandPrefix: string[];
   checkPeriodMs?: number | undefined;
@@ -30,7 +30,7 @@ export function watchHost(options: {
     if (event.type === "device") {
       options.onDevice();
       if (isMeshDevice(event.name)) check();
-      // The engine puts rules of a new network before ours, a moment after the device.
+      // Shortly after creating a bridge, Docker inserts that network's rules ahead of shoal's.
       recheckTimer ??= setTimeout(() => {
         recheckTimer = undefined;
         check();

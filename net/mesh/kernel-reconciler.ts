@@ -1,9 +1,9 @@
 /**
- * Makes the kernel as a plan says, and mends it: routing, the back-end's filter, encryption, kernel settings and the
- * host's firewall, in an order in which nothing refers to what is not there.
+ * Applies a plan to the kernel and repairs drift: routing, the backend's rules, encryption, sysctls and the host
+ * firewall. Objects are created before anything refers to them.
  *
- * Invariant: `applied` is what the kernel holds. It is undefined while that is not known, from before the first step
- * until after the last: a failure half way makes the next round start from the kernel itself.
+ * `applied` is the plan that the kernel is known to have. It is undefined during an update, so after a partial failure
+ * the next round reads the kernel's actual state.
  */
 import type { RunningBackend } from "./backends/running.ts";
 import type { Encryption } from "./encryption/encryption.ts";
@@ -16,11 +16,11 @@ import type { Routing } from "./routing.ts";
 
 export type KernelKeeper = {
   applied(): MeshPlan | undefined;
-  /** Takes the host's devices as they were when this was planned; gives them as they are then. */
+  /** Applies the plan. Takes the interfaces that it was planned for and returns the interfaces after the update. */
   apply(plan: MeshPlan, interfaces: Interface[]): Promise<Interface[]>;
-  /** Compares the kernel with the applied plan; gives what had drifted and was mended. */
+  /** Repairs drift from the applied plan and returns the number of repairs by kind. */
   mend(plan: MeshPlan, interfaces: Interface[]): Promise<Counts>;
-  /** The kernel, or what it is made by, was changed otherwise. */
+  /** Marks the kernel's state as unknown, for example after a backend switch or a wipe. */
   forget(): void;
 };
 
@@ -28,13 +28,13 @@ type Parts = {
   routing: Routing;
   backend: RunningBackend;
   encryption: Encryption;
-  /** The engine may still be at its rules for a new bridge. */
+  /** Docker may still be adding the rules for a new bridge. */
   isEngineBusy(): boolean;
-  /** No manager is in reach. */
+  /** No manager is reachable. */
   isAlone(): boolean;
 };
 
-/** Nothing is known of the kernel yet. */
+/** Creates the reconciler. The kernel's state is initially unknown. */
 export function keepKernel(parts: Parts): KernelKeeper {
   const { routing, backend, encryption } = parts;
   const firewall = keepFirewall(parts);
@@ -45,7 +45,7 @@ export function keepKernel(parts: Parts): KernelKeeper {
     try {
       return await routing.apply(...round);
     } catch (error) {
-      // Routes over a device that could not be made say less than why it could not.
+      // Prefer the encryption error: if the device could not be created, the route errors are only a symptom.
       throw encryption.failure() ?? error;
     }
   };
@@ -102,16 +102,16 @@ export function keepKernel(parts: Parts): KernelKeeper {
   };
 }
 
-/** How long after a new bridge the engine may put its rules in: a moment, on a busy host some seconds. */
+/** How long Docker may take to add the rules for a new bridge on a busy host. */
 const ENGINE_RULES_MS = 10_000;
 
-/** Our rules among those of the engine and others: they must come first, and accept what we need. */
+/** Maintains shoal's accept rules, and their position, in the iptables chains shared with Docker and other software. */
 function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
-  /** What they were made for last. */
+  /** The conditions for which the rules were last written. */
   let made:
     | { hasIpv6: boolean; hasEncryption: boolean; isAlone: boolean; isHeard: boolean }
     | undefined;
-  /** Indexes of the host's bridges that were there when the rules were last looked at. */
+  /** The interface indexes of the bridges that existed at the last check. */
   let knownBridges = new Set<number>();
   let bridgeSeenMs = Number.NEGATIVE_INFINITY;
   const mend = ({ filter, ipv6, passage }: MeshPlan) =>
@@ -121,7 +121,7 @@ function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
       ...(passage?.isHeard ? [passageRule(filter.dataPathPort)] : []),
     ]);
   return {
-    /** Makes those that a new plan needs. */
+    /** Updates the rules if the new plan needs different ones. */
     follow: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
       const wanted = {
         hasIpv6: plan.ipv6 !== undefined,
@@ -138,7 +138,9 @@ function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
       if (!made) knownBridges = new Set(bridgesOf(interfaces));
       made = wanted;
     },
-    /** Gives how many had drifted. With each network that it makes the engine puts rules before ours: that is no drift. */
+    /**
+     * Repairs the rules and returns the drift count. Rules that Docker inserts for a new network do not count as drift.
+     */
     mend: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
       const bridges = bridgesOf(interfaces);
       const nowMs = performance.now();
@@ -153,17 +155,17 @@ function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
   };
 }
 
-/** Bridges that exist: what depends on them is done again when one is made anew. */
+/** Returns a key that changes when a device is created or recreated, so that its settings are applied again. */
 function deviceKey(plan: MeshPlan, interfaces: readonly Interface[]): string {
   const wanted = new Set(plan.sysctls.map((sysctl) => sysctl.device));
   const there = interfaces
     .filter((device) => wanted.has(device.name))
     .map((device) => `${device.name}=${device.index}`);
-  // Settings of IPv6 come with the first network that has it, wherever that is.
+  // The IPv6 sysctls are needed as soon as any network in the cluster has IPv6.
   return [...there, ...(plan.ipv6 ? ["ipv6"] : [])].sort().join(" ");
 }
 
-/** The indexes of all bridges, ours and others'. */
+/** Returns the interface indexes of all bridges on the host. */
 function bridgesOf(interfaces: readonly Interface[]): number[] {
   return interfaces.flatMap(({ index, isFiltered }) => (isFiltered === undefined ? [] : [index]));
 }

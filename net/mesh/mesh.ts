@@ -1,11 +1,10 @@
 /**
- * The mesh of one node: keeps the table, and keeps the kernel and the DNS server as the table says.
+ * The mesh is a node's overlay data path. It holds the endpoint table and keeps the kernel and the DNS server in sync
+ * with it.
  *
- * Owns: what a round does, and when one is due. Its parts have the order of rounds (`rounds.ts`), the kernel
- * (`kernel-reconciler.ts`), the host's events (`host-watch.ts`), the file with the last table (`table-file.ts`).
- * Invariants: the kernel is only changed by a round; a round works from the newest table; a table without
- * this node's own entry changes nothing; nothing is removed from the kernel at the end.
- * Not here: what the kernel should hold (`plan.ts`), how it is told (`routing.ts`, the back-end).
+ * This file wires the parts together and schedules reconciliation rounds (`rounds.ts`, `reconcile.ts`). Only a round
+ * changes the kernel, and it always uses the newest table. A table without this node's peer entry changes nothing.
+ * Stopping leaves the kernel state in place, so traffic continues without the agent.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
@@ -38,19 +37,19 @@ import { forgetStaleFlows } from "./stale-flows.ts";
 import { keepTableFile } from "./table-file.ts";
 
 export type MeshOptions = {
-  /** Directory of the last known table. */
+  /** The directory where the endpoint table is saved. */
   dir: string;
   notify(output: MeshOutput): void;
   /** @default auto: nftables where the kernel has it, else iptables */
   backend?: "auto" | BackendName;
-  /** Goes before every command: runs the mesh of another network namespace, in tests. */
+  /** Prepended to every command. Tests use it to run the mesh in another network namespace. */
   commandPrefix?: string[];
-  /** The same namespace, for what is done without a command. */
+  /** The path of that network namespace, for netlink and packet sockets. */
   namespacePath?: string;
   balance?: "random" | "increment";
-  /** The name service, which is told of names and where to serve them. Absent: nobody answers names. */
+  /** The DNS server, which receives names and listen addresses. If absent, DNS is not served. */
   dns?: NameService;
-  /** Told at the start and at each change: what the managers are to know of this node. */
+  /** Called at startup and on each change with the encryption state to report to the managers. */
   onEncryption?(encryption: NodeEncryption): void;
   checkPeriodMs?: number;
 };
@@ -61,28 +60,32 @@ export type MeshStatus = {
   lastError?: string;
   /** `lastError` lists conflicting entries that were skipped; everything else was applied. */
   hasConflicts?: true;
-  /** What is done in another way than it could be, since this kernel lacks something. */
+  /** Limitations caused by missing kernel features. */
   notes?: string[];
 };
 export type NamedConnectionCount = ConnectionCount & { serviceName: string };
 
 export type Mesh = {
-  /** With a mark: `applied` is notified once the kernel and DNS are as the table says after it. */
+  /**
+   * Applies assignments. If `mark` is set, `applied` is notified with it once the kernel and DNS reflect the change.
+   */
   assignments(change: {
     isComplete: boolean;
     put: AssignmentItem[];
     removed: string[];
     mark?: number;
   }): void;
-  /** What serves on that node, by its own word, while no manager is in reach. @param nodeId @default this node */
+  /**
+   * Records the ready tasks that a node reports while no manager is reachable. An undefined `nodeId` means this node.
+   */
   serving(
     nodeId: string | undefined,
     taskIds: ServingWord["taskIds"],
     awaitingIds?: readonly string[],
   ): void;
-  /** Where a node is, by its own word. */
+  /** Records a new address that a node reports for itself. */
   moved(move: Move): void;
-  /** The managers' word alone counts again. */
+  /** Signals that the managers are reachable again, so their assignments override the peers' reports. */
   managersBack(): void;
   networksPresent(networkIds: string[]): void;
   status(): MeshStatus;
@@ -91,13 +94,13 @@ export type Mesh = {
    * @throws {ClusterError} unavailable when the kernel cannot be read.
    */
   connections(): Promise<NamedConnectionCount[]>;
-  /** Resolves when no change waits and no round runs. */
+  /** Resolves when no change is pending and no round is running. */
   settled(): Promise<void>;
-  /** Compares the kernel with the plan now. */
+  /** Runs a drift check immediately. */
   check(): Promise<void>;
   /**
-   * Another back-end takes over: its rules stand before the old one's go.
-   * @throws {ClusterError} unavailable, and nothing changed, when the kernel cannot carry it.
+   * Switches to another backend. Its rules are installed before the old backend's rules are removed.
+   * @throws {ClusterError} unavailable if the kernel does not support it. Nothing is changed in that case.
    */
   switchBackend(name: "auto" | BackendName): Promise<void>;
   wipe(): Promise<void>;
@@ -105,8 +108,8 @@ export type Mesh = {
 };
 
 /**
- * Starts with the table on disk, if there is one.
- * @throws {ClusterError} unavailable when the host lacks what the mesh needs.
+ * Starts the mesh from the saved endpoint table, if there is one.
+ * @throws {ClusterError} unavailable if the host lacks a required command or kernel feature.
  */
 export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const { dns, notify, commandPrefix = [], namespacePath } = options;
@@ -121,7 +124,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
 
   const report = createReport(notify);
   const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
-  // The DNS thread begins with the same file, and is told only of what changes from there.
+  // The DNS thread starts from the same file and then receives only differences, so wait for it before overwriting the
+  // file.
   const file = keepTableFile(options.dir, table, () => dns?.settled(), report.fail);
   const kernel = keepKernel({
     routing,
@@ -169,7 +173,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   if (table.settings) rounds.change();
 
   const isBusy = () => rounds.isWaiting() || staleFlows.isBusy();
-  /** True when it was any news. */
+  /** Applies a change to the table, DNS and the saved file. Returns true if the table changed. */
   const take = (change: AssignmentsChange): boolean => {
     const { isChanged, names: changed } = changeTable(table, change);
     names.change(changed);
@@ -183,7 +187,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       const change = offline.fromManagers(given);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = take(change);
-      // Nothing to do and nothing under way: so it is already.
+      // With no change and no pending work, the kernel is already up to date.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
         reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
@@ -266,7 +270,7 @@ function meshStatus(backend: MeshBackend, report: Report): MeshStatus {
   };
 }
 
-/** Tells at each change what the managers are to know, and has a round begin when encryption needs one. */
+/** Reports changes of the encryption state, and schedules a round when encryption has delayed work. */
 function tellEncryption(
   encryption: Encryption,
   onChange: MeshOptions["onEncryption"],
@@ -280,7 +284,7 @@ function tellEncryption(
       const text = JSON.stringify(now);
       if (text !== told) onChange?.(now);
       told = text;
-      // Something waits for its time, or for other nodes to have heard.
+      // Encryption may be waiting for a backoff to end, or for peers to receive a new generation.
       const waitMs = encryption.againInMs();
       clearTimeout(timer);
       if (waitMs !== undefined) timer = setTimeout(startRound, waitMs);

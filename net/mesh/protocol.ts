@@ -1,4 +1,4 @@
-/** Messages between main and the mesh worker: endpoint table → kernel and DNS on this node. */
+/** Messages between the main thread and the mesh worker, which programs this node's kernel and DNS. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { Move } from "../endpoints/moves.ts";
@@ -9,45 +9,45 @@ import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
 
 export type MeshInput =
   /**
-   * First message; its port leads to the DNS thread. Answer `{ type: "ready", backend, notes }`. Probes the
-   * kernel; error unavailable says what is missing.
+   * The first message. It transfers the port to the DNS thread and probes the kernel. Replies `ready`, or fails with
+   * unavailable if the host lacks a requirement. `dir` is where the endpoint table is saved.
    */
   | {
-      type: "init" /** Directory for the last known table. */;
+      type: "init";
       dir: string;
       backend: "auto" | BackendName;
     }
-  /** What the leader has sent, as far as it concerns the mesh (table.ts). As ReconcilerInput. Notification. */
+  /** Notification with the network-related assignments from the leader. */
   | {
       type: "assignments";
       isComplete: boolean;
       put: AssignmentItem[];
       removed: string[];
-      /** Counts up; answered by `applied` once this node balances by it. */
+      /** A sequence number, which `applied` echoes once the change is in effect. */
       mark?: number;
     }
   /**
-   * While no manager is in reach: what serves on a node, by its own word; of this node where none is named. Notification.
+   * Notification with the ready tasks that a node reports while no manager is reachable. `nodeId` defaults to this
+   * node.
    */
   | ({ type: "serving"; nodeId?: string } & Omit<ServingWord, "nodeId">)
-  /** A node has another underlay address than the managers have told, by its own word. Notification. */
+  /** Notification that a node reports a different underlay address than the managers have. */
   | ({ type: "moved" } & Move)
-  /** Managers are in reach again, and have told what has changed: their word alone counts. Notification. */
+  /** Notification that the managers are reachable again and have sent their changes, which override peers' reports. */
   | { type: "managers-back" }
-  /** From the reconciler: overlay networks that exist in the engine on this node. Notification. */
+  /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
   /**
-   * Another back-end takes over while traffic goes on. Answer ready, with the one that works then;
-   * error unavailable, and nothing changed, when the kernel lacks something.
+   * Switches backends without interrupting traffic. Replies `ready` with the active backend, or fails with unavailable
+   * and changes nothing if the kernel does not support it.
    */
   | { type: "switch"; backend: "auto" | BackendName }
-  /** Answer `{ type: "status", … }`. */
   | { type: "status" }
-  /** Answer `{ type: "connections", … }`; error unavailable when the kernel cannot be read. */
+  /** Replies `connections`, or fails with unavailable if the counters cannot be read. */
   | { type: "connections" }
-  /** Remove every kernel object made by shoal (leave, uninstall). Answer done. */
+  /** Removes all of shoal's kernel objects, when the node leaves or is uninstalled. Replies `done`. */
   | { type: "wipe" }
-  /** Answer done; the kernel state stays. */
+  /** Stops the worker and replies `done`. The kernel state remains. */
   | { type: "stop" };
 
 export type MeshAnswer =
@@ -57,12 +57,12 @@ export type MeshAnswer =
   | { type: "done" };
 
 export type MeshOutput =
-  /** What came up to the assignments of this mark is in the kernel and in DNS. */
+  /** The assignments up to this sequence number are in effect in the kernel and in DNS. */
   | { type: "applied"; mark: number }
-  /** Drift was found and mended: what it was. */
+  /** Drift was repaired. `what` lists the kinds and counts. */
   | { type: "repaired"; what: string[] }
-  /** At the start and at each change: what the managers are to know of this node. */
+  /** The encryption state to report to the managers, sent at startup and on each change. */
   | { type: "encryption"; encryption: NodeEncryption }
-  /** At each change; absent: no peer is reached through address translation. */
+  /** The NAT tunnel's plan has changed. `plan` is absent if no peer needs the tunnel. */
   | { type: "passage"; plan?: PassagePlan }
   | { type: "apply-failed"; message: string };

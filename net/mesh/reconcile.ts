@@ -66,7 +66,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   const planHost = createPlanner(table, deps.features, balance);
   let reportedIds: string[] = [];
 
-  /** The newest mark in the table, and the newest that was told to be applied. */
+  /** The newest sequence number received, and the newest reported as applied. */
   const marks = { taken: 0, told: 0 };
   const reportApplied = (mark: number) => {
     if (mark <= marks.told) return;
@@ -78,12 +78,12 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   let knownLegs: MeshPlan["legs"] = [];
   const noteLegs = (plan: MeshPlan, interfaces: Interface[]) => {
     const [gone, come] = differenceOf(knownLegs, plan.legs);
-    // Containers here may have known them as neighbours.
+    // Local containers may still have the old MAC addresses of these tasks in their neighbour caches.
     announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
     staleFlows.legsGone(gone);
     knownLegs = plan.legs;
   };
-  /** Flows are swept once, by the first set of the managers. */
+  /** Stale conntrack entries are swept once, after the first full set of assignments. */
   let sweep: "waits" | "due" | "done" = "waits";
   const sweepFlows = async (plan: MeshPlan) => {
     sweep = "done";
@@ -140,15 +140,19 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     const interfaces = await routing.interfaces();
     const plan = makePlan(interfaces);
     if (!plan) {
-      // The first set comes in parts: it is missing when the next check finds it so, too.
+      // The first assignments arrive in several messages, so report a missing entry only on the second check.
       if (isOwnMissing) {
-        report.fail(new Error("The assignments do not hold this node's own entry"));
+        report.fail(
+          new Error(
+            "Cannot configure overlay networks: the managers' list of peers does not include this node",
+          ),
+        );
       }
       isOwnMissing = table.settings !== undefined;
       return;
     }
     isOwnMissing = false;
-    // Not applied yet, or the host itself has changed (bridges, MTU): that is no drift.
+    // The plan is not applied yet, or the host's bridges or MTU changed. Apply it without counting drift.
     if (!Bun.deepEquals(plan, kernel.applied())) {
       await applyRound();
       return;
@@ -183,7 +187,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   };
 }
 
-/** Plans for the host as it is now: its devices, the networks that it has, what its kernel can. */
+/** Returns a function that plans for the host's current interfaces, networks and kernel features. */
 function createPlanner(table: MeshTable, features: HostFeatures, balance: "random" | "increment") {
   const memory = createPlanMemory();
   return (
@@ -194,7 +198,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
   ): MeshPlan | undefined => {
     const names = new Set(interfaces.map((device) => device.name));
     const present = new Set(reportedIds);
-    // The kernel knows as well, and after a start it knows first.
+    // Also count networks whose bridge exists. After a restart, that is known before the task reconciler reports them.
     for (const network of table.networks.values()) {
       if (names.has(bridgeName(network.id))) present.add(network.id);
     }
@@ -213,7 +217,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
       hasLocalVirtualIps: backend.hasLocalVirtualIps,
       sysctls: backend.sysctls,
       hasIpv6: features.hasIpv6 ?? true,
-      // Not those of containers, which come and go with every task: another option plans everything.
+      // Only bridges: container interfaces change with every task, and any change of options forces a full plan.
       devices: new Set([...names].filter(isBridgeName)),
       advertisedDevices: interfaces
         .filter(({ addresses6 }) => addresses6?.some(({ isAdvertised }) => isAdvertised))

@@ -1,4 +1,4 @@
-/** What the mesh tells of its own state: troubles, each once while it lasts, and what it has mended. */
+/** Tracks the mesh's status: the current error, which is notified once, and the repair counts. */
 import { reasonOf } from "../../core/errors.ts";
 import type { Counts } from "./kernel/drift.ts";
 import type { MeshStatus } from "./mesh.ts";
@@ -6,13 +6,13 @@ import type { MeshOutput } from "./protocol.ts";
 
 export type Report = {
   fail(error: unknown): void;
-  /** A round went through. It may still have left something out. */
+  /** Records a completed round, with its IPv6 error and skipped entries, if any. */
   wentThrough(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: Counts): void;
   status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts">;
 };
 
-/** Nothing has happened yet. */
+/** Creates a status without errors or repairs. */
 export function createReport(notify: (output: MeshOutput) => void): Report {
   let lastError: string | undefined;
   let hasConflicts = false;
@@ -29,7 +29,9 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
       if (problem !== undefined) fail(new Error(problem));
       else {
         hasConflicts = conflicts.length > 0;
-        lastError = hasConflicts ? `Left out: ${conflicts.join("; ")}` : undefined;
+        lastError = hasConflicts
+          ? `Skipped invalid or conflicting entries: ${conflicts.join("; ")}`
+          : undefined;
       }
     },
     repaired: (counts) => {

@@ -1,28 +1,25 @@
-/**
- * The order of the mesh's rounds: one runs at a time, in the order in which they were added. The round of a change
- * waits a moment for other changes.
- */
+/** Runs the mesh's reconciliation rounds one at a time, in order, and debounces the rounds triggered by changes. */
 
-/** A change waits this long for others; it never waits longer than the second figure. */
+/** The debounce delay for changes, and its upper bound under continuous changes. */
 const DEBOUNCE_MS = 40;
 const DEBOUNCE_MS_MAX = 200;
 
 export type Rounds = {
-  /** Resolves after the round; a second one of the same name while it waits is dropped. */
+  /** Queues a round and resolves after it has run. Does not queue it again if a round with this name is waiting. */
   add(name: string, round: () => Promise<void>): Promise<void>;
-  /** Something has changed: a round is due soon. */
+  /** Schedules a debounced round after a change. */
   change(): void;
-  /** No round is due for what has changed until now. */
+  /** Cancels the pending debounced round. */
   dropChange(): void;
-  /** Resolves once all that were added before have run. */
+  /** Resolves once all rounds queued so far have run. */
   done(): Promise<void>;
-  /** A change or a round waits. */
+  /** Reports whether a round is queued or being debounced. */
   isWaiting(): boolean;
-  /** Changes count no more; what was added still runs. */
+  /** Ignores further changes. Rounds that are already queued still run. */
   stop(): void;
 };
 
-/** `onChange` is the round of a change; `fail` hears what a round throws. */
+/** Creates the queue. `onChange` is the round to run after a change, and `fail` receives errors thrown by rounds. */
 export function createRounds(
   onChange: () => Promise<void>,
   fail: (error: unknown) => void,

@@ -1,8 +1,7 @@
 /**
- * Devices, addresses, neighbours, routes, rules, kernel settings, bridge ports and the iptables
- * accepts: what every back-end needs alike. Runs the commands that `diff.ts` and `firewall.ts`
- * decide, and reads the kernel for them. Keeps nothing but which bridges it has seen, to tell a new
- * bridge from one that somebody changed.
+ * Programs the kernel state that all backends share: devices, addresses, neighbours, routes, policy rules, sysctls,
+ * bridge ports and the iptables accepts. `kernel/diff.ts` and `kernel/firewall.ts` compute the commands. It remembers
+ * which bridges and ports it has configured, to distinguish new ones from drift.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { commandReaders, complaint, complaintsOf, type RunCommand } from "./backends/backend.ts";
@@ -43,44 +42,43 @@ import type { MeshPlan } from "./plan/plan.ts";
 export type Routing = {
   interfaces(): Promise<Interface[]>;
   /**
-   * `hasIpv6`: IPv6 is planned; what an earlier run left of it is seen in any case.
-   * @throws {ClusterError} unavailable when the kernel cannot be read.
+   * Reads the routing state. IPv6 is read if `hasIpv6` is set or an earlier run left IPv6 addresses.
+   * @throws {ClusterError} unavailable if the state cannot be read.
    */
   observe(hasIpv6: boolean): Promise<RoutingState>;
   /**
-   * Makes the kernel as planned, from what was found; `filter` runs in between, after what it
-   * needs is there and before what it no longer needs goes.
-   * @throws {ClusterError} unavailable with the tool's words; all other lines were still tried.
+   * Applies the plan: adds objects, calls `filter` to update the filter rules, then removes obsolete objects.
+   * @throws {ClusterError} unavailable with the first error, after attempting all commands.
    */
   apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<Counts>;
-  /** Sets kernel settings, and our bridges', that are not as planned; the number of those that had been set before. */
+  /** Sets sysctls and bridge flags that differ from the plan. Returns how many had drifted after being set earlier. */
   mendSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
-  /** Sets the hairpin flag on the ports of our bridges; the number of those that had it before. */
+  /** Enables hairpin mode on the ports of shoal's bridges. Returns how many had drifted after being set earlier. */
   mendPorts(): Promise<number>;
   mendFirewall(
     dataPathPort: number,
     backendRules: readonly string[],
     hasIpv6: boolean,
-    /** Accepts in INPUT of IPv4 only. */
+    /** Additional INPUT accepts, for IPv4 only. */
     rules4?: readonly string[],
   ): Promise<number>;
   wipe(dataPathPort: number): Promise<void>;
 };
 
-/** Complaints of a repeated or overtaken command: what it wanted is already so. */
+/** Errors which mean that the object already exists or is already gone. */
 const HARMLESS =
   /File exists|No such process|No such file or directory|Cannot find device|Cannot assign requested address/;
 
-/** Routing over `run`, which executes ip, bridge, sysctl and iptables. */
+/** Creates the routing layer. `run` executes ip, bridge, sysctl and iptables. */
 export function kernelRouting(run: RunCommand): Routing {
-  /** Bridges whose settings we have written, with their interface index. */
+  /** The interface index of each device whose sysctls have been written. */
   const settled = new Map<string, number>();
-  /** Indexes of ports that were seen with the hairpin flag, or given it. */
+  /** The interface indexes of the bridge ports known to have hairpin mode. */
   let hairpinned = new Set<number>();
 
   const { read, readOfDevice, batch, interfaces, observe } = createCommands(run);
 
-  /** Rules that let IPv6 through were made, and are to be removed with the last network that has it. */
+  /** IPv6 accepts were added, and must be removed when the last IPv6 network goes. */
   let hasFirewall6 = false;
   const mendFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
     if (!isWanted && !hasFirewall6) return 0;
@@ -89,7 +87,7 @@ export function kernelRouting(run: RunCommand): Routing {
       table: "filter",
       plan: (listing) =>
         isWanted ? planFirewall6(listing, backendRules) : planFirewall6Removal(listing),
-      // Without the tool or its kernel part nothing of that kind filters.
+      // A host without ip6tables has no IPv6 firewall to open.
       isOptional: true,
     });
     hasFirewall6 = isWanted;
@@ -98,12 +96,12 @@ export function kernelRouting(run: RunCommand): Routing {
 
   const mendFilter = (plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool: "iptables", table: "filter", plan });
-  /** A kernel without the raw table has nobody's rules in it. */
+  /** Optional, because a kernel without the raw table has no rules there to bypass. */
   const mendRaw = (tool: SharedChainsEdit["tool"], plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool, table: "raw", plan, isOptional: true });
 
   const wipe6 = async () => {
-    // Empty on a kernel without IPv6.
+    // These commands return nothing on a kernel without IPv6.
     const rules = parseRules(await readOfDevice(["ip", "-j", "-6", "rule", "show"]));
     const proxies = parseProxies(await readOfDevice(["ip", "-j", "-6", "neigh", "show", "proxy"]));
     const addresses = foundAddresses6(await interfaces());
@@ -131,7 +129,7 @@ export function kernelRouting(run: RunCommand): Routing {
       };
       await attempt(() => batch("ip", steps.ip, false));
       await attempt(() => batch("bridge", steps.bridge, false));
-      // A host may have IPv6 off for devices that come, or somebody has switched it off.
+      // IPv6 may be disabled by default for new devices, or may have been turned off by hand.
       const allowed = steps.ip6.flatMap((line) => /^addr .* dev (\S+)/.exec(line)?.[1] ?? []);
       if (allowed.length > 0) {
         const keys = allowed.map((device) => `net.ipv6.conf.${device}.disable_ipv6=0`);
@@ -156,13 +154,13 @@ export function kernelRouting(run: RunCommand): Routing {
         const lines = changes.map((change) => change.line);
         const result = await run(["sysctl", "-e", "-q", "-w", ...lines]);
         if (result.code !== 0) {
-          throw new ClusterError("unavailable", `Cannot set kernel settings: ${complaint(result)}`);
+          throw new ClusterError("unavailable", `Failed to set sysctls: ${complaint(result)}`);
         }
       }
       const unfiltered = plan.filter.hasBrNetfilter
         ? found.filter(({ name, isFiltered }) => isBridgeName(name) && isFiltered === false)
         : [];
-      // Not the host's setting for all bridges: those of virtual machines are filtered by it, too.
+      // Use the per-bridge flags. The host-wide sysctl would also filter the bridges of virtual machines.
       await batch(
         "ip",
         unfiltered.map(
@@ -205,7 +203,7 @@ export function kernelRouting(run: RunCommand): Routing {
     wipe: async (dataPathPort) => {
       const rules = parseRules(await read(["ip", "-j", "-4", "rule", "show"]));
       const lines = [...rules.keys()].map((line) => `rule del ${line}`);
-      // Its addresses, neighbours and routes go with the device.
+      // Deleting a device also deletes its addresses, neighbours and routes.
       lines.push(`link del ${MESH_DEVICE}`);
       lines.push(`link del ${PASSAGE_DEVICE}`);
       await batch("ip", lines, true);
@@ -224,19 +222,19 @@ function createCommands(run: RunCommand) {
     if (lines.length === 0) return;
     const argv = [...tool.split(" "), "-force", "-batch", "-"];
     const result = await run(argv, `${lines.join("\n")}\n`);
-    // Of IPv6 lines, a bridge that went meanwhile is one too: the event of its end is on its way.
+    // IPv6 commands may name a bridge that was just deleted. Its link event will trigger another round.
     const isGone = (line: string) => tool === "ip -6" && line.includes("Cannot find device");
     const serious = complaintsOf(result).filter(
       (line) =>
         !(HARMLESS.test(line) && (isRemoval || line.includes("File exists") || isGone(line))),
     );
-    // The first line of a new device is its removal, which fails when there was none.
+    // Creating the device starts with deleting it, which fails harmlessly if it did not exist.
     const first = lines[0] === `link del ${MESH_DEVICE}` ? /Cannot find device/ : undefined;
     const rest = first ? serious.filter((line) => !first.test(line)) : serious;
     if (rest.length > 0 || result.code === 127) {
       throw new ClusterError(
         "unavailable",
-        `Cannot program the kernel with ${tool}: ${complaint({ ...result, stderr: rest.join("\n") })}`,
+        `Failed to configure overlay routing with ${tool}: ${complaint({ ...result, stderr: rest.join("\n") })}`,
       );
     }
   };

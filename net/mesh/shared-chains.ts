@@ -16,7 +16,7 @@ export type SharedChainsEdit = {
   table: "filter" | "raw";
   /** Returns the commands that are still needed, given the output of `iptables -S` for the table. */
   plan(listing: string): string[][];
-  /** The host may lack the tool or the table; there is nothing to edit then. */
+  /** Skip the edit if the host lacks the command or the table. */
   isOptional?: boolean;
 };
 
@@ -34,7 +34,10 @@ export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit):
     const listed = await run(list);
     if (listed.code !== 0) {
       if (edit.isOptional) return count;
-      throw new ClusterError("unavailable", `Cannot run "${list.join(" ")}": ${complaint(listed)}`);
+      throw new ClusterError(
+        "unavailable",
+        `Failed to run "${list.join(" ")}": ${complaint(listed)}`,
+      );
     }
     const lines = edit.plan(listed.stdout).map((command) => command.join(" "));
     if (lines.length === 0) return count;
@@ -44,5 +47,8 @@ export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit):
     if (failure === undefined) count += lines.length;
   }
   if (failure === undefined) return count;
-  throw new ClusterError("unavailable", `Cannot change the ${table} table of ${tool}: ${failure}`);
+  throw new ClusterError(
+    "unavailable",
+    `Failed to update the ${table} table of ${tool}: ${failure}`,
+  );
 }

@@ -1,7 +1,6 @@
 /**
- * What the kernel remembers of connections to tasks that are gone: it is forgotten, or their clients would go on
- * sending there until they give up. The rounds of the mesh say what has changed; one search in the kernel serves all
- * that was said meanwhile.
+ * Deletes stale conntrack entries, such as those to removed tasks. Otherwise clients keep sending to the old target
+ * until they time out. Rounds report their changes here, and one conntrack scan handles all pending changes.
  */
 import { reasonOf } from "../../core/errors.ts";
 import {
@@ -18,39 +17,38 @@ import { differenceOf } from "./plan/lists.ts";
 import { PROTOCOL_NUMBERS } from "./plan/names.ts";
 import type { Family, FilterPlan, MeshPlan } from "./plan/plan.ts";
 
-/** Addresses whose flows are still to be forgotten; more are left to their time-outs. */
+/** The maximum number of addresses queued for cleanup. Entries of further addresses are left to expire. */
 const FORGET_MAX = 4_096;
 
 export type StaleFlows = {
-  /** Addresses of this host's tasks and networks that are gone. */
+  /** Deletes the flows to task attachments that were removed from the plan. */
   legsGone(legs: readonly string[]): void;
-  /** After a round: which tasks and ports are served now. */
+  /** Call after each round, to clean up after tasks that are no longer ready and ports that have changed. */
   served(plan: MeshPlan, interfaces: readonly Interface[]): void;
-  /** The rules had been changed by others, and are as planned again. */
+  /** Call after repairing NAT rules, to delete the UDP flows that started while the rules were missing. */
   mended(plan: MeshPlan, interfaces: readonly Interface[]): void;
-  /** Flows to addresses that no task of the plan has: the table on disk may be older than the kernel's state. */
+  /** Deletes flows to overlay addresses that no task has. An earlier run may have exited before deleting them. */
   sweep(plan: MeshPlan): Promise<void>;
   isBusy(): boolean;
   stop(): void;
 };
 
-/** `fail` hears of each new problem once. */
+/** Creates the cleaner. `fail` is called once for each new error. */
 export function forgetStaleFlows(flows: Flows, fail: (message: string) => void): StaleFlows {
   const toForget = new Map<string, "all" | "over">();
   /**
-   * UDP to published ports behind which there are tasks again, or for the first time, that is not translated: it began
-   * before. The kernel translates a flow by its first packet only, and a client that goes on sending from one port
-   * keeps the flow alive.
+   * Queries for UDP flows that started before their published port had tasks. NAT is decided on a flow's first packet,
+   * so a client that keeps sending from one port would never reach a task.
    */
   const reopened: Asked[] = [];
-  /** The same after the rules were away, whatever was published: the last one of several says it all. */
+  /** Queries for UDP flows that started while the NAT rules were missing. Each repair replaces the previous queries. */
   let afterMend: Asked[] = [];
-  /** What came by ports that are another service's now, or nobody's. */
+  /** Queries for flows through ports that were unpublished or moved to another service. */
   const closed: { asked: Asked; wayTo(address: string): "task" | "lost" | "others" }[] = [];
   let knownLegs: MeshPlan["legs"] = [];
-  /** Addresses of this node's tasks that were balanced after the last round. */
+  /** The addresses of this node's ready tasks after the last round. */
   let ownReady: MeshPlan["ready"] = [];
-  /** Published ports with their services, and those of UDP that have tasks. */
+  /** The published ports after the last round. */
   let known: Record<Family, Published> = { ipv4: NOTHING_PUBLISHED, ipv6: NOTHING_PUBLISHED };
   let problem: string | undefined;
   let isForgetting = false;
@@ -70,7 +68,8 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
     for (const asked of wanted) await flows.forget(await flows.findAsked(asked));
     for (const { asked, wayTo } of closed.splice(0)) {
       const left = await flows.findAsked(asked);
-      // A TCP connection ends with its task, where there is a way to it; a client of UDP would stay for ever.
+      // Keep TCP connections while their task is reachable; they end with it. UDP flows would never end, so delete
+      // them.
       const isDone = (flow: Flow) => {
         const way = wayTo(flowSource(flow));
         return way === "lost" || (way === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
@@ -86,7 +85,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
         await forget();
         problem = undefined;
       } catch (error) {
-        // Clients of those tasks then wait until they give up.
+        // Report the error and continue. The affected clients will time out.
         const message = reasonOf(error);
         if (message !== problem) fail(message);
         problem = message;
@@ -96,8 +95,8 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
   };
 
   /**
-   * Notes the ended flows of own tasks that get no new connections any more: when such a container ends, the engine
-   * deletes what it has listed of its flows as the tool does (flows.ts), and is to find few.
+   * Queues the closed flows of local tasks that are no longer ready. When such a container exits, Docker deletes its
+   * flows in a way that can hit live connections (see flows.ts), so it should find as few as possible.
    */
   const noteReady = ({ ready }: MeshPlan) => {
     const [gone] = differenceOf(ownReady, ready);
@@ -124,7 +123,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
       if (gone.length === 0) continue;
       const asked = { family, addresses, ports: new Set(gone), isTranslated: true };
       const ways = waysOf(family, plan);
-      // A container of the engine's own may have the same port; its connections are not ours.
+      // A standalone container may publish the same port. Its connections must be left alone.
       const tasks = new Set([...knownLegs, ...plan.legs].map((leg) => leg.split("@")[0]));
       const wayTo = (address: string) => {
         if (!tasks.has(address)) return "others";
@@ -150,7 +149,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
       void forgetSoon();
     },
     mended: ({ filter, filter6 }, interfaces) => {
-      // What began meanwhile went nowhere.
+      // Flows that started while the rules were missing have no NAT and never reach a task.
       afterMend = (filter6 ? [filter, filter6] : [filter]).flatMap(({ family, virtualIps }) => {
         const { servedUdp: ports } = known[family];
         if (virtualIps.length + ports.size === 0) return [];
@@ -173,7 +172,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
 }
 
 type Published = {
-  /** What the rest was made of; a plan keeps what has not changed. */
+  /** The plan's list from which the other fields were computed. Plans reuse the same array while it is unchanged. */
   ports: FilterPlan["ports"];
   serviceOf: ReadonlyMap<string, string>;
   servedUdp: ReadonlySet<string>;
@@ -199,7 +198,7 @@ function ownAddresses(family: Family, interfaces: readonly Interface[]): Set<str
   return new Set(own.map(({ address }) => addressDigits(family, address)));
 }
 
-/** Addresses of tasks to which this node sends. */
+/** Returns the task addresses that this node can reach, locally or by a route. */
 function waysOf(family: Family, plan: MeshPlan): Set<string> {
   const routes = family === "ipv4" ? plan.routes : (plan.ipv6?.routes ?? []);
   const local = family === "ipv4" ? plan.filter.localAddresses : plan.filter6?.localAddresses;

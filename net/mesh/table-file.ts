@@ -1,18 +1,18 @@
-/** Keeps the last table on disk, a moment after each change: the mesh and the DNS thread begin with it. */
+/** Saves the endpoint table shortly after each change. The mesh and the DNS thread start from this file. */
 import { type MeshTable, saveTable } from "../endpoints/table.ts";
 
 const SAVE_DELAY_MS = 1_000;
 
 export type TableFile = {
-  /** The table has changed. */
+  /** Schedules a save. */
   changed(): void;
-  /** What has changed is not to be saved; resolves when no save is under way. */
+  /** Cancels the scheduled save and waits for any save in progress. */
   discard(): Promise<void>;
-  /** Saves what has changed. */
+  /** Saves pending changes immediately. */
   close(): Promise<void>;
 };
 
-/** `ready` is awaited before each save; `fail` hears why one failed. */
+/** Creates the saver. `ready` is awaited before each save, and `fail` receives save errors. */
 export function keepTableFile(
   dir: string,
   table: MeshTable,
@@ -25,7 +25,7 @@ export function keepTableFile(
     clearTimeout(timer);
     timer = undefined;
   };
-  /** One save at a time: they write the same draft. */
+  /** Saves are serialized because they write the same temporary file. */
   const save = () => {
     drop();
     saving = saving.then(async () => {
@@ -41,7 +41,7 @@ export function keepTableFile(
   return {
     changed: () => {
       timer ??= setTimeout(() => {
-        // While one is being written the next one waits, and covers what comes meanwhile.
+        // Wait for the save in progress. The next save then includes all changes made in the meantime.
         void saving.then(() => (timer === undefined ? undefined : save()));
       }, SAVE_DELAY_MS);
     },

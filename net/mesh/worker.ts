@@ -1,19 +1,19 @@
-/** The mesh worker's shell: messages of `protocol.ts` to one `Mesh`. */
+/** The mesh worker thread. It dispatches the messages of `protocol.ts` to a `Mesh`. */
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
 import { linkNameService } from "../dns/link.ts";
 import { type Mesh, startMesh } from "./mesh.ts";
 import type { MeshAnswer, MeshInput, MeshOutput } from "./protocol.ts";
 
-/** Serves the thread it is called in; call it once, from the worker's entry file. */
+/** Runs the mesh worker in the current thread. Call once, from the worker's entry file. */
 export function startMeshWorker(): void {
-  // Later messages wait for the start in the order they came in.
+  // Later messages await this promise, which keeps them in order.
   let starting: Promise<Mesh> | undefined;
   const running = () => {
-    assert(starting !== undefined, "The mesh worker's first message is init");
+    assert(starting !== undefined, "The first message to the mesh worker must be init");
     return starting;
   };
-  /** A mesh that could not start has told so to init; what follows has nothing to act on. */
+  /** Ignores the notification if the mesh failed to start. The reply to `init` has already reported that error. */
   const ifRunning = async (act: (mesh: Mesh) => void) => {
     const mesh = await running().catch(() => undefined);
     if (mesh) act(mesh);
@@ -22,7 +22,7 @@ export function startMeshWorker(): void {
   const server = serveWorker<MeshInput, MeshAnswer, MeshOutput>(async (input, port) => {
     switch (input.type) {
       case "init": {
-        assert(starting === undefined, "The mesh worker is initialised once");
+        assert(starting === undefined, "The mesh worker is already initialized");
         starting = startMesh({
           dir: input.dir,
           backend: input.backend,
@@ -63,7 +63,7 @@ export function startMeshWorker(): void {
       case "stop": {
         const mesh = await starting?.catch(() => undefined);
         await mesh?.stop();
-        // After this answer has been written.
+        // Exit after the reply has been sent.
         setImmediate(() => server.exit());
         return { type: "done" };
       }

@@ -1,9 +1,9 @@
 /**
- * The passage on a host: a tun device, to which the mesh sends what is for the nodes of the other side, and a UDP
- * socket. One thread waits for both by poll(2): a packet costs no turn of the event loop.
+ * The NAT tunnel's I/O: a tun device that receives the mesh's packets for tunnelled peers, and a UDP socket. One thread
+ * waits on both with poll(2), which avoids an event-loop iteration per packet.
  *
- * The device stays when the agent ends: packets for it are dropped then. Without it they would leave by the default
- * route, in clear.
+ * The device persists when the agent exits, so its packets are dropped. Without the device they would follow the
+ * default route in plaintext.
  */
 import { constants, openSync } from "node:fs";
 import { dlopen, FFIType, ptr } from "bun:ffi";
@@ -29,30 +29,33 @@ const IFF_TUN_NO_PI = 0x1001;
 const POLLIN = 1;
 const POLL_PROBLEMS = 0x38; // POLLERR, POLLHUP, POLLNVAL
 const PACKET_BYTES_MAX = 65_536;
-/** So many packets of one side are taken before the other side's turn. */
+/** The maximum number of packets read from the device or the socket before switching to the other. */
 const BATCH = 64;
 
 export type PassageHost = {
-  /** Waits for packets for so long, and hands over those that are there; false for none. */
+  /** Waits up to `timeoutMs` and passes the available packets to the callbacks. Returns false if there were none. */
   wait(timeoutMs: number): boolean;
   send(data: Buffer, to: Place): void;
-  /** A packet for this host, made by `write`, which gives its length. */
+  /** Injects a packet into the host. `write` fills the buffer and returns the packet's length. */
   deliver(write: (into: Buffer) => number): void;
-  /** False when somebody has removed the device, shut it, or taken its address: it is to be opened anew then. */
+  /** Returns false if the device was deleted, set down or lost its address. The caller must then reopen it. */
   isWhole(): boolean;
   close(): void;
 };
 
 export type PassageHostOptions = {
   index: number;
-  /** 0: any. */
+  /** The UDP port to bind, or 0 for any. */
   port: number;
   mtu: number;
   fromHost(packet: Buffer): void;
   fromNet(data: Buffer, from: Place): void;
 };
 
-/** @throws {ClusterError} unavailable when the kernel lacks tun, or the port is taken. */
+/**
+ * Sets up the tun device and binds the UDP socket.
+ * @throws {ClusterError} unavailable if the kernel lacks tun or the port is in use.
+ */
 export async function openPassage(options: PassageHostOptions): Promise<PassageHost> {
   await prepareDevice(options);
   const c = loadLibc();
@@ -61,7 +64,7 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
   try {
     tun = openTun(c);
   } catch (error) {
-    // What stays open would be in the way of the next attempt.
+    // Release the port for the next attempt.
     c.close(socket);
     throw error;
   }
@@ -82,7 +85,7 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
       if (c.poll(ptr(polled), 2n, timeoutMs) <= 0) return false;
       if ((polled.readUInt16LE(6) & POLL_PROBLEMS) !== 0) {
         isGone = true;
-        // It would wake us at once, for ever: of a negative number nothing is asked.
+        // Stop polling the broken device, which would wake the thread constantly. poll(2) ignores negative descriptors.
         polled.writeInt32LE(-1, 0);
       }
       for (let n = 0; n < BATCH; n++) {
@@ -96,12 +99,12 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
           c.recvfrom(socket, ptr(received), BigInt(received.length), 0, ptr(from), ptr(length)),
         );
         if (count < 0) break;
-        // Port and address, as they are in a sockaddr_in.
+        // Bytes 2 to 7 of a sockaddr_in are the port and address.
         options.fromNet(received.subarray(0, count), from.subarray(2, 8));
       }
       return true;
     },
-    // Nothing waits: a full queue drops, as any network does.
+    // Sending never blocks: packets are dropped if the socket buffer is full.
     send: (data, place) => {
       place.copy(to, 2);
       c.sendto(socket, ptr(data), BigInt(data.length), 0, ptr(to), to.length);
@@ -118,7 +121,7 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
   };
 }
 
-/** As the kernel has it: port, then address. */
+/** Encodes a UDP endpoint as in sockaddr_in: the port, then the address. */
 export function placeOf(address: string, port: number): Place {
   const place = Buffer.alloc(6);
   place.writeUInt16BE(port, 0);
@@ -129,11 +132,11 @@ export function placeOf(address: string, port: number): Place {
 async function prepareDevice({ index, mtu }: PassageHostOptions): Promise<void> {
   const run = commandRunner([]);
   await run(["modprobe", "tun"]);
-  // There already, from an earlier run.
+  // The result is ignored because the device may exist from an earlier run.
   await run(["ip", "tuntap", "add", "dev", PASSAGE_DEVICE, "mode", "tun"]);
   const lines = [
     `link set ${PASSAGE_DEVICE} mtu ${mtu} up`,
-    // Without an address strict checks of sources drop what comes by it.
+    // Reverse-path filtering drops packets from a device that has no address.
     `addr replace ${passageAddress(index)}/32 dev ${PASSAGE_DEVICE}`,
     ...PASSAGE_SUBNETS.map((subnet) => `route replace ${subnet} dev ${PASSAGE_DEVICE}`),
   ];
@@ -142,12 +145,12 @@ async function prepareDevice({ index, mtu }: PassageHostOptions): Promise<void> 
     if (result.code === 0) continue;
     throw new ClusterError(
       "unavailable",
-      `Cannot make the device ${PASSAGE_DEVICE}: ${result.stderr.trim()}`,
+      `Failed to set up the NAT tunnel device ${PASSAGE_DEVICE}: ${result.stderr.trim()}`,
     );
   }
 }
 
-/** What was for it has no other way then: nobody is to be reached by it any more. */
+/** Deletes the tun device. Call this only when no peer needs the tunnel any more. */
 export async function removeDevice(): Promise<void> {
   await commandRunner([])(["ip", "link", "del", PASSAGE_DEVICE]);
 }
@@ -159,7 +162,7 @@ function openTun(c: Libc): number {
   try {
     file = openSync("/dev/net/tun", constants.O_RDWR | constants.O_NONBLOCK);
   } catch (cause) {
-    throw new ClusterError("unavailable", "Cannot open /dev/net/tun: load the module tun", {
+    throw new ClusterError("unavailable", "Cannot open /dev/net/tun: load the kernel module tun", {
       cause,
     });
   }
@@ -168,18 +171,21 @@ function openTun(c: Libc): number {
   request.writeUInt16LE(IFF_TUN_NO_PI, 16);
   if (c.ioctl(file, BigInt(TUNSETIFF), ptr(request)) === 0) return file;
   c.close(file);
-  throw new ClusterError("unavailable", `Cannot use the device ${PASSAGE_DEVICE}: run as root`);
+  throw new ClusterError(
+    "unavailable",
+    `Failed to attach to the NAT tunnel device ${PASSAGE_DEVICE}: run as root`,
+  );
 }
 
 /**
- * What the kernel says of the device itself. `networkInterfaces` leaves out a device until the kernel has noted its
- * carrier, which takes up to a second after it was opened.
+ * Queries the tun device with an ioctl. `os.networkInterfaces` omits a device until the kernel notices its carrier, up
+ * to a second after it is opened.
  */
 function askDevice(c: Libc, socket: number, question: number): Buffer | undefined {
   const request = Buffer.alloc(40);
   request.write(PASSAGE_DEVICE, 0);
   if (c.ioctl(socket, BigInt(question), ptr(request)) !== 0) return undefined;
-  // Behind the name: flags, or a sockaddr_in.
+  // In struct ifreq, the flags or the sockaddr_in follow the 16-byte name.
   return request.subarray(16);
 }
 
@@ -197,7 +203,7 @@ function openSocket(c: Libc, port: number): number {
   const size = Buffer.alloc(4);
   size.writeInt32LE(SOCKET_BUFFER_BYTES);
   c.setsockopt(socket, SOL_SOCKET, SO_RCVBUF, ptr(size), size.length);
-  // Routers may send a packet in parts: of those that they drop for their size few tell.
+  // Allow fragmentation, because many routers drop oversized packets without sending an ICMP error.
   size.writeInt32LE(IP_PMTUDISC_DONT);
   c.setsockopt(socket, IPPROTO_IP, IP_MTU_DISCOVER, ptr(size), size.length);
   const address = Buffer.alloc(16);
@@ -205,7 +211,10 @@ function openSocket(c: Libc, port: number): number {
   address.writeUInt16BE(port, 2);
   if (c.bind(socket, ptr(address), address.length) === 0) return socket;
   c.close(socket);
-  throw new ClusterError("unavailable", `Cannot listen on UDP ${port}: another program does`);
+  throw new ClusterError(
+    "unavailable",
+    `Failed to listen on UDP ${port} for the NAT tunnel: check whether another process uses the port`,
+  );
 }
 
 function loadLibc() {

@@ -1,25 +1,25 @@
 /**
- * Who speaks, by the number that a sealed packet begins with. There are 32,768, and each node has four at most; where
- * more nodes than that dial one listener, some share a number, and the seal tells whose a packet is.
+ * Allocates session numbers, which start each encrypted packet and select its session. There are 32,768, and a peer
+ * uses at most four. If a listener runs out, sessions share numbers and decryption identifies the right session.
  */
 
-/** Below, a message begins with its brace (tunnel.ts). */
+/** Session numbers have the top bit set, which distinguishes packets from JSON handshake messages. */
 export const NUMBER_MIN = 0x8000;
 export const NUMBER_MAX = 0xffff;
-/** With half of the numbers free, one in a million choices finds none. */
+/** With half of the numbers free, 20 random attempts fail about once in a million. */
 const TRIES = 20;
 
 export type Numbers<Held> = {
-  /** One that nobody has, if there are some left. */
+  /** Returns a random number, unused if possible. */
   choose(): number;
   add(one: Held): void;
   delete(one: Held): void;
-  /** Whose a packet with that number from that place may be, the likeliest first. */
+  /** Returns the sessions with this number. Those whose peer is at `place` come first. */
   having(number: number, place: Buffer): readonly Held[];
   all(): Held[];
 };
 
-/** `randomInt`: from the first number on, below the second. */
+/** Creates an empty registry. `randomInt` returns an integer in [min, end). */
 export function createNumbers<Held extends { number: number; place: Buffer }>(
   randomInt: (min: number, end: number) => number,
 ): Numbers<Held> {

@@ -1,13 +1,13 @@
 /**
- * The mesh's packets as the tun device gives and takes them, and what of them crosses the passage: the packet of the
- * containers alone. Addresses of hosts and devices mean nothing at the other end, and are made anew there.
+ * Converts between the VXLAN packets on the tun device and the inner packets that cross the NAT tunnel. The outer
+ * headers are meaningless on the other side, so the receiver rebuilds them.
  *
- *     IPv4 (20) │ UDP (8) │ VXLAN (8) │ Ethernet (14) │ the containers' packet
+ * Layout: IPv4 (20) │ UDP (8) │ VXLAN (8) │ Ethernet (14) │ inner packet
  */
 import { parseIpv4 } from "../../core/ipv4.ts";
 import { MESH_VNI, meshMac, passageAddress, passageIndex } from "../mesh/plan/names.ts";
 
-/** Bytes around the containers' packet. */
+/** The total size of the outer headers. */
 const HEAD_BYTES = 50;
 const UDP = 17;
 const IP_HEAD_BYTES = 20;
@@ -17,15 +17,15 @@ const IPV4 = 0x0800;
 const IPV6 = 0x86dd;
 
 /**
- * Whom a packet of the mesh is for, and the containers' packet in it; undefined for anything else. The mesh sends from
- * the host's own address, which no container can: what one of them makes up to look like it is not taken.
+ * Returns the destination node index and the inner packet, or undefined if this is not a VXLAN packet from the local
+ * mesh. The source must be the host's own address, which rejects packets forged by containers.
  */
 export function innerPacket(
   outer: Buffer,
   { address, port }: { address: string; port: number },
 ): { index: number; packet: Buffer } | undefined {
   if (outer.length <= HEAD_BYTES || outer[0] !== 0x45 || outer[9] !== UDP) return undefined;
-  // A fragment; its sender's device is larger than this one.
+  // Drop fragments. They occur only if the sending device has a larger MTU than the tun device.
   if ((outer.readUInt16BE(6) & 0x3fff) !== 0) return undefined;
   if (outer.readUInt16BE(IP_HEAD_BYTES + 2) !== port) return undefined;
   if (outer.readUInt32BE(12) !== parseIpv4(address)) return undefined;
@@ -35,8 +35,8 @@ export function innerPacket(
 }
 
 /**
- * Writes packets from the node with index `from` as the mesh of this host takes them: `write` gives the length in
- * `into`, 0 for what is no IP packet.
+ * Returns a function that wraps a packet from node `from` in VXLAN headers for the local mesh. It writes to `into` and
+ * returns the length, or 0 if the packet is not IP or does not fit.
  */
 export function outerWriter(host: { from: number; address: string; port: number }) {
   const head = Buffer.alloc(HEAD_BYTES);
@@ -63,7 +63,7 @@ export function outerWriter(host: { from: number; address: string; port: number 
     let sum = fixedSum + length;
     while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16);
     into.writeUInt16BE(~sum & 0xffff, 10);
-    // A checksum of 0 is none, as VXLAN has it.
+    // Write the UDP length. The UDP checksum stays 0 (none), which VXLAN allows.
     into.writeUInt16BE(length - IP_HEAD_BYTES, IP_HEAD_BYTES + 4);
     into.writeUInt16BE(version === 4 ? IPV4 : IPV6, HEAD_BYTES - 2);
     packet.copy(into, HEAD_BYTES);

@@ -1,10 +1,10 @@
 /**
- * The keys of one agreement between two nodes, and packets under them: X25519, HKDF-SHA256, AES-256-GCM. Each direction
- * has its own key, used for one agreement only, so a counter makes the nonces.
+ * Key agreement and packet encryption for the NAT tunnel: X25519, HKDF-SHA256 and AES-256-GCM. Each direction of each
+ * session has its own key, so a counter can serve as the nonce.
  *
- *     the receiver's number (2 bytes) │ counter (4) │ packet, encrypted │ tag (16)
+ * Layout: receiver's session number (2 bytes) │ counter (4) │ ciphertext │ tag (16)
  *
- * These are 22 bytes: with IP and UDP as many as VXLAN has, so that what fits the mesh fits the passage.
+ * With IP and UDP headers, this 22-byte overhead equals VXLAN's 50 bytes, so the overlay MTU is unchanged.
  */
 import {
   createCipheriv,
@@ -22,12 +22,12 @@ const HEAD_BYTES = 6;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
 const CIPHER = "aes-256-gcm";
-/** How late a packet may come after newer ones. */
+/** The anti-replay window, in packets. */
 const WINDOW = 1_024;
 
 export type KeyPair = { publicKey: string; privateKey: KeyObject };
 
-/** For one agreement. */
+/** Generates the ephemeral X25519 key pair for one handshake. */
 export function makeKeyPair(): KeyPair {
   const { publicKey, privateKey } = generateKeyPairSync("x25519", {
     publicKeyEncoding: { type: "spki", format: "der" },
@@ -39,7 +39,10 @@ export function makeKeyPair(): KeyPair {
   };
 }
 
-/** The same two keys at both ends; undefined when the other's is none. `salt`: of this agreement alone. */
+/**
+ * Derives the keys for both directions. `salt` must be unique to the handshake. Returns undefined if the peer's public
+ * key is invalid.
+ */
 export function agree(
   { privateKey }: KeyPair,
   theirs: string,
@@ -59,12 +62,15 @@ export function agree(
   }
 }
 
-/** The receiver's number in a sealed packet; undefined for what is none. */
+/** Returns the session number of an encrypted packet, or undefined if the data is too short. */
 export function numberOf(data: Buffer): number | undefined {
   return data.length < HEAD_BYTES + TAG_BYTES ? undefined : data.readUInt16BE(0);
 }
 
-/** Each packet has another nonce: after 2³², which no agreement lives for, it throws. */
+/**
+ * Returns a function that encrypts packets. It throws after 2³² packets rather than reuse a nonce; sessions expire long
+ * before that.
+ */
 export function createSealer(key: Buffer, number: number) {
   const nonce = Buffer.alloc(12);
   let count = 0;
@@ -83,8 +89,8 @@ export function createSealer(key: Buffer, number: number) {
 }
 
 /**
- * Gives each packet once; undefined for what is not of this agreement, or comes again. `isNewest`: sealed after all
- * that have come.
+ * Returns a function that decrypts packets. It returns undefined for replayed or unauthentic packets. `isNewest` is
+ * true if the packet has the highest counter so far.
  */
 export function createOpener(key: Buffer) {
   const nonce = Buffer.alloc(12);

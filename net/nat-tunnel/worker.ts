@@ -1,7 +1,4 @@
-/**
- * The passage's thread (tunnel.ts): it runs only on nodes that have peers behind address translation, or are behind it
- * themselves.
- */
+/** The NAT tunnel's worker thread. It runs only on nodes that have peers to reach through the tunnel. */
 import { randomInt } from "node:crypto";
 import { assert } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
@@ -13,27 +10,27 @@ import { innerPacket, outerWriter } from "./packets.ts";
 import { createPassage } from "./tunnel.ts";
 
 export type PassageInput =
-  /** The plan is as the first one was, but for its peers: others take a new thread. Notification. */
+  /** Notification with the current plan. Only `peers` may change; any other change needs a new thread. */
   | { type: "follow"; plan: PassagePlan; tls: TlsIdentity }
-  /** Answer done. `isOver`: the host is left without the device; else the next thread goes on with it. */
+  /** Stops the thread and replies `done`. `isOver` also deletes the tun device; otherwise the next thread reuses it. */
   | { type: "stop"; isOver: boolean };
 export type PassageAnswer = { type: "done" };
 export type PassageOutput =
   | { type: "failed"; message: string }
-  /** The device was gone, or without its address. */
+  /** The tun device was missing or misconfigured and has been restored. */
   | { type: "mended" }
-  /** To these nodes there is a way now, to the other peers there is none. */
+  /** The indexes of the peers that currently have a live session. */
   | { type: "open"; indexes: number[] };
 
 const TICK_MS = 1_000;
-/** What others do to the device is mended within that time. */
+/** The interval for checking and repairing the tun device. */
 const LOOK_MS = 5_000;
-/** Messages to this thread wait so long at most, and a thread without packets wakes so often. */
+/** The poll timeout. It bounds the delay of messages to this thread and sets the idle wake-up rate. */
 const WAIT_MS = 200;
-/** Under load it looks for messages so often. */
+/** Under load, the thread yields to handle messages at this interval. */
 const TURN_MS = 20;
 
-/** Serves the thread it is called in; call it once, from the worker's entry file. */
+/** Runs the NAT tunnel worker in the current thread. Call once, from the worker's entry file. */
 export function startPassageWorker(): void {
   let isStopped = false;
   let running: { passage: ReturnType<typeof createPassage>; done: Promise<void> } | undefined;
@@ -73,7 +70,7 @@ export function startPassageWorker(): void {
           lookedMs = turnMs;
           if (!host.isWhole()) {
             host.close();
-            // Its files' numbers may be others' by now.
+            // Do not use the closed descriptors while reopening: their numbers may be reused.
             host = undefined;
             host = await open();
             server.notify({ type: "mended" });
@@ -96,7 +93,7 @@ export function startPassageWorker(): void {
         server.notify({ type: "failed", message: String(error) });
       })
       .finally(() => {
-        // A thread's end closes no files, and the next one needs port and device.
+        // Descriptors outlive the thread, and the next thread needs the port and the device.
         host?.close();
         host = undefined;
       });
@@ -115,7 +112,7 @@ export function startPassageWorker(): void {
       running.passage.follow({ nodeId: plan.nodeId, peers }, tls);
       return undefined;
     }
-    assert(!isStopped, "The passage is stopped once");
+    assert(!isStopped, "The NAT tunnel is already stopped");
     isStopped = true;
     await running?.done;
     if (input.isOver) await removeDevice();

@@ -1,4 +1,4 @@
-/** Files that are either their old or their new text, whole, after a crash at any point. Synchronous: small files. */
+/** Crash-safe file replacement. The calls are synchronous because the files are small. */
 import {
   closeSync,
   fsyncSync,
@@ -9,7 +9,7 @@ import {
   writeFileSync,
 } from "node:fs";
 
-/** Undefined when there is no such file. */
+/** Reads a text file. Returns undefined if it does not exist. */
 export function readText(path: string): string | undefined {
   try {
     return readFileSync(path, "utf8");
@@ -19,10 +19,10 @@ export function readText(path: string): string | undefined {
   }
 }
 
-/** Replaces the file; its name is on disk only after syncDirectory(). */
+/** Replaces a file atomically. The rename is durable only after syncDirectory(). */
 export function writeAtomically(path: string, text: string, mode: number): void {
   const temporary = `${path}.tmp`;
-  // A leftover of a crash may have other rights: start from none.
+  // A temporary file left by a crash may have other permissions, so remove it first.
   rmSync(temporary, { force: true });
   const file = openSync(temporary, "wx", mode);
   try {
@@ -34,7 +34,7 @@ export function writeAtomically(path: string, text: string, mode: number): void 
   renameSync(temporary, path);
 }
 
-/** What was renamed in the directory is on disk when it returns. */
+/** Flushes a directory, which makes earlier renames in it durable. */
 export function syncDirectory(dir: string): void {
   const directory = openSync(dir, "r");
   try {

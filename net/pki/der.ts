@@ -1,7 +1,6 @@
 /**
- * The little of DER (ITU-T X.690) that reading an issuer name and writing a certificate request
- * take. Certificates are written by @peculiar/x509 (issue.ts): signing code is where home-made
- * encodings would hurt; here a mistake only makes a request or a display field invalid.
+ * A minimal DER (ITU-T X.690) codec for reading names and for certificate requests. Certificates are always written by
+ * @peculiar/x509 (issue.ts), because a mistake in custom encoding would be dangerous in signing code.
  */
 import { ClusterError } from "../../core/errors.ts";
 
@@ -15,16 +14,22 @@ export const DER_TAGS = {
   context0: 0xa0,
 } as const;
 
-/** One tag-length-value; `start` and `end` bound the value, `fullStart` its tag. */
+/** A tag-length-value element. `start` and `end` delimit the value, and `fullStart` is the offset of the tag. */
 export type DerElement = { tag: number; fullStart: number; start: number; end: number };
 
-/** Lengths of up to four bytes: more than any certificate has. */
+/** Four length bytes are more than any certificate needs. */
 const LENGTH_BYTES_MAX = 4;
 
-/** @throws {ClusterError} invalid-argument when `bytes` has no whole element at `offset`. */
+/**
+ * Reads the element at `offset`.
+ * @throws {ClusterError} invalid-argument if it is truncated or malformed.
+ */
 export function readDerElement(bytes: Uint8Array, offset: number): DerElement {
   const fail = () =>
-    new ClusterError("invalid-argument", `Cannot read DER at byte ${offset} of ${bytes.length}`);
+    new ClusterError(
+      "invalid-argument",
+      `Invalid DER encoding at byte ${offset} of ${bytes.length}`,
+    );
   const tag = bytes[offset];
   const first = bytes[offset + 1];
   if (tag === undefined || first === undefined) throw fail();
@@ -46,7 +51,7 @@ export function readDerElement(bytes: Uint8Array, offset: number): DerElement {
   return { tag, fullStart: offset, start, end };
 }
 
-/** The elements directly inside `parent`, in order. */
+/** Returns the direct children of `parent`, in order. */
 export function readDerChildren(bytes: Uint8Array, parent: DerElement): DerElement[] {
   const children: DerElement[] = [];
   let offset = parent.start;
@@ -58,13 +63,17 @@ export function readDerChildren(bytes: Uint8Array, parent: DerElement): DerEleme
   return children;
 }
 
-/** An element of which `parts` are the content, in order. @throws {RangeError} above 65,535 bytes. */
+/**
+ * Encodes an element whose content is the concatenation of `parts`.
+ * @throws {RangeError} above 65,535 bytes.
+ */
 export function encodeDer(tag: number, ...parts: Uint8Array[]): Uint8Array {
   const length = parts.reduce((sum, part) => sum + part.length, 0);
   const head = [tag];
   if (length < 0x80) head.push(length);
   else if (length < 0x100) head.push(0x81, length);
   else head.push(0x82, length >> 8, length & 0xff);
-  if (length > 0xffff) throw new RangeError(`Cannot encode ${length} bytes of DER`);
+  if (length > 0xffff)
+    throw new RangeError(`Cannot encode a DER element of ${length} bytes: the limit is 65,535`);
   return Buffer.concat([Uint8Array.from(head), ...parts]);
 }

@@ -1,11 +1,10 @@
 /**
- * Certificates from an external CA that speaks CFSSL's protocol: POST of the request to its `sign` endpoint, over
- * TLS in which both sides show a certificate of the same root: the server's own, and the asking manager's.
+ * Requests certificates from an external CA that implements CFSSL's `sign` endpoint, over mutual TLS under the same
+ * root.
  *
- * 1. Nothing of an answer is believed: a certificate is taken only if it is directly signed by the root, carries
- *    the key of the request and the identity asked for, and serves both ends of TLS. What it says of its life
- *    counts; the cluster's own setting (`--cert-expiry`) is not known to the CA, as in stock.
- * 2. Addresses are tried in turn; each try, the whole call and the size of an answer are bounded.
+ * The response is not trusted. A certificate is accepted only if the root signed it directly, it has the requested key
+ * and identity, and it allows both client and server auth. As in Swarm, the external CA chooses the lifetime and
+ * `--cert-expiry` has no effect. URLs are tried in order, with limits on time and response size.
  *
  * Source: CFSSL doc/api/endpoint_sign.txt; SwarmKit ca/external.go (request), ca/certificates.go (checks).
  */
@@ -20,16 +19,16 @@ import { readCsrKey } from "./issue.ts";
 import { decodeCertificates, encodePem } from "./pem.ts";
 import { identityOf, isIssuedBy, ROLE_UNITS } from "./read.ts";
 
-/** How long one address may take to answer. Source: SwarmKit ca/external.go, ExternalRequestTimeout. */
+/** The timeout per URL. Source: SwarmKit ca/external.go, ExternalRequestTimeout. */
 const ATTEMPT_TIMEOUT_MS = 5_000;
-/** How long all addresses together may take: whoever asks waits for it. */
+/** The timeout for all URLs together, since the requesting node is waiting. */
 const CALL_TIMEOUT_MS = 12_000;
-/** How large a CA's answer may be. Source: SwarmKit ca/external.go, CertificateMaxSize. */
+/** The response size limit. Source: SwarmKit ca/external.go, CertificateMaxSize. */
 const ANSWER_BYTES_MAX = 100 << 10;
-/** How many characters of a CA's own words an error has. */
+/** The maximum length of the CA's text quoted in an error. */
 const WORDS_LENGTH_MAX = 200;
 const REASONS_MAX = 4;
-/** The uses that a certificate must allow: serverAuth, clientAuth. Source: RFC 5280 §4.2.1.12. */
+/** The required extended key usages: serverAuth and clientAuth (RFC 5280 §4.2.1.12). */
 const USAGES = ["1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2"] as const;
 
 export type ExternalRequest = {
@@ -40,11 +39,11 @@ export type ExternalRequest = {
 };
 
 export type ExternalCaOptions = {
-  /** `https://…/api/v1/cfssl/sign` */
+  /** The signing endpoints, such as `https://…/api/v1/cfssl/sign`. */
   urls: readonly string[];
-  /** The root by which it signs, and of which its own TLS certificate is. */
+  /** The root that signs both the issued certificates and the CA server's TLS certificate. */
   rootPem: string;
-  /** What this manager shows; absent where it has no certificate yet. */
+  /** This manager's client certificate and key. Absent if it has no certificate yet. */
   tls?: { certificatePem: string; keyPem: string };
   request: ExternalRequest;
   nowMs: UnixMs;
@@ -53,9 +52,8 @@ export type ExternalCaOptions = {
 };
 
 /**
- * A node's certificate, in canonical PEM.
- * @throws {ClusterError} unavailable naming each address and what was wrong with it; invalid-argument for a request
- * that is none.
+ * Requests a node certificate and returns it in canonical PEM.
+ * @throws {ClusterError} unavailable with the error for each URL, or invalid-argument if the CSR is invalid.
  */
 export async function signExternally(options: ExternalCaOptions): Promise<string> {
   const { urls, request, attemptTimeoutMs = ATTEMPT_TIMEOUT_MS } = options;
@@ -64,9 +62,9 @@ export async function signExternally(options: ExternalCaOptions): Promise<string
   const reasons: string[] = [];
   for (const url of urls) {
     const timeoutMs = Math.min(attemptTimeoutMs, endsAtMs - performance.now());
-    // No answer comes in less than a millisecond.
+    // Less than a millisecond is too short for a request.
     if (timeoutMs < 1) {
-      reasons.push("the rest was not tried for want of time");
+      reasons.push("timed out before trying the remaining URLs");
       break;
     }
     try {
@@ -78,7 +76,7 @@ export async function signExternally(options: ExternalCaOptions): Promise<string
   }
   throw new ClusterError(
     "unavailable",
-    `The external CA has not signed the certificate of node ${request.nodeId}: ${reasons.slice(0, REASONS_MAX).join("; ") || "it has no address"}`,
+    `The external CA did not sign the certificate of node ${request.nodeId}: ${reasons.slice(0, REASONS_MAX).join("; ") || "no URL is configured"}`,
     { retry: "later" },
   );
 }
@@ -107,9 +105,9 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
       ca: rootPem,
       ...(tls ? { cert: tls.certificatePem, key: tls.keyPem } : {}),
       checkServerIdentity: (host: string, shown: PeerCertificate) => {
-        // Besides the library's verdict, which system roots may have widened.
+        // Check the issuer explicitly, because the TLS library may also trust the system roots.
         if (!isIssuedBy(new X509Certificate(shown.raw), authorities, nowMs)) {
-          return new Error("its TLS certificate is not signed by its root");
+          return new Error("the server's TLS certificate is not signed by the root CA");
         }
         return checkServerIdentity(host, shown);
       },
@@ -117,16 +115,16 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
   });
   const text = await readBounded(response);
   if (response.status !== 200) {
-    // CFSSL gives its reason in the same form with other codes too.
+    // CFSSL uses the same JSON format for error responses.
     const said = answerSchema.safeParse(parseJson(text)).data?.errors?.[0]?.message ?? text;
-    throw new Error(`it answered ${response.status}: ${shortened(said)}`);
+    throw new Error(`HTTP status ${response.status}: ${shortened(said)}`);
   }
   const answer = answerSchema.safeParse(parseJson(text));
-  if (!answer.success) throw new Error(`its answer is not CFSSL's: ${shortened(text)}`);
+  if (!answer.success) throw new Error(`the response is not in CFSSL format: ${shortened(text)}`);
   const { success, result, errors } = answer.data;
   if (!success || !result) {
     const said = (errors ?? []).map(({ message }) => message).join(", ");
-    throw new Error(`it refused: ${shortened(said || "no reason given")}`);
+    throw new Error(`the request was rejected: ${shortened(said || "no reason given")}`);
   }
   return result.certificate;
 }
@@ -137,24 +135,24 @@ async function readBounded(response: Response): Promise<string> {
   for await (const chunk of response.body ?? []) {
     sizeBytes += chunk.length;
     if (sizeBytes > ANSWER_BYTES_MAX) {
-      throw new Error(`its answer has more than ${ANSWER_BYTES_MAX} bytes`);
+      throw new Error(`the response is larger than ${ANSWER_BYTES_MAX} bytes`);
     }
     chunks.push(chunk);
   }
   return Buffer.concat(chunks).toString();
 }
 
-/** The certificate, once it is what was asked for. @throws {Error} saying what it is not. */
+/** Verifies that the certificate matches the request and returns it in canonical PEM. Throws the reason otherwise. */
 function checked(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): string {
   const { request, rootPem, nowMs } = options;
   const [der] = decodeCertificates(pem);
   const certificate = new X509Certificate(der ?? "");
-  const refuse = (why: string) => new Error(`its certificate is not usable: ${why}`);
+  const refuse = (why: string) => new Error(`the issued certificate is not usable: ${why}`);
   if (!isIssuedBy(certificate, rootsOf(rootPem), nowMs)) {
-    throw refuse("it is not signed by the root of that CA, or not valid now");
+    throw refuse("it is not signed by the root CA, has expired or is not yet valid");
   }
   const key = createPublicKey({ key: Buffer.from(csrSpki), type: "spki", format: "der" });
-  if (!certificate.publicKey.equals(key)) throw refuse("its key is not that of the request");
+  if (!certificate.publicKey.equals(key)) throw refuse("its public key does not match the request");
   const identity = identityOf(certificate);
   const isIt =
     identity?.nodeId === request.nodeId &&
@@ -162,14 +160,16 @@ function checked(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): 
     identity.clusterId === request.clusterId;
   if (!isIt) {
     throw refuse(
-      `it is of "${certificate.subject.replaceAll("\n", ", ")}", not of CN=${request.nodeId}, OU=${ROLE_UNITS[request.role]}, O=${request.clusterId}`,
+      `its subject is "${certificate.subject.replaceAll("\n", ", ")}", expected CN=${request.nodeId}, OU=${ROLE_UNITS[request.role]}, O=${request.clusterId}`,
     );
   }
-  if (certificate.ca) throw refuse("it is a CA's");
-  // What Node's documentation calls keyUsage are the extended usages.
+  if (certificate.ca) throw refuse("it is a CA certificate");
+  // Node's `keyUsage` property holds the extended key usages.
   const usages: readonly string[] = certificate.keyUsage ?? [];
   if (!USAGES.every((usage) => usages.includes(usage))) {
-    throw refuse("it is not for client auth and server auth: add both usages to the CA's profile");
+    throw refuse(
+      "it does not allow both client auth and server auth; add both usages to the CA's profile",
+    );
   }
   return encodePem("CERTIFICATE", certificate.raw);
 }
@@ -180,7 +180,7 @@ function rootsOf(pem: string): X509Certificate[] {
 
 function wordsOf(error: unknown, timeoutMs: number): string {
   if (!(error instanceof Error)) return String(error);
-  if (error.name === "TimeoutError") return `no answer within ${timeoutMs} ms`;
+  if (error.name === "TimeoutError") return `timed out after ${timeoutMs} ms`;
   return shortened(error.message);
 }
 

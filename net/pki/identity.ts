@@ -1,10 +1,11 @@
 import type { UnixMs } from "../../core/ids.ts";
 
 /**
- * The key, certificate and CA by which a node shows who it is, as PEM texts. `clock`: by which time it judges the
- * certificates of others; absent where its host's clock is right. `heardAtMs`: when managers were heard last, where
- * none is in reach. Nobody renews certificates since: those that were good then count on
- * (agent/node/offline/last-contact.ts).
+ * A node's certificate, private key and trusted CA certificates, in PEM.
+ *
+ * `clock` corrects the time used to validate peers' certificates, and is absent if the host's clock is right.
+ * `heardAtMs` is the last contact with a manager, set while none is reachable. Certificates cannot be renewed then, so
+ * those that were valid at that time remain accepted (agent/node/offline/last-contact.ts).
  */
 export type TlsIdentity = {
   certificatePem: string;
@@ -14,20 +15,22 @@ export type TlsIdentity = {
   heardAtMs?: UnixMs;
 };
 
-/** What is wrong with a host's clock. */
+/** The offset of a host's clock from the cluster's time. */
 export type ClockError = {
-  /** By how much it is ahead of its cluster's time; below zero it is behind. */
+  /** How far the host's clock is ahead. Negative if it is behind. */
   aheadMs: number;
-  /** The cluster's time is the last one known here, and later by now: it is told to nobody. */
+  /**
+   * The offset is estimated from the last known cluster time, so the corrected time must not be sent to other nodes.
+   */
   isGuess?: boolean;
 };
 
-/** The cluster's time, as far as this host knows it. */
+/** Returns the current cluster time: the host's clock corrected by its known offset. */
 export function clusterTimeMs(clock: ClockError | undefined): UnixMs {
   return Math.round(Date.now() - (clock?.aheadMs ?? 0));
 }
 
-/** By that time it is judged whether the certificate of another has ended. */
+/** Returns the time against which the expiry of peers' certificates is checked. */
 export function judgingTimeMs({
   clock,
   heardAtMs = Infinity,

@@ -1,10 +1,9 @@
 /**
- * Making keys, requests and certificates. The CA's work is done by @peculiar/x509 (kept by others;
- * this file is its only user) and that library is loaded at the first use: it costs some 100 ms and
- * 20 MB, which a worker node that only asks for certificates never pays.
+ * Creates keys, certificate requests and certificates. Certificates are built with @peculiar/x509, which is loaded on
+ * first use: it costs about 100 ms and 20 MB, and workers never need it.
  *
- * Rules: ECDSA P-256 everywhere; a request proves possession of its key and nothing else, the CA
- * writes every other field; all certificates are backdated by an hour for clocks that run behind.
+ * All keys are ECDSA P-256. A request only proves possession of its key; the CA sets every other field. Certificates
+ * are backdated by an hour to tolerate slow clocks.
  * Source: SwarmKit ca/certificates.go.
  */
 import {
@@ -32,10 +31,11 @@ import { isSignedBy, parseCertificate, ROLE_UNITS } from "./read.ts";
 export const BACKDATE_MS = 3_600_000;
 const ROOT_LIFE_MS = 20 * 365 * 86_400_000;
 /**
- * How long a user's own root must be valid yet. Source: SwarmKit manager/controlapi/ca_rotation.go, minRootExpiration.
+ * The minimum remaining validity of a user-supplied root. Source: SwarmKit manager/controlapi/ca_rotation.go,
+ * minRootExpiration.
  */
 const OWN_ROOT_LIFE_MS_MIN = 365 * 86_400_000;
-/** The shortest life of a node's certificate. Source: SwarmKit ca/certificates.go, MinNodeCertExpiration. */
+/** The minimum lifetime of a node certificate. Source: SwarmKit ca/certificates.go, MinNodeCertExpiration. */
 export const CERTIFICATE_LIFE_MS_MIN = 3_600_000;
 const SERIAL_BYTES = 16;
 const CSR_LENGTH_MAX = 16_384;
@@ -48,14 +48,14 @@ type X509Library = typeof import("@peculiar/x509");
 let library: Promise<X509Library> | undefined;
 function loadLibrary(): Promise<X509Library> {
   library ??= (async () => {
-    // The library's decorators need it, and it must come first.
+    // The library's decorators need reflect-metadata to be loaded first.
     await import("reflect-metadata");
     return import("@peculiar/x509");
   })();
   return library;
 }
 
-/** A new root: self-signed, 20 years. @default name swarm-ca */
+/** Creates a self-signed root CA that is valid for 20 years. `name` defaults to swarm-ca. */
 export async function createRootCa(
   options: { random?: Random; nowMs?: UnixMs; name?: string } = {},
 ): Promise<CertificateAuthority> {
@@ -82,9 +82,9 @@ export async function createRootCa(
 }
 
 /**
- * A root that the user brings: one self-signed P-256 CA certificate with its key, or without (empty) when an
- * external CA has it.
- * @throws {ClusterError} invalid-argument saying what is wrong with it.
+ * Validates a user-supplied root: one self-signed P-256 CA certificate and its key. The key is empty if an external CA
+ * holds it.
+ * @throws {ClusterError} invalid-argument with the reason.
  */
 export function readRootCa(given: {
   certificatePem: string;
@@ -95,21 +95,23 @@ export function readRootCa(given: {
     new ClusterError("invalid-argument", `Cannot use the given root CA: ${why}`);
   const certificates = decodeCertificates(given.certificatePem);
   if (certificates.length !== 1) {
-    throw refuse(`the file has ${certificates.length} certificates, it must have one`);
+    throw refuse(`the file contains ${certificates.length} certificates, expected exactly one`);
   }
   const certificate = parseCertificate(given.certificatePem);
   const { namedCurve } = certificate.publicKey.asymmetricKeyDetails ?? {};
   if (namedCurve !== "prime256v1") {
     throw refuse(
-      `its key is ${namedCurve ?? certificate.publicKey.asymmetricKeyType ?? "unknown"}, it must be ECDSA P-256`,
+      `its key type is ${namedCurve ?? certificate.publicKey.asymmetricKeyType ?? "unknown"}, expected ECDSA P-256`,
     );
   }
-  if (!certificate.ca) throw refuse("it is not a CA's certificate");
+  if (!certificate.ca) throw refuse("it is not a CA certificate");
   if (!certificate.verify(certificate.publicKey)) {
-    throw refuse("it is not signed by itself, intermediates are not supported");
+    throw refuse("it is not self-signed; intermediate CAs are not supported");
   }
   if (Date.parse(certificate.validTo) < given.nowMs + OWN_ROOT_LIFE_MS_MIN) {
-    throw refuse(`it ends ${certificate.validTo}, a year of life is needed at least`);
+    throw refuse(
+      `it expires on ${certificate.validTo}, but must be valid for at least another year`,
+    );
   }
   const certificatePem = encodePem("CERTIFICATE", certificate.raw);
   if (given.keyPem === "") return { certificatePem, keyPem: "" };
@@ -119,21 +121,22 @@ export function readRootCa(given: {
   } catch (cause) {
     throw new ClusterError(
       "invalid-argument",
-      "Cannot use the given root CA: its key is not readable",
+      "Cannot use the given root CA: failed to parse its private key",
       {
         cause,
       },
     );
   }
-  if (!certificate.checkPrivateKey(key)) throw refuse("the key is not the certificate's");
+  if (!certificate.checkPrivateKey(key))
+    throw refuse("the private key does not match the certificate");
   return { certificatePem, keyPem: key.export({ type: "pkcs8", format: "pem" }) };
 }
 
-/** A node's new key and the request (PKCS #10) for its certificate. The key never leaves the node. */
+/** Creates a node's private key and a PKCS #10 certificate request. The key never leaves the node. */
 export async function createKeyAndCsr(): Promise<{ keyPem: string; csrPem: string }> {
   const { keyPem, spki } = await createKey();
   const version = encodeDer(DER_TAGS.integer, Uint8Array.of(0));
-  // An empty subject: the CA would not read it.
+  // The subject is empty because the CA ignores it.
   const subject = encodeDer(DER_TAGS.sequence);
   const body = encodeDer(DER_TAGS.sequence, version, subject, spki, encodeDer(DER_TAGS.context0));
   const algorithm = encodeDer(
@@ -147,10 +150,10 @@ export async function createKeyAndCsr(): Promise<{ keyPem: string; csrPem: strin
 }
 
 /**
- * Signs a node's certificate. Of the request only the public key is taken, after its signature was
- * verified. `sans` are host names and IP addresses beside the node id.
- * @throws {ClusterError} invalid-argument when the request is unreadable, badly signed or not P-256, or
- * the life is shorter than an hour.
+ * Issues a node certificate. Only the public key is taken from the request, after verifying its signature. `sans` lists
+ * host names and IP addresses to include in addition to the node ID.
+ * @throws {ClusterError} invalid-argument if the request is malformed, badly signed or not P-256, or if the lifetime is
+ * less than an hour.
  */
 export async function issueCertificate(options: {
   ca: CertificateAuthority;
@@ -164,12 +167,12 @@ export async function issueCertificate(options: {
   random?: Random;
 }): Promise<string> {
   const { ca, csrPem, nodeId, role, clusterId, lifetimeMs, nowMs, sans = [] } = options;
-  assert(nodeId !== "" && clusterId !== "", "A certificate names a node and a cluster");
-  assert(sans.length <= SANS_MAX, `A certificate has at most ${SANS_MAX} names`);
+  assert(nodeId !== "" && clusterId !== "", "A certificate requires a node ID and a cluster ID");
+  assert(sans.length <= SANS_MAX, `A certificate can have at most ${SANS_MAX} names`);
   if (!(lifetimeMs >= CERTIFICATE_LIFE_MS_MIN)) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot issue a certificate for ${lifetimeMs} ms: at least ${CERTIFICATE_LIFE_MS_MIN} ms are needed; raise the certificate expiry of the swarm`,
+      `Cannot issue a certificate valid for ${lifetimeMs} ms: the minimum is ${CERTIFICATE_LIFE_MS_MIN} ms; raise it with docker swarm update --cert-expiry`,
     );
   }
   return signLeaf({
@@ -185,21 +188,21 @@ export async function issueCertificate(options: {
 }
 
 /**
- * A key and certificate for the API over TLS: of a `server` that is called by `names` (host names, IP
- * addresses), or of a `client`, whose name is the first. `about`: what else its subject says.
+ * Creates a key and certificate for the TLS API. For a server, `names` lists its host names and IP addresses. For a
+ * client, the first entry is the user name.
  */
 export async function issueApiCertificate(options: {
   ca: CertificateAuthority;
   kind: "server" | "client";
   names: [string, ...string[]];
-  /** Further attributes of the subject, and URIs beside it. */
+  /** Additional subject attributes. `uris` become subject alternative names. */
   about?: Record<string, string>;
   uris?: string[];
   lifetimeMs: number;
   nowMs: UnixMs;
 }): Promise<{ certificatePem: string; keyPem: string }> {
   const { ca, kind, names, lifetimeMs, nowMs } = options;
-  assert(names.length <= SANS_MAX, `A certificate has at most ${SANS_MAX} names`);
+  assert(names.length <= SANS_MAX, `A certificate can have at most ${SANS_MAX} names`);
   const { keyPem, spki } = await createKey();
   const certificatePem = await signLeaf({
     ca,
@@ -228,13 +231,13 @@ function readIssuer(x509: X509Library, der: Buffer) {
   return lastIssuer;
 }
 
-/** No host's name has a slash. */
+/** Classifies a subject alternative name. Only URIs contain a slash. */
 function sanType(value: string): "url" | "ip" | "dns" {
   if (value.includes("/")) return "url";
   return isIP(value) === 0 ? "dns" : "ip";
 }
 
-/** Signs a leaf for this key, until `lifetimeMs` from now or the CA's own end. */
+/** Signs a leaf certificate. It expires after `lifetimeMs`, or with the CA if that is earlier. */
 async function signLeaf(leaf: {
   ca: CertificateAuthority;
   spki: Uint8Array;
@@ -281,22 +284,23 @@ async function signLeaf(leaf: {
   if (!isSignedBy(parseCertificate(certificatePem), [authority])) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot issue a certificate: by the CA "${authority.subject.replaceAll("\n", ", ")}" none is valid; rotate to another by docker swarm ca --rotate`,
+      `Cannot issue a certificate: certificates signed by the CA "${authority.subject.replaceAll("\n", ", ")}" fail verification; replace the CA with docker swarm ca --rotate`,
     );
   }
   return certificatePem;
 }
 
 /**
- * The request's public key (SPKI, DER), once its signature by that key is verified.
- * @throws {ClusterError} invalid-argument when it is unreadable, badly signed or not P-256.
+ * Verifies a request's self-signature and returns its public key (SPKI, DER).
+ * @throws {ClusterError} invalid-argument if the request is malformed, badly signed or not P-256.
  */
 export async function readCsrKey(csrPem: string): Promise<Uint8Array> {
   const fail = (why: string, cause?: unknown) =>
     new ClusterError("invalid-argument", `Cannot accept the certificate request: ${why}`, {
       cause,
     });
-  if (csrPem.length > CSR_LENGTH_MAX) throw fail(`it has ${csrPem.length} characters`);
+  if (csrPem.length > CSR_LENGTH_MAX)
+    throw fail(`it is too long (${csrPem.length} characters, limit ${CSR_LENGTH_MAX})`);
   const own = readOwnRequest(csrPem);
   if (own) return own;
   const x509 = await loadLibrary();
@@ -307,13 +311,13 @@ export async function readCsrKey(csrPem: string): Promise<Uint8Array> {
     spki = new Uint8Array(request.publicKey.rawData);
     isSigned = await request.verify();
   } catch (cause) {
-    throw fail("it is not readable", cause);
+    throw fail("it is not a valid PKCS #10 request", cause);
   }
   if (!isSigned) throw fail("its signature does not match its key");
   const key = createPublicKey({ key: Buffer.from(spki), type: "spki", format: "der" });
   const curve = key.asymmetricKeyDetails?.namedCurve;
   if (key.asymmetricKeyType !== "ec" || curve !== "prime256v1") {
-    throw fail(`its key is ${curve ?? key.asymmetricKeyType}, it must be ECDSA P-256`);
+    throw fail(`its key type is ${curve ?? key.asymmetricKeyType}, expected ECDSA P-256`);
   }
   return spki;
 }
@@ -335,13 +339,13 @@ function importPublicKey(spki: Uint8Array): Promise<CryptoKey> {
   return crypto.subtle.importKey("spki", Buffer.from(spki), ALGORITHM, true, ["verify"]);
 }
 
-/** SHA-1 of the key's bits, in hex. Source: RFC 5280 §4.2.1.2, method 1. */
+/** Returns the SHA-1 of the public key in hex (RFC 5280 §4.2.1.2, method 1). */
 function keyIdentifier(spki: Uint8Array): string {
   // SPKI of a P-256 key ends in its 65-byte uncompressed point.
   return createHash("sha1").update(spki.subarray(-65)).digest("hex");
 }
 
-/** 16 bytes, positive and not zero (RFC 5280 §4.1.2.2), in hex. */
+/** Returns a random, positive 16-byte serial number in hex (RFC 5280 §4.1.2.2). */
 function serialNumber(random: Random | undefined): string {
   const bytes = Buffer.from(random ? random.bytes(SERIAL_BYTES) : randomBytes(SERIAL_BYTES));
   bytes[0] = ((bytes[0] ?? 0) & 0x7f) | 0x40;

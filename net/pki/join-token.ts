@@ -15,48 +15,56 @@ const VERSION = "1";
 const DIGEST_LENGTH = 50;
 const SECRET_BYTES = 16;
 const SECRET_LENGTH = 25;
-/** Longer texts are not looked at: 84 characters are a whole token. */
+/** Longer input is rejected without parsing. A valid token has 85 characters. */
 const TOKEN_LENGTH_MAX = 256;
 
 /** The parts of a join token, in the base 36 form in which the token carries them. */
 export type JoinToken = { caDigest: string; secret: string };
 
-/** A fresh token for the cluster of this CA. Make one each for workers and managers. */
+/** Creates a join token for the cluster with this CA. Workers and managers each have their own token. */
 export function makeJoinToken(caCertificatePem: string, random: Random): string {
   const secret = base36(random.bytes(SECRET_BYTES), SECRET_LENGTH);
   return `${PREFIX}-${VERSION}-${caDigest(caCertificatePem)}-${secret}`;
 }
 
-/** @throws {ClusterError} invalid-argument `invalid join token: …`, saying what is wrong with it. */
+/**
+ * Parses a join token.
+ * @throws {ClusterError} invalid-argument, `invalid join token: …`, with the reason.
+ */
 export function parseJoinToken(text: string): JoinToken {
   const fail = (why: string) =>
-    // Docker's words at the start: people and scripts search for them.
+    // Keep Docker's prefix, because users and scripts search for it.
     new ClusterError("invalid-argument", `invalid join token: ${why}`);
-  if (text.length > TOKEN_LENGTH_MAX) throw fail(`it has ${text.length} characters`);
+  if (text.length > TOKEN_LENGTH_MAX) throw fail(`it is too long (${text.length} characters)`);
   const parts = text.trim().split("-");
   const [prefix, version, digest, secret] = parts;
   if (prefix !== PREFIX) throw fail(`it does not start with "${PREFIX}-"`);
   if (version !== VERSION) {
-    throw fail(`version "${version ?? ""}" is not known, only "${VERSION}" is`);
+    throw fail(`version "${version ?? ""}" is not supported, expected "${VERSION}"`);
   }
-  if (parts.length !== 4) throw fail(`it has ${parts.length} parts instead of 4; copy it whole`);
+  if (parts.length !== 4)
+    throw fail(`it has ${parts.length} parts instead of 4; copy the complete token`);
   if (!isBase36(digest, DIGEST_LENGTH)) {
-    throw fail(`its CA digest is not ${DIGEST_LENGTH} characters of 0-9 and a-z; copy it whole`);
+    throw fail(
+      `its CA digest is not ${DIGEST_LENGTH} characters of 0-9 and a-z; copy the complete token`,
+    );
   }
   if (!isBase36(secret, SECRET_LENGTH)) {
-    throw fail(`its secret is not ${SECRET_LENGTH} characters of 0-9 and a-z; copy it whole`);
+    throw fail(
+      `its secret is not ${SECRET_LENGTH} characters of 0-9 and a-z; copy the complete token`,
+    );
   }
   return { caDigest: digest, secret };
 }
 
-/** Digest of the first certificate in the text, as a token carries it. */
+/** Returns the digest of the first certificate in the PEM text, in the form used in tokens. */
 export function caDigest(certificatePem: string): string {
   const [der] = decodeCertificates(certificatePem);
   const hash = createHash("sha256").update(encodePem("CERTIFICATE", der ?? new Uint8Array()));
   return base36(hash.digest(), DIGEST_LENGTH);
 }
 
-/** Equality of two secrets whose duration tells nothing of where they differ. */
+/** Compares two secrets in constant time. */
 export function tokenSecretsEqual(one: string, other: string): boolean {
   const hashed = (text: string) => createHash("sha256").update(text).digest();
   return timingSafeEqual(hashed(one), hashed(other));

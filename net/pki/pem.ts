@@ -16,14 +16,14 @@ export function encodePem(label: string, der: Uint8Array): string {
 }
 
 /**
- * The certificates in a PEM text, as DER, in order.
- * @throws {ClusterError} invalid-argument when there is none.
+ * Decodes the certificates in a PEM text to DER, in order.
+ * @throws {ClusterError} invalid-argument if there is none.
  */
 export function decodeCertificates(pem: string): Uint8Array[] {
   const pattern = /-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----/g;
   const found = [...pem.matchAll(pattern)].map((match) => Buffer.from(match[1] ?? "", "base64"));
   if (found.length === 0) {
-    throw new ClusterError("invalid-argument", "Cannot read PEM: no certificate in it");
+    throw new ClusterError("invalid-argument", "The PEM data contains no certificate");
   }
   return found;
 }

@@ -1,15 +1,15 @@
 /**
- * Proofs that somebody hears what is sent to an address: only who got one can show it. They are kept nowhere, so that
- * questions from made-up addresses fill nothing.
+ * Stateless cookies which prove that a sender can receive packets at its source address. Nothing is stored, so requests
+ * from spoofed addresses use no memory.
  */
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 
-/** In hexadecimal digits. */
+/** The length of a cookie in hex digits. */
 export const PROOF_LENGTH = 32;
-/** A proof counts until the end of the next such period. */
+/** A cookie is valid until the end of the period after the one in which it was created. */
 const PERIOD_MS = 30_000;
 
-/** With a secret of its own: what others have made is not true here. */
+/** Creates a cookie issuer with a random secret. It accepts only its own cookies. */
 export function createProofs(nowMs: () => number) {
   const secret = randomBytes(32);
   const make = (address: string, salt: string, age: number) =>
@@ -18,7 +18,7 @@ export function createProofs(nowMs: () => number) {
       .digest("hex")
       .slice(0, PROOF_LENGTH);
   return {
-    /** `salt`: of what is asked, without spaces, as the address. */
+    /** Returns a cookie for the address and the request's salt. Neither may contain spaces. */
     make: (address: string, salt: string) => make(address, salt, 0),
     isTrue: (proof: string, address: string, salt: string): boolean =>
       proof.length === PROOF_LENGTH &&

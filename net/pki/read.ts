@@ -1,7 +1,4 @@
-/**
- * Reading certificates with node:crypto alone: every node does it, so nothing heavy is imported.
- * Nothing here decides trust; see `isIssuedBy` for the one check that goes beyond the TLS library's.
- */
+/** Parses and verifies certificates. Every node loads this file, so it uses only node:crypto. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -26,14 +23,14 @@ export function parseCertificate(pem: string): X509Certificate {
   try {
     return new X509Certificate(der ?? "");
   } catch (cause) {
-    throw new ClusterError("invalid-argument", "Cannot read the certificate", { cause });
+    throw new ClusterError("invalid-argument", "Failed to parse the certificate", { cause });
   }
 }
 
-/** What a certificate says of its holder; undefined when it is not a node's certificate. */
+/** Returns the node identity in a certificate, or undefined if it is not a node certificate. */
 export function identityOf(certificate: X509Certificate): CertificateIdentity | undefined {
   const subject = new Map<string, string>();
-  // One attribute a line, as the name's RDNs are. A repeated attribute makes the name ambiguous.
+  // `subject` has one attribute per line. A repeated attribute is ambiguous and is rejected.
   for (const line of certificate.subject.split("\n")) {
     const at = line.indexOf("=");
     const key = line.slice(0, at);
@@ -56,8 +53,8 @@ export function identityOf(certificate: X509Certificate): CertificateIdentity | 
 }
 
 /**
- * Identity of a node certificate in PEM.
- * @throws {ClusterError} invalid-argument when it is not a node's certificate.
+ * Returns the node identity in a PEM certificate.
+ * @throws {ClusterError} invalid-argument if it is not a node certificate.
  */
 export function readCertificate(certificatePem: string): CertificateIdentity {
   const certificate = parseCertificate(certificatePem);
@@ -65,14 +62,13 @@ export function readCertificate(certificatePem: string): CertificateIdentity {
   if (identity) return identity;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot read a node's identity from the certificate of "${certificate.subject.replaceAll("\n", ", ")}": it needs CN, O and OU swarm-manager or swarm-worker`,
+    `The certificate "${certificate.subject.replaceAll("\n", ", ")}" is not a node certificate: its subject needs CN, O, and OU swarm-manager or swarm-worker`,
   );
 }
 
 /**
- * True when `certificate` bears the signature of one of the given CA certificates and now is within
- * its life. Asked besides the TLS library's verdict: whatever else the process trusts (system
- * roots, SSL_CERT_FILE), only the cluster's own CA makes a node.
+ * Reports whether one of the CAs signed the certificate and it is valid at `nowMs`. This supplements the TLS library's
+ * check, which may also trust system roots or SSL_CERT_FILE. Only the cluster's CA may authenticate a node.
  */
 export function isIssuedBy(
   certificate: X509Certificate,
@@ -85,7 +81,7 @@ export function isIssuedBy(
   return isSignedBy(certificate, authorities);
 }
 
-/** As `isIssuedBy`, for the first of a chain in which each is issued by the next, and one by an authority. */
+/** Like `isIssuedBy`, for a chain that starts with the leaf and leads through intermediates to one of the CAs. */
 export function isChainOf(
   chain: readonly X509Certificate[],
   authorities: X509Certificate[],
@@ -99,7 +95,7 @@ export function isChainOf(
   return false;
 }
 
-/** As `isIssuedBy`, whatever the time is. */
+/** Like `isIssuedBy`, but ignores the validity period. */
 export function isSignedBy(
   certificate: X509Certificate,
   authorities: readonly X509Certificate[],
@@ -111,8 +107,8 @@ export function isSignedBy(
 }
 
 /**
- * Checks what a node was given before the node uses it: with a certificate that nobody believes it would lose its
- * connections one by one, and have no way to ask for another.
+ * Verifies a newly issued certificate before the node uses it. With an invalid certificate, the node would lose its
+ * connections and could not request another.
  * @throws {ClusterError} failed-precondition
  */
 export function checkNewCertificate({
@@ -127,18 +123,17 @@ export function checkNewCertificate({
   const certificate = parseCertificate(certificatePem);
   const roots = decodeCertificates(caCertificatePem).map((der) => new X509Certificate(der));
   const why = !isSignedBy(certificate, roots)
-    ? "it is not valid by the roots that came with it"
+    ? "it is not signed by the root CAs that came with it"
     : certificate.checkPrivateKey(createPrivateKey(keyPem))
       ? undefined
-      : "it is for another key";
+      : "it does not match this node's private key";
   if (why === undefined) return;
   throw new ClusterError("failed-precondition", `Cannot use the new certificate: ${why}`);
 }
 
 /**
- * TLSInfo as the Docker API shows it: the trusted root (or roots) and, in base64, subject DER and
- * public key DER of the issuer: the root that signed `certificatePem`, without it the first one.
- * Source: Docker Engine API, definition TLSInfo.
+ * Returns the Docker API's TLSInfo: the trusted roots, and the issuer's subject and public key as base64 DER. The
+ * issuer is the root that signed `certificatePem`, or the first root if that is omitted.
  */
 export function tlsInfo(
   caCertificatePem: string,
@@ -162,13 +157,14 @@ function issuerOf(caCertificatePem: string, certificatePem: string | undefined):
 }
 
 /**
- * The whole `Name` element of a certificate's subject. TBSCertificate is version [0] (absent in v1),
- * serial, algorithm, issuer, validity, subject. Source: RFC 5280 §4.1.
+ * Returns the DER of a certificate's subject. The fields of TBSCertificate are version [0] (absent in v1), serial,
+ * algorithm, issuer, validity and subject (RFC 5280 §4.1).
  */
 function subjectDer(raw: Uint8Array): Uint8Array {
   const [tbs] = readDerChildren(raw, readDerElement(raw, 0));
   const fields = tbs ? readDerChildren(raw, tbs) : [];
   const subject = fields[fields[0]?.tag === DER_TAGS.context0 ? 5 : 4];
-  if (!subject) throw new ClusterError("invalid-argument", "Cannot read the certificate's subject");
+  if (!subject)
+    throw new ClusterError("invalid-argument", "Failed to parse the certificate's subject");
   return raw.subarray(subject.fullStart, subject.end);
 }

@@ -1,10 +1,9 @@
 /**
- * Sealing of secrets at rest: AES-256-GCM with a random nonce; what the bytes are for (`context`) is
- * authenticated with them, so that one secret's cannot be put in another's place. Text form: base64 of
- * nonce, ciphertext and tag.
+ * Encrypts secrets at rest with AES-256-GCM and a random nonce. `context` is authenticated as associated data, so one
+ * ciphertext cannot be substituted for another. The output is the base64 of nonce, ciphertext and tag.
  *
- * Keys come from the callers: agent/sealing/vault.ts has the cluster's, agent/sealing/lock.ts a manager's own for
- * its private files, agent/reconciler/sealed-items.ts a node's for its journal.
+ * Callers supply the key: the cluster's (agent/sealing/vault.ts), a manager's key for its private files
+ * (agent/sealing/lock.ts), or a node's key for its local task store (agent/reconciler/sealed-items.ts).
  */
 import { createCipheriv, createDecipheriv, randomBytes } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
@@ -14,7 +13,7 @@ const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 export const SEAL_KEY_BYTES = 32;
 
-/** The plain bytes as text that only the key opens, and only for the same context. */
+/** Encrypts the bytes. Decrypting requires the same key and context. */
 export function sealBytes(key: Uint8Array, context: string, plain: Uint8Array): string {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv(CIPHER, key, nonce);
@@ -24,8 +23,8 @@ export function sealBytes(key: Uint8Array, context: string, plain: Uint8Array): 
 }
 
 /**
- * The plain bytes again.
- * @throws {ClusterError} internal when it is damaged, or sealed by another key or for something else.
+ * Decrypts the output of `sealBytes`.
+ * @throws {ClusterError} internal if the data is corrupt, or the key or context is wrong.
  */
 export function openSealed(key: Uint8Array, context: string, sealed: string): Uint8Array {
   const bytes = Buffer.from(sealed, "base64");
@@ -39,7 +38,7 @@ export function openSealed(key: Uint8Array, context: string, sealed: string): Ui
       decipher.final(),
     ]);
   } catch (cause) {
-    // The library's text says nothing of the content; ours neither.
+    // Neither this message nor its cause reveals any of the plaintext.
     throw new ClusterError(
       "internal",
       `Failed to decrypt data (context "${context}"): it is corrupt, or was encrypted with another key or context`,

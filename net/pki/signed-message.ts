@@ -1,6 +1,6 @@
 /**
- * Words that a node signs by the key of its certificate, for who hears them outside of a TLS connection. What keeps an
- * old word from counting again (a number that the hearer chose) is in the word, and the hearer's to check.
+ * Messages signed with a node's certificate key, for use outside TLS connections. There is no replay protection here:
+ * the receiver must put a nonce in the message and check it.
  */
 import { sign, verify, X509Certificate } from "node:crypto";
 import { z } from "zod";
@@ -14,7 +14,7 @@ const TEXT_MAX = 8_192;
 const CERTIFICATES_MAX = 4;
 const text = z.string().max(TEXT_MAX);
 
-/** As it is sent, in JSON. */
+/** The JSON wire format of a signed message. */
 export const signedWord = z.object({
   signed: text,
   signature: text,
@@ -22,7 +22,7 @@ export const signedWord = z.object({
 });
 export type SignedWord = z.infer<typeof signedWord>;
 
-/** `purpose`: what it is said for; for another one it does not count. */
+/** Signs a message. `purpose` is part of the signed bytes, so the signature is invalid for any other purpose. */
 export function signWord(purpose: string, word: object, tls: TlsIdentity): SignedWord {
   const signed = JSON.stringify(word);
   return {
@@ -35,8 +35,8 @@ export function signWord(purpose: string, word: object, tls: TlsIdentity): Signe
 }
 
 /**
- * Who has said it, by a certificate that begins when, and what; undefined when it is no word of a node of this cluster,
- * or not of this shape.
+ * Verifies a signed message and returns its content, the signer's node ID and the start of its certificate's validity.
+ * Returns undefined if no node of this cluster signed it, or if it does not match `shape`.
  */
 export function readWord<T>(
   purpose: string,
@@ -52,19 +52,19 @@ export function readWord<T>(
     const identity = own && identityOf(own);
     if (!own || !identity) return undefined;
     const { nodeId, notBeforeMs: beginMs } = identity;
-    // Only the end counts, as in rpc/tls.ts.
+    // Check only the expiry, not the start of validity, as the RPC layer does for TLS.
     const atMs = Math.max(beginMs, judgingTimeMs(tls));
     const isTrue =
       isChainOf(chain, roots, atMs) &&
       verify("sha256", bytesOf(purpose, signed), own.publicKey, Buffer.from(signature, "base64"));
     return isTrue ? { nodeId, beginMs, word } : undefined;
   } catch {
-    // Certificates that cannot be read.
+    // A certificate is malformed.
     return undefined;
   }
 }
 
-/** Of that shape, or undefined. */
+/** Parses and validates JSON. Returns undefined if it is invalid. */
 export function readJson<T>(shape: z.ZodType<T>, json: string): T | undefined {
   try {
     return shape.safeParse(JSON.parse(json)).data;
@@ -73,7 +73,7 @@ export function readJson<T>(shape: z.ZodType<T>, json: string): T | undefined {
   }
 }
 
-/** Nothing else that the key signs begins so. */
+/** Prefixes the message with its purpose, for domain separation from everything else that the key signs. */
 function bytesOf(purpose: string, signed: string): Buffer {
   return Buffer.from(SIGNATURE_LABELS.signedText(purpose, signed));
 }

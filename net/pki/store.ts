@@ -1,12 +1,10 @@
 /**
- * A node's key and certificates on disk: `pki/ca.pem`, `pki/node.pem`, `pki/node.key` (0600) under
- * the data directory.
+ * Stores a node's key and certificates under the data directory: `pki/ca.pem`, `pki/node.pem` and `pki/node.key` (mode
+ * 0600). The key may be encrypted, as a manager's is (agent/sealing/lock.ts).
  *
- * Invariants: (1) a file is either its old or its new text, whole, after a crash at any point
- * (temporary file, fsync, rename, fsync of the directory); (2) a loaded key belongs to the loaded
- * certificate: the new key waits in `node.key.next` until the certificate's rename, which is the
- * one moment at which the pair changes; loadPki() finishes a move that a crash cut off. Synchronous:
- * a few small files, at start and once in weeks. The key's file may be sealed (a manager's is: agent/sealing/lock.ts).
+ * Each file is replaced atomically. To keep the key and certificate consistent across a crash, a new key is first
+ * written to `node.key.next`, and renaming the certificate commits the pair. loadPki() completes an interrupted update.
+ * The calls are synchronous because the files are small and rarely written.
  */
 import { X509Certificate, createPrivateKey } from "node:crypto";
 import { mkdirSync, renameSync, rmSync } from "node:fs";
@@ -19,17 +17,20 @@ import { readText, syncDirectory, writeAtomically } from "./atomic-file.ts";
 const PRIVATE_MODE = 0o600;
 const PUBLIC_MODE = 0o644;
 
-/** How the text of a private file is stored. */
+/** Encrypts and decrypts the contents of private files. */
 export type FileSealer = {
   seal(context: string, text: string): string;
-  /** Text in clear stays as it is. @throws {ClusterError} when it is sealed and cannot be opened. */
+  /**
+   * Decrypts the contents. Unencrypted text is returned unchanged.
+   * @throws {ClusterError} if decryption fails.
+   */
   open(context: string, stored: string): string;
 };
 
-/** Keeps files in clear, as they are. */
+/** Stores files without encryption. */
 export const CLEAR_FILES: FileSealer = { seal: (_, text) => text, open: (_, stored) => stored };
 
-/** Where the files of a data directory are. */
+/** Returns the paths of the PKI files in a data directory. */
 export function pkiPaths(dataDir: string) {
   const dir = join(dataDir, "pki");
   return {
@@ -42,8 +43,8 @@ export function pkiPaths(dataDir: string) {
 }
 
 /**
- * The saved identity; undefined when this node has none.
- * @throws {ClusterError} failed-precondition when files are missing or do not belong together.
+ * Loads the node's identity. Returns undefined if the node has no certificate.
+ * @throws {ClusterError} failed-precondition if files are missing or the key does not match the certificate.
  */
 export function loadPki(dataDir: string, files = CLEAR_FILES): TlsIdentity | undefined {
   const paths = pkiPaths(dataDir);
@@ -70,7 +71,7 @@ export function loadPki(dataDir: string, files = CLEAR_FILES): TlsIdentity | und
   return { certificatePem, keyPem, caCertificatePem };
 }
 
-/** Replaces the saved identity; on return it is on disk. One call at a time. */
+/** Replaces the saved identity durably. Calls must not overlap. */
 export function savePki(dataDir: string, identity: TlsIdentity, files = CLEAR_FILES): void {
   const paths = pkiPaths(dataDir);
   mkdirSync(paths.dir, { recursive: true, mode: 0o700 });
@@ -87,7 +88,10 @@ export function savePki(dataDir: string, identity: TlsIdentity, files = CLEAR_FI
   syncDirectory(paths.dir);
 }
 
-/** Forgets the identity (leave). The certificate goes first: without it nothing is loaded. */
+/**
+ * Deletes the identity when the node leaves. The certificate goes first, so a crash never leaves a partial identity to
+ * load.
+ */
 export function removePki(dataDir: string): void {
   const paths = pkiPaths(dataDir);
   rmSync(paths.certificate, { force: true });
@@ -98,13 +102,15 @@ function isPair(certificatePem: string, keyPem: string): boolean {
   try {
     return new X509Certificate(certificatePem).checkPrivateKey(createPrivateKey(keyPem));
   } catch (error) {
-    // Not a key or not a certificate (node:crypto's own error codes): no pair either way.
+    // node:crypto could not parse the key or the certificate.
     if (error instanceof Error && "code" in error) return false;
     throw error;
   }
 }
 
-/** Undefined as well when it cannot be opened: the other file may be the right one. */
+/**
+ * Reads a key file. Returns undefined if it is missing or cannot be decrypted, since the other key file may be valid.
+ */
 function readKey(path: string, files: FileSealer): string | undefined {
   const stored = readText(path);
   if (stored === undefined) return undefined;

@@ -193,7 +193,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     name: /^swarm\/ca: signing certificate that is none$/,
     where: /^body\.message$/,
     stock: /if a signing CA key is provided, the signing CA cert must also be provided/,
-    shoal: /no certificate in it/,
+    shoal: /contains no certificate/,
   },
   // ---- nodes ----------------------------------------------------------------------------------
   {

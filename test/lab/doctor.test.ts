@@ -64,9 +64,9 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
       expect.stringMatching(/\n\d\d checks, 0 warnings, 0 errors\n$/),
       0,
     ]);
-    expect(stdout).toContain("on 1 of 1 asked in a container too");
+    expect(stdout).toContain("also from inside a container on 1 of 1 networks");
     const alone = await doctor(3);
-    expect(alone.stdout).toStartWith("Note: this node only: this node is no manager");
+    expect(alone.stdout).toStartWith("Note: only this node was checked: this node is no manager");
     expect(alone.code).toBe(0);
     const one = await examine(2, "--node", "h3");
     expect(one.report.nodes.map(({ hostname }) => hostname)).toEqual(["h3"]);
@@ -106,7 +106,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     ]);
     expect(wrong.get("h2 tunnel h1")).toMatchObject({
       severity: "error",
-      seen: expect.stringContaining("nothing comes back through the tunnel"),
+      seen: expect.stringContaining("no response from 10.255.0."),
       fix: expect.stringContaining(
         "open UDP 4789 between 192.168.77.2 and 192.168.77.1, in both directions",
       ),
@@ -115,11 +115,13 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
       /^busybox \(pid \d+\) on this host listens on port 8080, which service web publishes/,
     );
     expect(wrong.get("h2 dns shop (10.0.1.1)")).toMatchObject({
-      seen: expect.stringContaining("containers on network shop get no answer"),
-      fix: expect.stringContaining("a firewall of this host drops DNS"),
+      seen: expect.stringContaining("but not to containers on network shop"),
+      fix: expect.stringContaining("a firewall on this host drops DNS"),
     });
     expect(wrong.get("h3 dns shop (10.0.1.1)")).toMatchObject({
-      seen: expect.stringContaining("does not answer: containers on it find no names"),
+      seen: expect.stringContaining(
+        "does not respond, so containers on that network cannot resolve",
+      ),
       fix: expect.stringContaining("allow UDP and TCP 61053 to 10.0.1.1"),
     });
     await lab.host(1).run(["iptables", "-t", "raw", "-D", ...tunnel]);
@@ -169,7 +171,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
         throw new Error([...seen.wrong.keys()].join(", "));
       });
       await lab.host(3).run(["ip", "link", "set", "eth0", "mtu", "1500"]);
-      expect(wrong.get("h1 mtu h3")?.seen).toContain("packets of 1450 bytes do not come through");
+      expect(wrong.get("h1 mtu h3")?.seen).toContain("drops packets of 1450 bytes");
       expect(wrong.get("cluster mtu underlay")?.seen).toMatch(/1400 on h3/);
       expect(wrong.has("h1 mtu h2")).toBeFalse();
     },
@@ -184,7 +186,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
         throw new Error([...seen.wrong.values()].map((one) => one.seen).join(", "));
       });
       expect(wrong.get("h3 node h3")?.seen).toBe(
-        "h3 does not answer: the node is not connected to the leader (docker node ls: down)",
+        "h3 did not respond: the node is not connected to the leader (docker node ls: down)",
       );
       expect(wrong.get("h1 tunnel h3")?.severity).toBe("error");
       expect(wrong.has("h1 tunnel h2")).toBeFalse();
@@ -197,14 +199,15 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     await lab.host(1).killAgent();
     const said = await waitFor("the leader to be missed", async () => {
       const { stdout } = await doctor(2);
-      if (stdout.startsWith("Note: this node only: there is no leader")) return stdout;
+      if (stdout.startsWith("Note: only this node was checked: the cluster has no leader"))
+        return stdout;
       throw new Error(stdout);
     });
     expect(said).toMatch(/ERROR {2}managers +.*h1/);
     const other = await doctor(2, "--node", "h3");
     expect([other.code, other.stderr]).toEqual([
       1,
-      "Cannot ask node h3: there is no leader, who alone can ask the others\n",
+      "Cannot check node h3: the cluster has no leader, and only the leader can check other nodes\n",
     ]);
   });
 });

@@ -166,7 +166,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     );
     const doctor = await lab.host(1).tryRun([DEFAULT_BINARY, "net", "doctor"]);
     expect(doctor.stdout).toContain("0 errors");
-    expect(doctor.stdout).toContain("h2: 10.77.0.2, behind address translation");
+    expect(doctor.stdout).toContain("h2: 10.77.0.2 is behind NAT");
   });
 
   test("packets that its line does not carry whole come through, though no router says so", async () => {

@@ -1,10 +1,9 @@
 /**
- * What a mesh back-end does, and how kernel commands are run.
+ * The interface of a mesh backend, and helpers for running networking commands.
  *
- * Devices, addresses, routes and rules are the same for every back-end (`routing.ts`). A back-end
- * owns the packet filter and the balancing of service addresses and published ports. There are three:
- * nftables (`nftables.ts`), iptables (`iptables.ts`) and IPVS with iptables around it (`ipvs.ts`).
- * Each names its objects differently, so that two can stand at once while one takes over.
+ * A backend owns the packet filter and the load balancing of virtual IPs and published ports. Devices, addresses and
+ * routes are common to all backends (`routing.ts`). The three backends (`nftables.ts`, `iptables.ts`, `ipvs.ts`) name
+ * their kernel objects differently, so two can coexist during a switch.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Counts } from "../kernel/drift.ts";
@@ -13,61 +12,63 @@ import type { Family, FilterPlan, MeshSysctl } from "../plan/plan.ts";
 export const BACKEND_NAMES = ["nftables", "iptables", "ipvs"] as const;
 export type BackendName = (typeof BACKEND_NAMES)[number];
 
-/** New connections that one address or port of a service has balanced on this node. */
+/** The number of connections that this node has balanced for one virtual IP or published port of a service. */
 export type ConnectionCount = {
   serviceId: string;
   family: Family;
-  /** A service address, or `<published port>/<protocol>`. */
+  /** A virtual IP, or `<published port>/<protocol>`. */
   face: string;
-  /** Since the kernel's object that counts was made. */
+  /** The count since the kernel's counter was created. */
   connections: number;
 };
 
 export type MeshBackend = {
   readonly name: BackendName;
-  /** Service addresses are the host's own, as IPVS wants them; else they are only routed. */
+  /** Virtual IPs are local addresses of the host, as IPVS requires. Otherwise they only have a route. */
   readonly hasLocalVirtualIps: boolean;
-  /** Kernel settings that it needs beside those of every back-end. */
+  /** Sysctls that this backend needs in addition to the common set. */
   readonly sysctls: readonly MeshSysctl[];
-  /** Rules that INPUT must accept where it filters, in `iptables -S` form without the chain. */
+  /** Accept rules to add if the host filters INPUT, in `iptables -S` form without the chain. */
   readonly inputRules: readonly string[];
-  /** @throws {ClusterError} unavailable, naming what the kernel or host lacks and how to get it. */
+  /** @throws {ClusterError} unavailable if the host does not support this backend. The message includes the remedy. */
   probe(sample: FilterPlan): Promise<void>;
   /**
-   * Makes the kernel as planned, in as few steps as the kernel's interface has: one for nftables, one
-   * per table for iptables, one per object for IPVS. After a failure the next call says everything.
-   * Without `plan6` nothing of IPv6 stays. What of IPv6 is refused does not hinder IPv4: see `problem`.
-   * @throws {ClusterError} unavailable with the tool's words.
+   * Applies the plan in as few transactions as possible: one for nftables, one per table for iptables, one per object
+   * for IPVS. After a failure, the next call rewrites everything. Without `plan6`, IPv6 rules are removed. An IPv6
+   * failure does not affect IPv4 and is reported by `problem`.
+   * @throws {ClusterError} unavailable with the command's error output.
    */
   apply(plan: FilterPlan, plan6?: FilterPlan): Promise<void>;
-  /** Why IPv6 is not as it was last asked for, while that is so; mending tries again. */
+  /** Returns the current IPv6 error, if any. Each repair retries IPv6. */
   problem(): string | undefined;
-  /** What it does in another way than it could, since this kernel lacks something: sentences. */
+  /** Returns descriptions of the limitations caused by missing kernel features. */
   notes(): readonly string[];
-  /** Compares the kernel with the last applied plan; what had to be mended, by kind. */
+  /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
   mend(): Promise<Counts>;
   /**
-   * One count per address and port of the applied plans; none where this kernel does not count.
-   * @throws {ClusterError} unavailable when the kernel cannot be read.
+   * Returns a count for each virtual IP and published port, or none if the kernel cannot count.
+   * @throws {ClusterError} unavailable if the counters cannot be read.
    */
   readConnections(): Promise<ConnectionCount[]>;
-  /** True when the kernel holds something of it, such as from a run before this one. */
+  /** Reports whether the kernel has any of this backend's objects, for example from an earlier run. */
   isPresent(): Promise<boolean>;
-  /** Removes all it made; nothing of the other back-ends. */
+  /** Removes this backend's objects and leaves those of other backends. */
   wipe(): Promise<void>;
 };
 
 export type CommandResult = { code: number; stdout: string; stderr: string };
-/** Runs one command to its end; never throws: what cannot be started has code 127. */
+/** Runs a command to completion. Never throws: a command that cannot be started has exit code 127. */
 export type RunCommand = (argv: string[], stdin?: string) => Promise<CommandResult>;
 
-/** No kernel command takes this long; a hung one must not hang the mesh. */
+/** Far longer than any networking command needs. It keeps a hung command from blocking the mesh. */
 const COMMAND_TIMEOUT_MS = 60_000;
 
-/** A list that changed while `ip` or `bridge` read it may lack entries; it is read again at once. */
+/** The maximum number of attempts. A dump by `ip` or `bridge` is repeated if a concurrent change interrupted it. */
 const READS_MAX = 5;
 
-/** `prefix` goes before every command, such as nsenter for another network namespace. */
+/**
+ * Returns a command runner. `prefix` is prepended to each command, for example `nsenter` for another network namespace.
+ */
 export function commandRunner(prefix: string[] = []): RunCommand {
   const run = runOnce(prefix);
   return async (argv, stdin) => {
@@ -87,7 +88,7 @@ function runOnce(prefix: string[]): RunCommand {
         stderr: "pipe",
         timeout: COMMAND_TIMEOUT_MS,
         killSignal: "SIGKILL",
-        // Tools translate numbers and words by locale; we parse the plain ones.
+        // The output is parsed, so it must not be localized.
         env: { ...process.env, LC_ALL: "C" },
       });
       const [stdout, stderr, code] = await Promise.all([
@@ -102,30 +103,30 @@ function runOnce(prefix: string[]): RunCommand {
   };
 }
 
-/** First lines of a tool's complaint, short enough for a message. */
+/** Returns the first lines of a command's error output, shortened for an error message. */
 export function complaint(result: CommandResult): string {
   const text = result.stderr.trim().split("\n").slice(0, 3).join("; ").slice(0, 300);
   return text === "" ? `exit code ${result.code}` : text;
 }
 
-/** What a tool has to say of a batch, without the lines that only number its failures. */
+/** Returns the error lines of a batch command, without the "Command failed" lines that only give line numbers. */
 export function complaintsOf(result: CommandResult): string[] {
   return result.stderr
     .split("\n")
     .filter((line) => line.trim() !== "" && !line.startsWith("Command failed"));
 }
 
-/** The output of commands that read the kernel. */
+/** Returns helpers that run a read-only command and return its output. */
 export function commandReaders(run: RunCommand) {
   return {
     /** @throws {ClusterError} unavailable when the command fails. */
     read: async (argv: string[]): Promise<string> => {
       const result = await run(argv);
       if (result.code === 0) return result.stdout;
-      const text = `Cannot run "${argv.join(" ")}": ${complaint(result)}`;
+      const text = `Failed to run "${argv.join(" ")}": ${complaint(result)}`;
       throw new ClusterError("unavailable", text);
     },
-    /** Nothing when the device is not there. */
+    /** Returns empty output if the command fails, as it does when the device does not exist. */
     readOfDevice: async (argv: string[]): Promise<string> => {
       const result = await run(argv);
       return result.code === 0 ? result.stdout : "";

@@ -1,28 +1,26 @@
 /**
- * New connections per service, as the kernel counts them: read when somebody asks, and made to grow
- * only. A counter of the kernel ends with its object (a table that is replaced, a chain that is
- * written anew, a service that has no task for a while); what it had counted up to the last reading
- * is kept here.
+ * Turns the kernel's per-service connection counters into monotonic totals, read on demand. A kernel counter resets
+ * when its table or chain is replaced, or when its service has no tasks, so the last value read is carried forward.
  *
- * Not kept: what was counted between the last reading and the end of the object, and what was
- * counted before the agent's start by a back-end that then began anew.
+ * Connections between the last read and a reset are lost, as are those counted before an agent restart that resets the
+ * counters.
  */
 import type { ConnectionCount } from "./backend.ts";
 import type { FilterPlan } from "../plan/plan.ts";
 
-/** A reading serves all that ask within this time. */
+/** The minimum time for which a read is cached. */
 const FRESH_MS = 1_000;
-/** A reading also serves so long that reading takes at most one part in this many of the time. */
+/** Cache the counters for 20 times as long as they took to read, which limits polling to about 5% of the time. */
 const READING_SHARE = 20;
-/** A face is forgotten after so many readings without it: a change under way hides some for a moment. */
+/** A counter is dropped after it is absent from this many reads. It may be absent briefly during an update. */
 const ABSENCES_MAX = 60;
 
 export type ConnectionTotals = {
-  /** Counts since the start, of the services that are planned. */
+  /** Returns the totals since the agent started, for the services in the current plan. */
   read(): Promise<ConnectionCount[]>;
 };
 
-/** Totals over `readCounts`, which gives one count per planned face. */
+/** Creates the totals. `readCounts` returns the kernel's count for each virtual IP and published port. */
 export function connectionTotals(
   readCounts: () => Promise<ConnectionCount[]>,
   nowMs: () => number = () => performance.now(),
@@ -36,7 +34,7 @@ export function connectionTotals(
       const key = `${count.serviceId} ${count.family} ${count.face}`;
       present.add(key);
       const entry = known.get(key) ?? { seen: 0, before: 0, absences: 0 };
-      // Less than was seen: the kernel's object is another one.
+      // A lower value means that the kernel's counter was reset.
       if (count.connections < entry.seen) entry.before += entry.seen;
       entry.seen = count.connections;
       entry.absences = 0;
@@ -65,7 +63,7 @@ export function connectionTotals(
             );
           },
           () => {
-            // What failed is not kept: who asks next tries anew.
+            // Do not cache a failure, so that the next caller retries.
             if (last === reading) last = undefined;
           },
         );
@@ -75,12 +73,15 @@ export function connectionTotals(
   };
 }
 
-/** A published port as a face of its service. */
+/** Formats a published port as `<port>/<protocol>`. */
 export function portFace(port: { publishedPort: number; protocol: string }): string {
   return `${port.publishedPort}/${port.protocol}`;
 }
 
-/** One count per face of the plan: 0 where the kernel has none, since a service may have no task. */
+/**
+ * Returns a count for each virtual IP and port in the plan. It is 0 if the kernel has no counter, as for a service
+ * without tasks.
+ */
 export function countsOf(
   plan: FilterPlan,
   read: {

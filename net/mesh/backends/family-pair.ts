@@ -1,7 +1,6 @@
 /**
- * One back-end out of its two families, where each is programmed on its own: IPv4 is always there and
- * its failures are the back-end's; IPv6 is there while it is planned, and what the kernel refuses of
- * it is told and tried again, but holds up nothing.
+ * Combines separately programmed IPv4 and IPv6 halves into one backend. IPv4 is always active and its errors are
+ * thrown. IPv6 is active only while it is planned; its errors are reported and retried without blocking IPv4.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { MeshBackend } from "./backend.ts";
@@ -10,11 +9,11 @@ import type { FilterPlan } from "../plan/plan.ts";
 
 export type OneFamily = {
   /**
-   * `ipv4`: the plan of IPv4, whichever family this is.
-   * @throws {ClusterError} unavailable with the tool's words.
+   * Applies this family's plan. `ipv4` is always the IPv4 plan.
+   * @throws {ClusterError} unavailable with the command's error output.
    */
   apply(plan: FilterPlan, ipv4: FilterPlan): Promise<void>;
-  /** Compares the kernel with the last applied plan; what had to be mended, by kind. */
+  /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
   mend(): Promise<Counts>;
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
@@ -22,9 +21,9 @@ export type OneFamily = {
 
 export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "mend" | "isPresent" | "wipe">;
 
-/** The parts of a back-end that both families have; IPv6 begins as what an earlier run may have left. */
+/** Combines the two families. IPv6 rules left by an earlier run are removed if the first plan has no IPv6. */
 export function familyPair(ipv4: OneFamily, ipv6: OneFamily): FamilyPair {
-  /** The state of IPv6; "unknown": an earlier run may have left something. */
+  /** The IPv6 state. `unknown` means that an earlier run may have left rules. */
   let state: "unknown" | "wanted" | "absent" = "unknown";
   let wanted: { plan: FilterPlan; ipv4: FilterPlan } | undefined;
   let problem: string | undefined;
@@ -42,8 +41,8 @@ export function familyPair(ipv4: OneFamily, ipv6: OneFamily): FamilyPair {
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       problem = wanted
-        ? `IPv6 does not work on this node, IPv4 does: ${error.message}`
-        : `What is left of IPv6 on this node is not removed: ${error.message}`;
+        ? `Failed to configure IPv6 on this node (IPv4 is unaffected): ${error.message}`
+        : `Failed to remove unused IPv6 rules on this node: ${error.message}`;
     }
   };
 
@@ -73,7 +72,7 @@ export function familyPair(ipv4: OneFamily, ipv6: OneFamily): FamilyPair {
 
 function sum(a: Counts, b: Counts): Counts {
   const total: Counts = { ...a };
-  // The keys of Counts, which the type of Object.keys has forgotten.
+  // Object.keys loses the key type.
   for (const kind of Object.keys(b) as (keyof Counts)[])
     total[kind] = (a[kind] ?? 0) + (b[kind] ?? 0);
   return total;

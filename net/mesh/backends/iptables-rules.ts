@@ -1,20 +1,15 @@
 /**
- * Filter plan → iptables chains. Pure. The same rules as the nft table (`render.ts` says why each is
- * there), in own chains named `SH-…`, reached by one jump per built-in chain.
+ * Renders a filter plan as iptables chains. Pure. The rules mirror the nftables table, and `../kernel/render.ts`
+ * explains each. They live in chains named `SH-…`, entered by one jump from each built-in chain.
  *
- * What nft looks up in sets and maps is a tree of chains here: at most 16 rules per chain, four
- * levels for an address. So a packet passes tens of rules and not thousands, and a change of one
- * service changes one or two small chains. No ipset is needed.
+ * Trees of chains replace nftables sets and maps, with at most 16 rules per chain and four levels for an IPv4 address.
+ * A packet therefore passes tens of rules instead of thousands, a service update rewrites one or two small chains, and
+ * ipset is not needed. IPv4 and IPv6 have the same chains (`../plan/family.ts`).
  *
- * Both families have the same chains, of `iptables` and `ip6tables`, but for the families' words
- * (`family.ts`).
+ * With `balancer: "ipvs"`, the chains mark new connections for IPVS instead of applying DNAT. Connections to
+ * 127.0.0.0/8 still use DNAT, because IPVS does not send them off the host.
  *
- * With `balancer: "ipvs"` the chains do not translate but mark new connections for IPVS
- * (`ipvs-services.ts`); only connections to 127.0.0.0/8, which IPVS refuses to send off the host,
- * are translated as by the plain back-end.
- *
- * The rule of a tree that leads to a service counts its new connections: it stays as it is while the
- * tasks behind it change.
+ * The tree rule that leads to a service doubles as its connection counter, since task changes do not rewrite it.
  */
 import { portFace } from "./connections.ts";
 import {
@@ -54,7 +49,7 @@ import { addressName, growAddressTree, growPortTree } from "./iptables-tree.ts";
 export const IPTABLES_TABLES = ["raw", "mangle", "nat", "filter"] as const;
 export type IptablesTable = (typeof IPTABLES_TABLES)[number];
 
-/** The first rule of a built-in chain (or of DOCKER-USER). */
+/** A jump that must be the first rule of a built-in chain or of DOCKER-USER. */
 export type IptablesHook = { table: IptablesTable; chain: string; rule: string };
 export type IptablesRules = {
   /** Chain name to its rules, by table. */
@@ -63,15 +58,21 @@ export type IptablesRules = {
 };
 export type IptablesFeatures = {
   balancer: "nat" | "ipvs";
-  /** Conntrack zones: without them a client's port used over two ingress nodes breaks one connection. */
+  /**
+   * The kernel has conntrack zones. Without them, a client that uses one source port through two ingress nodes loses a
+   * connection.
+   */
   hasZones: boolean;
-  /** A match by the hash of the client's address (xt_cluster); else the address's last bits decide. */
+  /**
+   * The kernel has xt_cluster, which matches on a hash of the source address. Otherwise affinity uses the address's
+   * last bits.
+   */
   hasCluster: boolean;
-  /** A match by a packet's bytes (xt_u32), by which our VXLAN is told from other software's on the same port. */
+  /** The kernel has xt_u32, which distinguishes shoal's VXLAN packets from other VXLAN traffic on the same port. */
   hasU32: boolean;
 };
 
-/** What our chains' names begin with; two, so that one back-end can take over from the other. */
+/** Returns the prefix of shoal's chains. The two backends use different prefixes so that one can replace the other. */
 export function chainPrefix(balancer: IptablesFeatures["balancer"]): string {
   return balancer === "ipvs" ? "SI-" : "SH-";
 }
@@ -79,15 +80,17 @@ export function chainPrefix(balancer: IptablesFeatures["balancer"]): string {
 const hex = (value: number) => `0x${(value >>> 0).toString(16)}`;
 const masked = (mark: number) => `${hex(mark)}/${hex(mark)}`;
 const NEW = "-m conntrack --ctstate NEW";
-/** The network's number: behind the IP header, 8 bytes of UDP and 4 of flags, and followed by a byte. */
+/**
+ * A u32 match for shoal's VNIs. The 24-bit VNI follows the IP header, 8 bytes of UDP header and 4 bytes of VXLAN flags.
+ */
 const OWN_VXLAN = `0>>22&0x3C@12>>8=${hex(MESH_VNI)}:${hex(ENCRYPTED_VNI)}`;
 
-/** Name of the chain that spreads a service address. */
+/** Returns the name of the chain that load-balances a virtual IP. */
 function addressChain(own: string, family: Family, address: string): string {
   return `${own}V-${addressName(family, addressDigits(family, address))}`;
 }
 
-/** Name of the chain that spreads a published port. */
+/** Returns the name of the chain that load-balances a published port. */
 function portChain(own: string, port: FilterPlan["ports"][number]): string {
   return `${own}P-${port.protocol}-${port.publishedPort}`;
 }
@@ -96,23 +99,23 @@ type VirtualIp = FilterPlan["virtualIps"][number];
 type Port = FilterPlan["ports"][number];
 type Network = FilterPlan["networks"][number];
 
-/** What all parts of the rules go by. */
+/** The context shared by the functions that add rules. */
 type Frame = {
   plan: FilterPlan;
   features: IptablesFeatures;
-  /** The chains made so far: each part adds its own. */
+  /** The output. Each function adds its chains here. */
   chains: Record<IptablesTable, Map<string, string[]>>;
-  /** What our chains' names begin with. */
+  /** The prefix of shoal's chain names. */
   own: string;
-  /** Everything of the overlays, in as few blocks as it takes. */
+  /** The overlay subnets, merged into as few CIDR blocks as possible. */
   pools: string[];
-  /** Matches both mesh devices, where there are two. */
+  /** An interface pattern that matches the VXLAN device and, if present, the encrypted VXLAN device. */
   mesh: string;
 };
 
 /**
- * All chains of a plan. Equal plans give equal chains; an endpoint's change touches few of them.
- * `markOf`: the mark by which IPVS knows a service address; one without is not balanced.
+ * Renders all chains of a plan, deterministically. `markOf` returns the IPVS firewall mark of a virtual IP; a virtual
+ * IP without a mark is not balanced.
  */
 export function renderIptables(
   plan: FilterPlan,
@@ -130,7 +133,7 @@ export function renderIptables(
     pools: mergeBlocks(family, plan.subnets),
     mesh: plan.encryptedPort === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}+`,
   };
-  // The tunnel itself is IPv4.
+  // The VXLAN underlay is always IPv4.
   if (family === "ipv4") addTunnel(frame);
   addSourceChecks(frame);
   addIngressMarks(frame);
@@ -145,19 +148,21 @@ export function renderIptables(
   return { chains, hooks: iptablesHooks(features.balancer, family) };
 }
 
-/** The ports of the tunnels: the second one is for encrypted networks. */
+/** Returns the VXLAN UDP ports. The second is for encrypted networks. */
 function tunnelPorts({ dataPathPort, encryptedPort }: FilterPlan): number[] {
   return encryptedPort === undefined ? [dataPathPort] : [dataPathPort, encryptedPort];
 }
 
-/** Drops what goes by the encrypted tunnel in clear. So do the kernel's policies, unless somebody flushes them. */
+/**
+ * Drops plaintext packets on the encrypted tunnel's port. This backs up the IPsec policies in case they are flushed.
+ */
 function clearDropped({ encryptedPort }: FilterPlan, way: "in" | "out", match = ""): string[] {
   return encryptedPort === undefined
     ? []
     : [`-p udp -m udp --dport ${encryptedPort}${match} -m policy --dir ${way} --pol none -j DROP`];
 }
 
-/** Rules per bridge in 16 chains, by the first digit of its name. */
+/** Distributes per-bridge rules over up to 16 chains, by the first hex digit of the bridge name. */
 function perBridge(
   networks: readonly Network[],
   chains: Map<string, string[]>,
@@ -177,10 +182,10 @@ function perBridge(
   });
 }
 
-/** The tunnel's own packets: from peers only, and without conntrack. */
+/** Accepts VXLAN packets only from peers, and exempts them from connection tracking. */
 function addTunnel({ plan, features, chains: { raw }, own }: Frame): void {
   raw.set(`${own}VXLAN`, [
-    // Anybody on the host's own network could name such an address.
+    // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
     ...(plan.peers.some(({ address }) => isPassageAddress(address))
       ? PASSAGE_SUBNETS.map((subnet) => `-s ${subnet} ! -i ${PASSAGE_DEVICE} -j DROP`)
       : []),
@@ -197,12 +202,12 @@ function addTunnel({ plan, features, chains: { raw }, own }: Frame): void {
   raw.set(`${own}OUT`, [
     ...clearDropped(plan, "out"),
     ...tunnelPorts(plan).map((port) => `-p udp -m udp --dport ${port} -j CT --notrack`),
-    // The host's setting for all devices may ask for redirects, which would take clients past our translation.
+    // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
     `-o ${BRIDGE_PATTERN} -p icmp -m icmp --icmp-type 5 -j DROP`,
   ]);
 }
 
-/** Before conntrack: who sends from where it may, and the zone of a client that came by another node. */
+/** Adds the rules that run before conntrack: anti-spoofing, and a conntrack zone per ingress node. */
 function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: Frame): void {
   const words = wordsOf(plan.family);
   raw.set(`${own}ZONE`, [
@@ -223,7 +228,7 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
           ),
         ]
       : []),
-    // What is not of the overlays leaves here: the host's own packets pass few rules.
+    // Return early for traffic that is not from an overlay, so that the host's own packets pass few rules.
     `! -i ${BRIDGE_PATTERN} -j RETURN`,
     `-d ${words.loopback} -j DROP`,
     `-i ${mesh} -g ${own}ZONE`,
@@ -235,7 +240,7 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
   ]);
 }
 
-/** By which node a client came: its connection remembers it, and answers go back there. */
+/** Records the ingress node in the connection mark, so that replies are routed back through that node. */
 function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh }: Frame): void {
   const node = hex(MARK_NODE_MASK);
   mangle.set(`${own}NODE`, [
@@ -250,7 +255,8 @@ function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh 
   ]);
   mangle.set(`${own}PRE`, [
     `-i ${mesh} -g ${own}MESH`,
-    // Whoever came in by this host did not ask for a task's address, and other software may have marked it.
+    // Only connections to a task address came through another node. On others, these mark bits may belong to other
+    // software.
     ...pools.map(
       (block) =>
         `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${own}BACK`,
@@ -261,12 +267,13 @@ function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh 
   mangle.set(`${own}BACK`, [
     `-j CONNMARK --restore-mark --nfmask ${node} --ctmask ${node}`,
     `-j MARK --set-xmark ${masked(MARK_RETURN)}`,
-    // Rules of other software may give packets the whole mark of their connection (WireGuard's: all of UDP).
+    // Stop here: later rules of other software may copy the whole connection mark to the packet, as WireGuard's do for
+    // all UDP.
     "-j ACCEPT",
   ]);
 }
 
-/** Keeps containers of internal networks from the host and its published ports, except for DNS and ping. */
+/** Blocks containers on internal networks from the host and its published ports, except for DNS and ping. */
 function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: string): string[] {
   const { bits, icmp } = wordsOf(plan.family);
   const networks = plan.networks.filter(({ internal }) => internal);
@@ -289,7 +296,7 @@ function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: str
   return [`-i ${BRIDGE_PATTERN} ${NEW} -m addrtype --dst-type LOCAL -j ${chain}`];
 }
 
-/** Who reaches whom: a network's own, published ports, and what was asked for from inside. */
+/** Isolates networks. It permits traffic within a network, traffic to published ports, and established connections. */
 function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): void {
   const { family, networks } = plan;
   const host = `/${wordsOf(family).bits}`;
@@ -308,7 +315,7 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): vo
     ...inbound,
     ...mergeBlocks(family, plan.meshAddresses).map((block) => `-s ${block} -g ${permit}`),
   ]);
-  // A port that the engine publishes on this host leads to another bridge. VIPs are in the pools.
+  // Permits ports that Docker publishes on this host, which lead to another bridge. Virtual IPs are excluded.
   mangle.set(`${own}HOSTPORT`, [
     ...pools.map((block) => `-m conntrack --ctorigdst ${block} -j RETURN`),
     `-g ${permit}`,
@@ -319,7 +326,7 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): vo
       isOpen ? [`${flag} ${bridge} -s ${subnet} -d ${subnet} -g ${permit}`] : [];
   mangle.set(`${own}FORWARD`, [
     `! -i ${BRIDGE_PATTERN} ! -o ${BRIDGE_PATTERN} -j RETURN`,
-    // Nothing of an encrypted network in clear, and nothing in clear is taken for it.
+    // Keep encrypted networks off the plaintext VXLAN device, in both directions.
     ...networks
       .filter((network) => network.isEncrypted)
       .flatMap(({ bridge }) => [
@@ -328,13 +335,14 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): vo
       ]),
     `-o ${mesh} -p tcp -m tcp --tcp-flags SYN,RST SYN -j TCPMSS --clamp-mss-to-pmtu`,
     `-m conntrack --ctstate RELATED,ESTABLISHED -g ${permit}`,
-    // Who else filters here may know its own packets by their whole mark; DOCKER-USER lets in what is translated.
+    // Leave an existing packet mark unchanged, since other software may match the whole mark. DOCKER-USER accepts these
+    // packets by their DNAT state.
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -m mark ! --mark 0x0 -j ACCEPT`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -g ${permit}`,
-    // Plain containers and outside clients reach only ports that the engine publishes (host mode).
+    // Standalone containers and external clients may only reach ports that Docker publishes (host mode).
     `! -i ${BRIDGE_PATTERN} -m conntrack --ctstate DNAT -j RETURN`,
     `! -i ${BRIDGE_PATTERN} -j DROP`,
-    // Neighbour discovery on a bridge; no router forwards these.
+    // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
     ...(family === "ipv4"
       ? []
       : [
@@ -347,16 +355,16 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): vo
     `-i ${mesh} -j DROP`,
     ...networks.flatMap(({ bridge, internal }) => (internal ? [`-i ${bridge} -j DROP`] : [])),
     `! -o ${mesh} -m conntrack --ctstate DNAT -j ${own}HOSTPORT`,
-    // Isolation; egress is for Docker's own rules.
+    // Drop traffic between networks. Outbound traffic is left to Docker's rules.
     `-o ${BRIDGE_PATTERN} -j DROP`,
   ]);
 }
 
-/** On the way out: nothing of an encrypted network by another device, and no mark of ours any more. */
+/** Adds the postrouting rules, which keep encrypted subnets off other interfaces and clear shoal's packet marks. */
 function addExits({ plan, features, chains: { mangle }, own }: Frame): void {
   const secretSubnets = plan.encryptedSubnets ?? [];
   if (secretSubnets.length > 0) {
-    // Whatever route there is or lacks: not to the outside, and not by the other device.
+    // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
     const encrypted = plan.networks.filter((network) => network.isEncrypted);
     const devices = ["lo", ENCRYPTED_DEVICE, ...encrypted.map(({ bridge }) => bridge)];
     mangle.set(`${own}SECRET`, [...devices.map((device) => `-o ${device} -j RETURN`), "-j DROP"]);
@@ -366,13 +374,13 @@ function addExits({ plan, features, chains: { mangle }, own }: Frame): void {
     ...(features.balancer === "ipvs"
       ? [`-m mark --mark ${masked(IPVS_MARK)} -j MARK --set-xmark 0x0/0xffffffff`]
       : []),
-    // VXLAN routes its outer packet by the same mark: it must end here, or packets go in circles.
+    // Clear the return mark. The outer VXLAN packet inherits it and would be routed into the tunnel again.
     `-m mark --mark ${masked(MARK_RETURN)} -j MARK --set-xmark 0x0/${hex(RETURN_MASK)}`,
     `-m mark --mark ${masked(MARK_PERMIT)} -j MARK --set-xmark 0x0/${hex(MARK_PERMIT)}`,
   ]);
 }
 
-/** What leads to each service address behind which there are ready tasks. */
+/** Builds the tree of chains that dispatches to each virtual IP with ready tasks. */
 function addressTree(
   { plan, own }: Frame,
   chains: Map<string, string[]>,
@@ -383,7 +391,7 @@ function addressTree(
   return growAddressTree(chains, `${own}VIP`, plan.family, entries);
 }
 
-/** The same for published ports. */
+/** Builds the tree of chains that dispatches to each published port with ready tasks. */
 function portTree(
   { plan, own }: Frame,
   chains: Map<string, string[]>,
@@ -403,10 +411,10 @@ function portMatch({ protocol, publishedPort }: Port): string {
   return `-p ${protocol} -m ${protocol} --dport ${publishedPort}`;
 }
 
-/** From a published port to its tasks; with IPVS for the host's loopback only. */
+/** Adds DNAT from published ports to tasks. With IPVS, these chains handle only loopback connections. */
 function addPublishedPorts(frame: Frame): void {
   const { plan, features, chains, own } = frame;
-  /** What the connection mark remembers of a published port's connection. */
+  /** Returns the connection mark for a connection to a published port. */
   const publishedMark = ({ isSnat }: Port) => masked(MARK_PUBLISHED | (isSnat ? MARK_SNAT : 0));
   for (const port of plan.ports) {
     if (port.targets.length === 0) continue;
@@ -422,8 +430,8 @@ function addPublishedPorts(frame: Frame): void {
 }
 
 /**
- * To the chain of published ports. What is for an address of the overlays is never one: the only local ones are
- * gateways, where our DNS answers.
+ * Returns the rules that jump to the published-ports chain. Overlay addresses are excluded: the only local ones are the
+ * gateways, which serve DNS.
  */
 function toPorts({ own, pools }: Frame): string[] {
   return [
@@ -432,7 +440,7 @@ function toPorts({ own, pools }: Frame): string[] {
   ];
 }
 
-/** From a service address to its tasks, by translation. */
+/** Adds DNAT from virtual IPs to tasks. */
 function addServiceAddresses(frame: Frame): void {
   const { plan, features, own, mesh } = frame;
   const { nat } = frame.chains;
@@ -452,17 +460,17 @@ function addServiceAddresses(frame: Frame): void {
     ]),
   );
   nat.set(`${own}PRE`, [
-    // From the mesh comes only what another node has translated already.
+    // The sending node has already applied DNAT to packets that arrive through the tunnel.
     `-i ${mesh} -j RETURN`,
     `-i ${BRIDGE_PATTERN} -j ${own}VIPS`,
     ...toPorts(frame),
   ]);
-  // Answers to ::1 would be answers from outside, which the kernel drops: refused at once instead.
+  // Skip ::1, so that connections are refused at once. The kernel would drop replies to ::1 from other interfaces.
   const notLoopback = family === "ipv4" ? [] : [`-d ${words.loopback} -j RETURN`];
   nat.set(`${own}OUT`, [...notLoopback, `-j ${own}VIPS`, ...toPorts(frame)]);
 }
 
-/** Marks by which IPVS balances new connections, to service addresses and published ports. */
+/** Marks new connections to virtual IPs and published ports for IPVS. */
 function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | undefined): void {
   const { plan, own } = frame;
   const { mangle, nat } = frame.chains;
@@ -487,9 +495,9 @@ function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | u
     ...toPorts(frame),
     `-m mark --mark ${masked(IPVS_MARK | IPVS_MARK_PORT)} -j CONNMARK --set-xmark ${masked(MARK_PUBLISHED)}`,
   ];
-  // What IPVS sends on is not forwarded, so that isolation is decided here.
+  // IPVS traffic bypasses the FORWARD chain, so network isolation is enforced here.
   mangle.set(`${own}IPVS`, [
-    // What the host asks itself comes by here, too; it is not for others (family.ts: loopback).
+    // The host's own loopback connections also pass this chain, and must not be sent to other nodes.
     ...(isIpv4 ? [] : [`-d ${words.loopback} -j RETURN`]),
     ...perBridge(plan.networks, mangle, `${own}FROM`, "-i", ({ bridge, subnet }) => [
       `-i ${bridge} -d ${subnet} -j ${own}VIPS`,
@@ -498,7 +506,7 @@ function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | u
   ]);
   mangle.set(`${own}HOST`, [`-j ${own}VIPS`, ...choose]);
   mangle.set(`${own}OUT`, [`-d ${words.loopback} -j RETURN`, `${NEW} -j ${own}HOST`]);
-  // As in addServiceAddresses: nothing for ::1.
+  // Skip ::1, as in addServiceAddresses.
   nat.set(`${own}OUT`, isIpv4 ? [`-d ${words.loopback} -j ${own}PORTS`] : []);
 }
 
@@ -520,7 +528,7 @@ function addDnsRedirect({ plan, chains: { nat }, own, mesh }: Frame): void {
   nat.set(`${own}OUT`, [...queries(""), ...(nat.get(`${own}OUT`) ?? [])]);
 }
 
-/** Whose source is not kept, since the answer would not come back this way. */
+/** Masquerades connections whose replies would otherwise not return through this node's conntrack. */
 function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: Frame): void {
   const { family } = plan;
   const words = wordsOf(family);
@@ -556,20 +564,20 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
   nat.set(`${own}POST`, [
     `-o ${BRIDGE_PATTERN} -j ${own}HAIRPIN`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -j ${own}SELF`,
-    // Without br_netfilter the answer of a task on the same node would bypass conntrack.
+    // Without br_netfilter, the reply from a task on the same node would bypass conntrack.
     ...(plan.hasBrNetfilter
       ? []
       : plan.networks.map(
           ({ bridge, subnet }) =>
             `-s ${subnet} -d ${subnet} -o ${bridge} -m conntrack --ctstate ${state} -j MASQUERADE`,
         )),
-    // What stays on the host keeps its source.
+    // Traffic that stays on the host keeps its source address.
     "-o lo -j RETURN",
     ...pools.map((block) => `-s ${block} ! -o ${BRIDGE_PATTERN} -j MASQUERADE`),
   ]);
 }
 
-/** Service addresses without a ready task refuse at once. */
+/** Rejects connections to virtual IPs that have no ready task. */
 function addRefusals({ plan, chains: { filter }, own }: Frame): void {
   const words = wordsOf(plan.family);
   const dead = plan.virtualIps.filter(({ targets }) => targets.length === 0);
@@ -592,7 +600,7 @@ function addRefusals({ plan, chains: { filter }, own }: Frame): void {
 
 const USER_CHAIN = "DOCKER-USER";
 
-/** The jumps to our chains: the same for every plan. */
+/** Returns the jumps into shoal's chains, which do not depend on the plan. */
 export function iptablesHooks(
   balancer: IptablesFeatures["balancer"],
   family: Family,
@@ -617,7 +625,9 @@ export function iptablesHooks(
   ];
 }
 
-/** Only the chains that spread one address or port, by which nothing else differs between plans. */
+/**
+ * Keeps only the chains that load-balance a single virtual IP or port. Use it when the plans differ only in targets.
+ */
 export function leafChains(rules: IptablesRules, own: string): IptablesRules {
   const nat = [...rules.chains.nat].filter(
     ([name]) => name.startsWith(`${own}V-`) || name.startsWith(`${own}P-`),
@@ -629,7 +639,7 @@ export function leafChains(rules: IptablesRules, own: string): IptablesRules {
   };
 }
 
-/** The chains of nat from which trees lead to the chains that spread one address or port. */
+/** Returns the roots of the dispatch trees in the nat table, and a test for their load-balancing leaf chains. */
 export function countingTrees(own: string): { roots: string[]; isLeaf(chain: string): boolean } {
   return {
     roots: [`${own}VIPS`, `${own}PORTS`],
@@ -638,8 +648,8 @@ export function countingTrees(own: string): { roots: string[]; isLeaf(chain: str
 }
 
 /**
- * New connections by the chain to which they went, out of what `iptables-save -c` prints of the table
- * nat: the chains that spread one address or port, counted where a tree leads to them.
+ * Parses `iptables-save -c -t nat` output into the number of new connections per load-balancing chain. The counters are
+ * on the tree rules that jump to those chains.
  */
 export function connectionCounts(saved: string, own: string): Map<string, number> {
   const counts = new Map<string, number>();
@@ -652,7 +662,7 @@ export function connectionCounts(saved: string, own: string): Map<string, number
   return counts;
 }
 
-/** Counts by chain as counts by the plan's addresses and ports. */
+/** Converts counts by chain into counts by virtual IP and published port. */
 export function facesOfChains(
   plan: FilterPlan,
   counts: ReadonlyMap<string, number>,
@@ -667,13 +677,13 @@ export function facesOfChains(
   return { byAddress: new Map(byAddress), byPort: new Map(byPort) };
 }
 
-/** Our chains that are in the kernel, by table; their rules are not known. */
+/** The names of shoal's chains found in the kernel, by table. Their rules are unknown. */
 export type IptablesLeftovers = Record<IptablesTable, ReadonlySet<string>>;
 
 /**
- * Input of `iptables-restore --noflush` that turns `before` into `after`, touching only the chains
- * that differ; empty when none does. Each table is one transaction. Without `before` every chain is
- * written anew, and what `leftovers` has beside them is removed.
+ * Returns the `iptables-restore --noflush` input that turns `before` into `after`, or "" if they are equal. Each table
+ * is one transaction and only changed chains are written. If `before` lists leftovers, every chain is rewritten and the
+ * unused leftovers are deleted.
  */
 export function iptablesChangeText(
   before: IptablesRules | IptablesLeftovers,
@@ -703,7 +713,7 @@ function isSameText(a: string[] | undefined, b: string[]): boolean {
   return a !== undefined && a.length === b.length && a.every((rule, place) => rule === b[place]);
 }
 
-/** Lines of `iptables-save` that are ours: chains (without counters) and rules, jumps to them too. */
+/** Extracts shoal's chain declarations (without counters) and their rules from `iptables-save` output. */
 export function ownIptablesLines(output: string, prefix: string): string[] {
   const lines: string[] = [];
   let table = "";
@@ -715,7 +725,7 @@ export function ownIptablesLines(output: string, prefix: string): string[] {
   return lines;
 }
 
-/** Names of our chains in what `iptables-save` prints. */
+/** Extracts the names of shoal's chains from `iptables-save` output. */
 export function parseLeftovers(output: string, prefix: string): IptablesLeftovers {
   const found = {
     raw: new Set<string>(),
@@ -733,9 +743,9 @@ export function parseLeftovers(output: string, prefix: string): IptablesLeftover
 }
 
 /**
- * Input of `iptables-restore --noflush` that makes each hook the first rule of its chain, once; empty
- * when all are. `saved` is what iptables-save prints. Others may have changed the chains since, so
- * old hooks are deleted by content, in the transaction that inserts the new one.
+ * Returns the `iptables-restore --noflush` input that makes each hook the first rule of its chain, or "" if they all
+ * are. `saved` is `iptables-save` output. The chains may have changed since, so old hooks are deleted by content in the
+ * same transaction.
  */
 export function hookChangeText(hooks: readonly IptablesHook[], saved: string): string {
   const lines: string[] = [];
@@ -747,21 +757,21 @@ export function hookChangeText(hooks: readonly IptablesHook[], saved: string): s
       .flatMap((line, place) => (line.slice(prefix.length).trim() === rule ? [place] : []));
     if (places.length === 1 && places[0] === 0) continue;
     lines.push(`*${table}`);
-    // The engine's chain, which may not be there yet; firewall.ts makes the jump to it.
+    // Docker may not have created DOCKER-USER yet. firewall.ts adds the jump to it.
     const isMissing = !listed.some((line) => line.startsWith(`:${chain} `));
-    // A declaration (":chain") would flush the chain if somebody has created it since the listing.
+    // Use -N: a ":chain" declaration would flush the chain if it has been created since the listing.
     if (chain === USER_CHAIN && isMissing) lines.push(`-N ${chain}`);
     lines.push(...places.map(() => `-D ${chain} ${rule}`), `-I ${chain} 1 ${rule}`, "COMMIT");
   }
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }
 
-/** How many hooks a text of `hookChangeText` mends. */
+/** Counts the hooks that the output of `hookChangeText` repairs. */
 export function countHooks(text: string): number {
   return text.split("\n").filter((line) => line.startsWith("-I ")).length;
 }
 
-/** Input of `iptables-restore --noflush` that removes every jump to our chains from chains of others. */
+/** Returns the `iptables-restore --noflush` input that removes all jumps from other chains into shoal's chains. */
 export function hookRemovalText(saved: string, own: string): string {
   const lines: string[] = [];
   for (const table of IPTABLES_TABLES) {
@@ -775,7 +785,7 @@ export function hookRemovalText(saved: string, own: string): string {
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }
 
-/** The lines of one table in what iptables-save prints. */
+/** Returns the lines of one table from `iptables-save` output. */
 function tableOf(saved: string, table: string): string[] {
   const lines = saved.split("\n");
   const start = lines.indexOf(`*${table}`);

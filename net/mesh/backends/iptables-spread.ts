@@ -1,20 +1,23 @@
-/** How the iptables back-end spreads connections over targets: by chance, in turn, or by the client's address. Pure. */
+/** Renders iptables load-balancing rules: random, round robin, or by client address. Pure. */
 import { formatDigits, wordsOf } from "../plan/family.ts";
 import type { Family, FilterPlan } from "../plan/plan.ts";
 
-/** The seed for hashes of client addresses, the same on all nodes: a client keeps its task whichever node it asks. */
+/**
+ * Hash seeds for client affinity. They are the same on all nodes, so a client reaches the same task through any node.
+ */
 const AFFINITY_SEED = "0x73686f61";
 const AFFINITY_SEED_WITHIN = "0x6c6d6573";
-/** How many shares one match of the kernel's can tell apart. Source: linux/netfilter/xt_cluster.h. */
+/** The maximum number of buckets in one `cluster` match. Source: linux/netfilter/xt_cluster.h. */
 const CLUSTER_MAX = 32;
-/** Without xt_cluster the last bits of an address decide: at least so many of their values for each target. */
+/**
+ * Without xt_cluster, the low bits of the client address select the target. Each target gets at least this many values.
+ */
 const LOW_VALUES_PER_TARGET = 4;
 const LOW_BITS_MAX = 10;
 
 /**
- * For each target the matches (one rule each) that give it its share of the client addresses, the
- * same share to the same target at every packet. Together they match every address; the last rule
- * of all is to have no match, in case the kernel knows no connection.
+ * Returns, for each target, the matches (one per rule) that select its fixed share of client addresses. Together they
+ * cover all addresses. The caller makes the last rule unconditional, for packets without a conntrack entry.
  */
 function affinityMatches(family: Family, count: number, hasCluster: boolean): string[][] {
   const places = Array.from({ length: count }, (_, place) => place);
@@ -24,7 +27,7 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
     return places.map((place) => [one(count, place, AFFINITY_SEED)]);
   }
   if (hasCluster && count <= CLUSTER_MAX ** 2) {
-    // Groups of equal size but for the last ones, then one of the group.
+    // Use two levels: one hash selects a group of near-equal size, and a second selects a target within the group.
     const groups = Math.ceil(count / CLUSTER_MAX);
     const sizeOf = (group: number) => Math.floor((count + groups - 1 - group) / groups);
     return places.map((place) => {
@@ -47,8 +50,8 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
 }
 
 /**
- * One rule per target; each takes its share of what the rules before it left.
- * Source of the shares' text: what iptables-save prints (a probability is kept in 31 bits).
+ * Returns a DNAT rule per target. Each rule takes its share of the connections that earlier rules did not match.
+ * Probabilities are rounded to 31 bits so that the text equals the `iptables-save` output.
  */
 export function translate(
   plan: Pick<FilterPlan, "family" | "balance">,

@@ -1,30 +1,30 @@
 /**
- * Trees of iptables chains, in place of sets: at most 16 rules in a chain, each leading to the chain of a further digit
- * of an address or a port. Pure.
+ * Builds trees of iptables chains as a substitute for sets. Each chain has at most 16 rules, which branch on the next
+ * hex digit of an address or port. Pure.
  */
 import { createHash } from "node:crypto";
 import { addressDigits, formatDigits, wordsOf } from "../plan/family.ts";
 import type { Family } from "../plan/plan.ts";
 
-/** More entries than this in one chain are spread over chains of the next level. */
+/** A chain with more entries than this is split into child chains. */
 const BRANCH = 16;
 
-/** `digits`: hex, of one length within a tree. */
+/** `digits` is the key in hex. All keys in a tree have the same length. */
 type TreeEntry = { digits: string; rules: string[] };
 type TreeKind = {
-  /** Numbers of digits by which a level tells its entries apart. */
+  /** The prefix length, in hex digits, on which each level branches. */
   levels: readonly number[];
-  /** Levels at which a chain's entries are all alike are left out. */
+  /** Skip levels at which all entries have the same prefix. */
   isAdaptive: boolean;
-  /** What a chain of the tree is named after. */
+  /** Returns the chain name suffix for a prefix. */
   name(prefix: string): string;
   match(prefix: string): string;
 };
 
-/** Names of chains hold 28 characters: of IPv6 they have a digest of the address. */
+/** Chain names are limited to 28 characters, so IPv6 addresses are hashed to this many digits. */
 const NAME_DIGITS = 12;
 
-/** The part of a chain's name that stands for an address. */
+/** Returns the part of a chain name that identifies an address. */
 export function addressName(family: Family, digits: string): string {
   if (family === "ipv4") return digits.replace(/^0+(?=.)/, "");
   return createHash("sha256").update(digits).digest("hex").slice(0, NAME_DIGITS);
@@ -53,7 +53,7 @@ function firstPort(prefix: string): number {
   return Number.parseInt(prefix.padEnd(4, "0"), 16);
 }
 
-/** Rules of chain `root` that lead to each entry's rules; chains below it are added to `chains`. */
+/** Returns the rules of chain `root` that dispatch to each entry's rules, and adds the child chains to `chains`. */
 function growTree(
   chains: Map<string, string[]>,
   root: string,
@@ -84,7 +84,7 @@ function byDigits(a: TreeEntry, b: TreeEntry): number {
   return a.digits < b.digits ? -1 : a.digits > b.digits ? 1 : 0;
 }
 
-/** Entries of one address together, in the order of addresses. */
+/** Groups the rules by address and sorts the groups. */
 function addressEntries(
   family: Family,
   entries: readonly { address: string; rules: string[] }[],
@@ -99,7 +99,7 @@ function addressEntries(
   return [...joined].map(([digits, rules]) => ({ digits, rules })).sort(byDigits);
 }
 
-/** Rules of chain `root` that lead to those of each address; chains below it are added to `chains`. */
+/** Returns the rules of chain `root` that dispatch by address, and adds the child chains to `chains`. */
 export function growAddressTree(
   chains: Map<string, string[]>,
   root: string,
@@ -110,7 +110,7 @@ export function growAddressTree(
   return growTree(chains, root, addressKind(family, flag), addressEntries(family, entries));
 }
 
-/** The same for ports of one protocol. */
+/** Like `growAddressTree`, for the ports of one protocol. */
 export function growPortTree(
   chains: Map<string, string[]>,
   root: string,

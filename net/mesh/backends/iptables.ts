@@ -1,20 +1,16 @@
 /**
- * The iptables back-end, for kernels without nf_tables, in either variant of the tool (whichever
- * `iptables` is, so that it is the engine's).
+ * The iptables backend, for kernels without nf_tables. It runs the host's `iptables` command, so it uses the same
+ * variant (legacy or nft) as Docker.
  *
- * Invariants: only chains named `SH-…` (`SI-…` around IPVS) and the jumps to them are touched; a change names only the
- * chains that differ, so nothing is listed for it (the legacy variant still sends the whole table to
- * the kernel, which is how that kernel interface works); `applied` is what the last success left, and
- * undefined when that is not known: then our chains are listed once, written anew and the rest of
- * them removed, without a moment in which a chain is missing.
+ * - It touches only chains named `SH-…` (`SI-…` with IPVS) and the jumps to them. IPv6 has the same chains.
+ * - An update writes only the chains that changed, without listing the table. The legacy variant still sends the whole
+ *   table to the kernel.
+ * - `applied` is undefined when the kernel's state is unknown. The next update then lists shoal's chains, rewrites them
+ *   and deletes the unused ones, with no gap in which a chain is missing.
+ * - Each table is one transaction, in the order raw, mangle, nat, filter. A jump is added after its chain is complete.
  *
- * IPv6 has chains of the same names by `ip6tables`, while it is planned (`family-pair.ts`).
- *
- * Each table is a transaction of its own, in the order raw, mangle, nat, filter; a jump is made once
- * its chain is whole.
- *
- * Drift: `iptables-save` shows everything; it is read as often as takes at most 1 % of the time. In
- * between, one small chain is looked at (gone after `iptables -t nat -F`).
+ * Drift is detected with `iptables-save`, limited to 1% of the time. Between those runs, one small chain is checked,
+ * which detects `iptables -t nat -F`.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -50,34 +46,34 @@ import { NETLINK_NETFILTER, type NetlinkSocket, openNetlink } from "../kernel/ne
 import type { Family, FilterPlan } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
-/** The full check takes at most one part in this many of the time. */
+/** Wait 100 times as long as a full check took before the next, which limits checks to 1% of the time. */
 const FULL_CHECK_SHARE = 100;
-/** The tool waits this long for others that hold its lock. */
+/** How long iptables waits for the xtables lock, in seconds. */
 const LOCK_WAIT_S = "10";
 const PROBE_PREFIX = "SHPROBE-";
 
-/** What a probe finds: of the kernel, and so of both families. */
+/** The optional kernel features found by the probe. They apply to both IPv4 and IPv6. */
 export type KernelFeatures = Omit<IptablesFeatures, "balancer">;
-/** Mark by which IPVS knows a service address; undefined: it is not balanced. */
+/** Returns the IPVS firewall mark of a virtual IP, or undefined if it is not balanced. */
 export type MarkOf = (virtualIp: FilterPlan["virtualIps"][number]) => number | undefined;
 
 type Programmed = { plan: FilterPlan; markOf: MarkOf | undefined };
 
-/** Our chains and jumps in iptables: all of the iptables back-end, and what IPVS needs around it. */
+/** Manages shoal's iptables chains and jumps. Used by the iptables and IPVS backends. */
 export type IptablesFilter = {
-  /** @throws {ClusterError} unavailable with the tool's words. */
+  /** @throws {ClusterError} unavailable with the command's error output. */
   apply(plan: FilterPlan, markOf?: MarkOf): Promise<void>;
-  /** The number of things mended: the chains count as one, each jump as one. */
+  /** Repairs drift and returns the number of repairs. Rewriting the chains counts as one, and so does each jump. */
   mend(): Promise<number>;
-  /** True when our chains are there, whoever made them. */
+  /** Reports whether shoal's chains exist, including chains from an earlier run. */
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
-  /** New connections by chain, of the chains to which trees of the table nat lead. */
+  /** Returns the number of new connections per load-balancing chain in the nat table. */
   readCounts(): Promise<ReadonlyMap<string, number>>;
   applied(): FilterPlan | undefined;
 };
 
-/** The filter of a family over `run`; `kernel` is asked for whenever chains are written. */
+/** Creates the filter for one address family. `kernel` is called each time chains are rendered. */
 export function iptablesFilter(
   run: RunCommand,
   balancer: IptablesFeatures["balancer"],
@@ -87,7 +83,7 @@ export function iptablesFilter(
   const { tool } = wordsOf(family).iptables;
   const prefix = chainPrefix(balancer);
   const smallChain = `${prefix}POST`;
-  /** A rule that is in every plan's small chain, and in no emptied one. */
+  /** Every plan has this rule in `smallChain`, so its absence shows that the table was flushed. */
   const smallRule = `-j ${prefix}HAIRPIN`;
   let applied: Programmed | undefined;
   let digest: string | undefined;
@@ -99,7 +95,7 @@ export function iptablesFilter(
     applied = undefined;
     throw new ClusterError(
       "unavailable",
-      `Cannot program ${tool} with "${argv.slice(0, 6).join(" ")}": ${complaint(result)}`,
+      `Failed to update ${tool} rules with "${argv.slice(0, 6).join(" ")}": ${complaint(result)}`,
     );
   };
   const restore = (text: string) => must([`${tool}-restore`, "-w", LOCK_WAIT_S, "--noflush"], text);
@@ -122,7 +118,8 @@ export function iptablesFilter(
   const changeText = (before: Programmed, after: Programmed) => {
     const parts = changedParts(before.plan, after.plan);
     const isMembershipSame = Bun.deepEquals(membershipOf(parts.before), membershipOf(parts.after));
-    // The same addresses and ports have targets: the trees that lead to them are as they were.
+    // If the same virtual IPs and ports have targets, the dispatch trees are unchanged and only leaf chains need
+    // comparing.
     return isMembershipSame
       ? iptablesChangeText(
           leafChains(render(parts.before, before.markOf), prefix),
@@ -148,7 +145,7 @@ export function iptablesFilter(
         await restore(change);
         applied = next;
       } catch {
-        // The kernel's chains were not what we thought: say it all.
+        // The kernel's chains differ from the expected state, so rewrite all of them.
         await replace(next);
       }
     },
@@ -190,7 +187,7 @@ export function iptablesFilter(
       if (result.code !== 0) {
         throw new ClusterError(
           "unavailable",
-          `Cannot read ${tool}'s counters: ${complaint(result)}`,
+          `Failed to read ${tool} counters: ${complaint(result)}`,
         );
       }
       return connectionCounts(result.stdout, prefix);
@@ -200,9 +197,9 @@ export function iptablesFilter(
 }
 
 /**
- * What of our rules the kernel takes, by the sample's chains under other names, for real: what is only
- * parsed tells nothing of the kernel. `name` is for messages.
- * @throws {ClusterError} unavailable, naming what the kernel or host lacks.
+ * Detects the kernel's features by installing the sample's chains under temporary names. A syntax check would not
+ * exercise the kernel. `name` is the backend's name in error messages.
+ * @throws {ClusterError} unavailable if the kernel or host lacks a required feature.
  */
 export async function probeIptables(
   run: RunCommand,
@@ -219,7 +216,7 @@ export async function probeIptables(
     const lines: string[] = [];
     for (const [table, chains] of Object.entries(rules.chains)) {
       const names = [...chains.keys()].map((chain) => chain.replace(prefix, PROBE_PREFIX));
-      // Made first where the try did not come so far, so that the removal cannot fail.
+      // Declare the chains first, so that deleting them succeeds even if the attempt did not create them.
       lines.push(`*${table}`, ...names.map((chain) => `:${chain} - [0:0]`));
       lines.push(...names.map((chain) => `-X ${chain}`), "COMMIT");
     }
@@ -240,21 +237,21 @@ export async function probeIptables(
   }
   throw new ClusterError(
     "unavailable",
-    `Cannot use the ${name} back-end: the kernel refuses its rules (needs the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${first ? complaint(first) : ""}`,
+    `Cannot use the ${name} back-end: the kernel rejected its rules (requires the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${first ? complaint(first) : ""}`,
   );
 }
 
-/** What the kernel lacks changes how some things are done, in sentences for the status. */
+/** Describes the limitations caused by missing kernel modules, for the status output. */
 export function kernelNotes({ hasCluster, hasU32 }: KernelFeatures): string[] {
   const notes: string[] = [];
   if (!hasCluster) {
     notes.push(
-      "iptables: the kernel has no match by a client's hash (module xt_cluster): affinity goes by the last bits of its address, so that clients whose addresses end alike share a task",
+      "iptables: kernel module xt_cluster is missing, so client affinity uses the last bits of the client's address instead of a hash, which may spread clients unevenly",
     );
   }
   if (!hasU32) {
     notes.push(
-      "iptables: the kernel has no match by a packet's bytes (module xt_u32): VXLAN of other software on the cluster's data path port is dropped",
+      "iptables: kernel module xt_u32 is missing, so other software's VXLAN traffic on the cluster's data path port is dropped",
     );
   }
   return notes;
@@ -262,7 +259,7 @@ export function kernelNotes({ hasCluster, hasU32 }: KernelFeatures): string[] {
 
 export const ALL_FEATURES: KernelFeatures = { hasZones: true, hasCluster: true, hasU32: true };
 
-/** What is best first. */
+/** All combinations of features, most capable first. */
 const CANDIDATES: readonly KernelFeatures[] = [true, false].flatMap((hasZones) =>
   [true, false].flatMap((hasCluster) =>
     [true, false].map((hasU32) => ({ hasZones, hasCluster, hasU32 })),
@@ -273,9 +270,9 @@ function emptyChains(): IptablesRules["chains"] {
   return { raw: new Map(), mangle: new Map(), nat: new Map(), filter: new Map() };
 }
 
-/** The back-end over `run`, which executes iptables; nothing is run until it is asked to. */
+/** Creates the iptables backend. It runs no command until it is used. */
 export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBackend {
-  /** Which variant this is shows when chains are asked for; undefined: not yet, or not this one. */
+  /** Opened on first use. Netlink returns counters only with iptables-nft; otherwise `iptables-save` is used. */
   let socket: NetlinkSocket | undefined;
   const readCounts = async (filter: IptablesFilter, family: Family) => {
     socket ??= openNetlink(NETLINK_NETFILTER, namespacePath);

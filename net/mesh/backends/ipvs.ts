@@ -1,18 +1,18 @@
 /**
- * The IPVS back-end: IPVS balances, by netlink; iptables marks what it is to balance and does all
- * the rest (sources, isolation, the way back).
+ * The IPVS backend. IPVS does the load balancing and is programmed over netlink. iptables marks the connections to
+ * balance and handles anti-spoofing, isolation and return routing.
  *
- * Invariants: a service is in IPVS before its mark is set and goes after; the order within a change
- * is services and targets, chains, removed services. Only services with our kind of mark are touched.
- * A change of one target is one netlink message and, where chains do not change, starts no process.
+ * An update adds services and targets, then changes chains, then removes services, so a mark never refers to a missing
+ * service. Only services with shoal's marks are touched. Changing one target takes one netlink message, and no process
+ * unless chains change.
  *
- * What its defaults would do to users, and what is set instead: idle connections are cut after 15
- * minutes (five days, as conntrack's); connections of a removed task hang (expired at their next
- * packet, so that the client is told); a client that uses a source port again is sent to where the
- * old connection went, ready or not (scheduled anew, on kernels that can do so without delay).
+ * Three IPVS defaults are overridden:
+ * - Idle connections expire after five days, as in conntrack, instead of 15 minutes.
+ * - Connections to a removed task are expired at their next packet instead of hanging.
+ * - A reused source port is scheduled again instead of going to the old task, on kernels that do so without delay.
  *
- * Drift: the list of services and a bounded number of their targets are compared at each check, in
- * turn, so that a small node is compared whole every time and a large one within some minutes.
+ * Each drift check compares the service list and the targets of a rotating subset of services. A small node is checked
+ * completely each time, a large one within minutes.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { complaint, type ConnectionCount, type MeshBackend, type RunCommand } from "./backend.ts";
@@ -42,12 +42,14 @@ import type { Family, FilterPlan, MeshSysctl } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
 const TIMEOUTS: IpvsTimeouts = { tcpS: 432_000, finS: 120, udpS: 300 };
-/** Services whose targets are compared in one check: about 10 ms. */
+/** The number of services whose targets one check compares, which takes about 10 ms. */
 const CHECK_TARGETS_MAX = 256;
-/** Scheduling a reused port anew delayed it by a second before Linux 5.9. Source: kube-proxy's choice. */
+/**
+ * Before Linux 5.9, rescheduling a reused port delayed the connection by a second. kube-proxy uses the same threshold.
+ */
 const REUSE_KERNEL = [5, 9] as const;
 
-/** The settings of a kernel of this release (`uname -r`). */
+/** Returns the IPVS sysctls for a kernel release (`uname -r`). */
 export function ipvsSysctls(release: string): MeshSysctl[] {
   const [major = 0, minor = 0] = release.split(".").map((part) => Number.parseInt(part, 10));
   const [wantedMajor, wantedMinor] = REUSE_KERNEL;
@@ -60,7 +62,7 @@ export function ipvsSysctls(release: string): MeshSysctl[] {
   ];
 }
 
-/** A mark that no plan gives: the service is made and removed again, to see whether the kernel can. */
+/** A mark that no plan uses, for the temporary service that probes the kernel. */
 const PROBE_MARK = IPVS_MARK;
 
 type Programmed = {
@@ -69,7 +71,7 @@ type Programmed = {
   services: Map<number, IpvsService>;
 };
 
-/** The services and chains of one family. */
+/** Manages the IPVS services and iptables chains of one address family. */
 function ipvsFamily(
   family: Family,
   filter: IptablesFilter,
@@ -79,7 +81,7 @@ function ipvsFamily(
   let applied: Programmed | undefined;
   let checkFrom = 0;
 
-  /** Programs everything, compared with what IPVS holds. */
+  /** Reads the current IPVS state and applies the whole plan. */
   const programAll = async (plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
     const markOf = ipvsMarks(ipv4);
@@ -90,7 +92,7 @@ function ipvsFamily(
     ipvs().execute(removals);
     applied = { plan, markOf, services };
   };
-  /** Programs only what differs from the last plan; chains only where an address or port gets or loses its tasks. */
+  /** Applies only the difference from the last plan. Chains are updated only if they are affected. */
   const programChange = async (known: Programmed, plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
     const markOf = ipvsMarks(ipv4);
@@ -101,7 +103,7 @@ function ipvsFamily(
     ipvs().execute(commands);
     const chainsOf = (part: FilterPlan) => ({
       ...membershipOf(part),
-      // Connections to 127.0.0.1 are spread by chains.
+      // Port targets matter too, because chains balance connections to 127.0.0.1.
       ports: part.ports,
     });
     if (!Bun.deepEquals(chainsOf(parts.before), chainsOf(parts.after))) {
@@ -124,7 +126,7 @@ function ipvsFamily(
       try {
         await programChange(known, plan, ipv4);
       } catch {
-        // IPVS was not as we thought: compare with what it holds.
+        // IPVS differs from the expected state, so read it and apply the whole plan.
         await programAll(plan, ipv4);
       }
     },
@@ -145,7 +147,7 @@ function ipvsFamily(
       ipvs().execute([...commands, ...removals]);
       return { ipvs: commands.length + removals.length, "iptables-chains": await filter.mend() };
     },
-    // Its services never stand without its chains, and asking for them would load the module.
+    // Check only the chains: the IPVS services never exist without them, and querying IPVS would load the module.
     isPresent: filter.isPresent,
     wipe: async () => {
       await filter.wipe();
@@ -159,7 +161,7 @@ function ipvsFamily(
       try {
         socket = ipvs();
       } catch {
-        // A kernel without IPVS holds none.
+        // The kernel has no IPVS, so there are no services to remove.
         return;
       }
       socket.execute(socket.services(family).map(removal));
@@ -167,7 +169,7 @@ function ipvsFamily(
   };
 }
 
-/** The back-end over `run` and a netlink socket, which `open` makes when it is first needed. */
+/** Creates the IPVS backend. `open` is called to create the netlink socket on first use. */
 export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshBackend {
   const sysctls: MeshSysctl[] = [];
   let kernel = ALL_FEATURES;
@@ -183,7 +185,7 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
     ipvs().setTimeouts(TIMEOUTS);
     return 1;
   };
-  /** Which of the ways of affinity the kernel has. */
+  /** Detects whether the kernel has the `mh` scheduler. Otherwise affinity uses IPVS persistence. */
   const probeAffinity = (): IpvsAffinity => {
     const probe = { family: "ipv4", mark: PROBE_MARK } as const;
     try {
@@ -219,7 +221,7 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
       ...(affinity === "hash"
         ? []
         : [
-            "ipvs: the kernel has no scheduler by a client's hash (module ip_vs_mh): affinity ends three hours after a client's last connection, and each node chooses for itself",
+            "ipvs: kernel module ip_vs_mh is missing, so client affinity expires three hours after a client's last connection, and nodes may choose different tasks for the same client",
           ]),
     ],
     probe: async (sample) => {
@@ -227,11 +229,11 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
       const release = await run(["uname", "-r"]);
       sysctls.splice(0, sysctls.length, ...ipvsSysctls(release.stdout));
       ipvs().timeouts();
-      // Before the first service: a connection begun without conntrack cannot be masqueraded.
+      // Set these before creating any service: a connection that starts without conntrack cannot be masqueraded.
       const lines = sysctls.map(({ key, value }) => `${key}=${value}`);
       const set = await run(["sysctl", "-e", "-q", "-w", ...lines]);
       if (set.code !== 0) {
-        throw new ClusterError("unavailable", `Cannot set IPVS's settings: ${complaint(set)}`);
+        throw new ClusterError("unavailable", `Failed to set the IPVS sysctls: ${complaint(set)}`);
       }
       affinity = probeAffinity();
       kernel = await probeIptables(run, "ipvs", "ipvs", sample);

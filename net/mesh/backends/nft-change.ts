@@ -1,9 +1,9 @@
 /**
- * Two tables of nft → what turns the one into the other in one transaction. Pure.
+ * Computes the transaction that turns one nftables table into another. Pure.
  *
- * A change is a list of element changes, with commands before and after them where chains come or go.
- * Most changes are elements only; those can be told to the kernel without the tool (`nft-netlink.ts`),
- * and any change can be told to the tool (`nftChangeText`).
+ * A change is a list of element changes, plus commands before and after them that add or delete chains. Most changes
+ * only touch elements and can be sent over netlink (`../kernel/nft-netlink.ts`). Any change can be rendered as input
+ * for `nft` (`nftChangesText`).
  */
 import { type NftElementChange, nftElementText } from "../kernel/nft-elements.ts";
 import type { FilterPlan } from "../plan/plan.ts";
@@ -17,16 +17,16 @@ import {
 } from "../kernel/render.ts";
 
 export type NftChange = {
-  /** Lines for the tool that must come first: chains that elements lead to, or a whole table. */
+  /** `nft` commands to run first: the chains that new elements refer to, or a whole table. */
   before: readonly string[];
   elements: readonly NftElementChange[];
-  /** Lines for chains to which no element leads any more. */
+  /** `nft` commands that delete chains which no element refers to any more. */
   after: readonly string[];
 };
 
 export const NO_NFT_CHANGE: NftChange = { before: [], elements: [], after: [] };
 
-/** A change that is known as text for the tool only, such as a whole table. */
+/** Wraps `nft` input, such as a whole table, as a change. */
 export function textNftChange(text: string): NftChange {
   return { before: [text.trimEnd()], elements: [], after: [] };
 }
@@ -35,7 +35,7 @@ export function isNftChangeEmpty({ before, elements, after }: NftChange): boolea
   return before.length + elements.length + after.length === 0;
 }
 
-/** Several changes in one transaction, in this order. */
+/** Renders the changes, in order, as one `nft` transaction. */
 export function nftChangesText(changes: readonly NftChange[]): string {
   const lines = changes.flatMap(({ before, elements, after }) => [
     ...before,
@@ -50,7 +50,7 @@ function elementLine({ kind, family, set, elements }: NftElementChange): string 
   return `${kind} element ${nftTableName(family)} ${set} { ${list} }`;
 }
 
-/** As `nftChange` of both plans' tables, at the cost of what differs. */
+/** Like `nftChange` on the tables of two plans, but renders only the entries that differ. */
 export function nftPlanChange(
   before: FilterPlan,
   after: FilterPlan,
@@ -61,7 +61,7 @@ export function nftPlanChange(
   const left = renderNftTable(parts.before, features);
   const right = renderNftTable(parts.after, features);
   if (!isSameChains(left.chains, right.chains)) {
-    // Entries that are the same in both plans may need those chains, too.
+    // Compare all chains, because unchanged entries may still need them.
     left.chains = spreadChains(before);
     right.chains = spreadChains(after);
   }
@@ -73,8 +73,8 @@ function isSameChains(a: NftTable["chains"], b: NftTable["chains"]): boolean {
 }
 
 /**
- * What turns `before` into `after`: empty when nothing changed, undefined when only the whole table
- * will do (hooked chains or an interval set changed, or the change is larger than `commandsMax`).
+ * Returns the change from `before` to `after`. Returns undefined if the whole table must be replaced: a fixed chain or
+ * an interval set changed, or the change exceeds `commandsMax`.
  */
 export function nftChange(
   before: NftTable,
@@ -97,7 +97,7 @@ function chainLines(before: NftTable, after: NftTable): string[] {
     if (old === rule) return [];
     return [
       old === undefined ? `add chain ${name} ${chain}` : `flush chain ${name} ${chain}`,
-      // One line for one rule: the statements of a published port are two rules.
+      // `add rule` takes a single rule, and a published port's chain has two.
       ...rule
         .split("; ")
         .filter((part) => part !== "")
@@ -113,7 +113,7 @@ function goneLines(before: NftTable, after: NftTable): string[] {
     .flatMap((chain) => [`flush chain ${name} ${chain}`, `delete chain ${name} ${chain}`]);
 }
 
-/** What leaves before what comes: a key that gets another value does both. */
+/** Returns the element deletions followed by the additions. A key whose value changes appears in both. */
 function elementChanges(
   before: NftTable,
   after: NftTable,

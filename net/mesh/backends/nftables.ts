@@ -1,19 +1,15 @@
 /**
- * The nftables back-end: one table a family, changed in one transaction at a time. A change that is
- * elements only goes to the kernel by netlink, any other by the tool; so does one that netlink refuses.
+ * The nftables backend, with one table per address family. Element-only changes go over netlink. Other changes, and
+ * those that netlink rejects, use the `nft` command.
  *
- * Invariants: the kernel's table is always a complete one (replaced or changed atomically, never
- * deleted and made again in two steps); `applied` of a family is what the last successful transaction
- * left, and undefined when that is not known, in which case the next apply replaces the whole table.
- * The table of IPv6 is there while there is a plan for it; without one no command names it, but for
- * one look at the start for what an earlier run left. Both change in one transaction; where the
- * kernel refuses that, each on its own, so that a refused IPv6 does not hold up IPv4.
+ * - Tables are replaced or changed atomically, so the kernel always has a complete table.
+ * - `applied` is undefined when the kernel's state is unknown. The next update then replaces the whole table.
+ * - The IPv6 table exists only while IPv6 is planned. Otherwise it is only checked once at startup, for leftovers.
+ * - Both tables change in one transaction. If that fails they are applied separately, so IPv6 cannot block IPv4.
  *
- * Drift: the kernel counts every change of its tables; while that number is the one after our own
- * last change, nothing is read. When others have changed something, it is first asked whether the
- * table is there (gone after `nft flush ruleset`), then a digest of the listed table is compared with
- * the one taken after the last apply, so that any foreign change is seen; listing costs time in
- * proportion to the table, so it is done so seldom that it takes at most 1 % of the time.
+ * Drift detection reads nothing while the kernel's ruleset generation is unchanged. Otherwise it checks that the table
+ * exists (`nft flush ruleset` removes it) and compares a digest of its listing with the digest taken after the last
+ * update. Listing a large table is slow, so it is limited to 1% of the time.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -40,27 +36,24 @@ import {
   renderNftTable,
 } from "../kernel/render.ts";
 
-/** A change of more commands or elements is told as the whole table. */
+/** Above this many commands or elements, the whole table is replaced instead. */
 const CHANGE_COMMANDS_MAX = 2_000;
-/** The full check takes at most one part in this many of the time. */
+/** Wait 100 times as long as a full check took before the next, which limits checks to 1% of the time. */
 const FULL_CHECK_SHARE = 100;
-/** The table for both families that agents made before IPv6 had its own. */
+/** The dual-stack table that early versions created. It is deleted if found. */
 const OLD_TABLE = `inet ${NFT_TABLE}`;
 
 type Table = {
   family: Family;
-  /** The last plan that was asked for; none: the table is not to be. */
+  /** The desired plan. Undefined if the table should not exist. */
   wanted?: FilterPlan;
   applied?: FilterPlan;
-  /** The table may be in the kernel without being wanted. */
+  /** An unwanted table may remain in the kernel, from an earlier run or a failed transaction. */
   mayBeLeft: boolean;
   digest?: string;
 };
 
-/**
- * The back-end over `run`, which executes the nft tool, and `netlink`, which does what it can without
- * a process; nothing is run until it is asked to.
- */
+/** Creates the nftables backend. It runs no command until it is used. */
 export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
   const ipv4: Table = { family: "ipv4", mayBeLeft: true };
   const ipv6: Table = { family: "ipv6", mayBeLeft: true };
@@ -72,7 +65,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
   let fullCheckDueMs = 0;
   let seenGeneration: number | undefined;
 
-  /** A transaction that changes some tables; of a failed one nothing is known. */
+  /** Runs a transaction on the given tables. If it fails, their state becomes unknown. */
   const transact = async (changes: readonly NftChange[], tables: Table[]) => {
     let isDone = false;
     try {
@@ -94,7 +87,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
         ? nftTableText(renderNftTable(table.wanted, features))
         : nftDeleteText(table.family),
     );
-  /** What makes the kernel as wanted; empty when it is. */
+  /** Returns the change that brings the table to its desired state, which may be empty. */
   const changeOf = async (table: Table) => {
     const { applied, wanted } = table;
     if (!wanted) {
@@ -116,7 +109,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
     try {
       await transact(changes, [table]);
     } catch {
-      // The kernel's table was not what we thought: say it all.
+      // The kernel's table differs from the expected state, so replace it.
       await transact([wholeChange(table)], [table]);
     }
   };
@@ -129,7 +122,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       problem = undefined;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      problem = `IPv6 does not work on this node, IPv4 does: ${error.message}`;
+      problem = `Failed to configure IPv6 on this node (IPv4 is unaffected): ${error.message}`;
     }
   };
 
@@ -159,7 +152,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
           noteSame(ipv4);
           return;
         } catch {
-          // Each on its own: which of them was it?
+          // Apply the families separately to find out which failed.
         }
       }
       await applyOne(ipv4, [old, change]);
@@ -171,7 +164,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       if (problem !== undefined) await applyIpv6(await changeOf(ipv6));
       const generation = netlink.readGeneration();
       const isUntouched = generation !== undefined && generation === seenGeneration;
-      // Nobody has changed any table since we looked: that needs no listing, whatever the size.
+      // No table has changed since the last check, so skip the listing.
       if (isUntouched && tables.every(({ digest }) => digest !== undefined)) return {};
       const startMs = performance.now();
       const isListing = startMs >= fullCheckDueMs;
@@ -215,12 +208,12 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
 function createExecutor(run: RunCommand, netlink: Nft) {
   /** The netlink error of the last element change that had to fall back to `nft`. */
   let netlinkProblem: string | undefined;
-  /** What netlink is to be told, if these changes are nothing else. */
+  /** Returns the element changes, or undefined if any change needs more than elements. */
   const elementsOf = (changes: readonly NftChange[]) =>
     changes.every(({ before, after }) => before.length + after.length === 0)
       ? changes.flatMap(({ elements }) => elements)
       : undefined;
-  /** @throws {ClusterError} unavailable; whether it was made is not known then. */
+  /** @throws {ClusterError} unavailable. The change may or may not have been applied. */
   const execute = async (changes: readonly NftChange[]) => {
     const elements = elementsOf(changes);
     let refusal: string | undefined;
@@ -237,7 +230,10 @@ function createExecutor(run: RunCommand, netlink: Nft) {
     }
     const result = await run(["nft", "-f", "-"], nftChangesText(changes));
     if (result.code !== 0) {
-      throw new ClusterError("unavailable", `Cannot program nftables: ${complaint(result)}`);
+      throw new ClusterError(
+        "unavailable",
+        `Failed to update nftables rules: ${complaint(result)}`,
+      );
     }
     if (elements) netlinkProblem = refusal;
   };
@@ -246,8 +242,8 @@ function createExecutor(run: RunCommand, netlink: Nft) {
 
 /** Read-only queries of the kernel's tables. */
 function createReaders(run: RunCommand) {
-  // Looked at without the kernel making anything, and without the tool reading the table as a listing
-  // of any part of it would: a table can only be created where there is none.
+  // Tests for the table with a dry run of `create table`, which fails if it exists. Listing any part of the table would
+  // make nft read all of it.
   const isThere = async (name: string) => {
     const result = await run(["nft", "-c", "-f", "-"], `create table ${name}\n`);
     return result.code !== 0 && /File exists/.test(result.stderr);
@@ -265,12 +261,15 @@ function createReaders(run: RunCommand) {
     if (result.code !== 0) return undefined;
     return createHash("sha256").update(result.stdout).digest("hex");
   };
-  /** The elements of one of the sets that count. */
+  /** Reads the per-element counters of a set. */
   const readCounters = async (table: Table, set: string) => {
     const name = nftTableName(table.family).split(" ");
     const result = await run(["nft", "-j", "list", "set", ...name, set]);
     if (result.code !== 0) {
-      throw new ClusterError("unavailable", `Cannot read nftables' counters: ${complaint(result)}`);
+      throw new ClusterError(
+        "unavailable",
+        `Failed to read nftables counters: ${complaint(result)}`,
+      );
     }
     return parseNftCounters(result.stdout);
   };
@@ -295,11 +294,13 @@ function limitations(features: NftFeatures, netlinkProblem: string | undefined):
     ...(features.hasCounters
       ? []
       : [
-          "nftables: connections per service are not counted: this nft or kernel has no counters in sets; a newer one has",
+          "nftables: connections per service are not counted because this version of nft or the kernel does not support counters in sets; upgrade to enable them",
         ]),
     ...(netlinkProblem === undefined
       ? []
-      : [`nftables: each change takes a process: ${netlinkProblem}`]),
+      : [
+          `nftables: netlink updates failed, so changes use the slower nft command: ${netlinkProblem}`,
+        ]),
   ];
 }
 
@@ -318,7 +319,7 @@ async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFe
   const [, major = "0", minor = "0", patch = "0"] =
     /v(\d+)\.(\d+)(?:\.(\d+))?/.exec(version.stdout) ?? [];
   const number = Number(major) * 1_000_000 + Number(minor) * 1_000 + Number(patch);
-  // Sets that join keys and have intervals came with 0.9.3 (and kernel 5.6).
+  // Interval sets with concatenated keys require nft 0.9.3 and Linux 5.6.
   if (number < 9_003) {
     throw new ClusterError(
       "unavailable",
@@ -332,17 +333,17 @@ async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFe
   if (plain.code === 0) return { hasCounters: false };
   throw new ClusterError(
     "unavailable",
-    `Cannot use the nftables back-end: the kernel refuses its rules (needs nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${complaint(plain)}`,
+    `Cannot use the nftables back-end: the kernel rejected its rules (requires nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${complaint(plain)}`,
   );
 }
 
 /**
- * The counters that `nft -j list set` prints: by address, or by `<port>/<protocol>` of a set that
- * joins the two. What it does not know is left out.
+ * Parses `nft -j list set` output into packet counts by address or by `<port>/<protocol>`. Unrecognized elements are
+ * skipped.
  */
 export function parseNftCounters(output: string): Map<string, number> {
   const found = new Map<string, number>();
-  // What the tool prints; every part is looked at before it is used.
+  // All fields are optional, and each is checked before use.
   const listed = JSON.parse(output) as {
     nftables?: {
       set?: { elem?: { elem?: { val?: unknown; counter?: { packets?: number } } }[] };

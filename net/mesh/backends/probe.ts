@@ -1,6 +1,6 @@
 /**
- * What the host must have before the mesh can start. Checked once, at init, with the very objects
- * that will be used; each lack is named together with its cure.
+ * Checks at startup that the host supports the mesh, by creating the same kinds of objects that the mesh uses. Errors
+ * name the missing package or kernel module.
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -28,10 +28,13 @@ const BRIDGE_SYSCTLS = [
   "net.bridge.bridge-nf-call-arptables",
 ];
 
-/** `hasIpv6`: @default true */
+/** `hasIpv6` defaults to true. */
 export type HostFeatures = { hasBrNetfilter: boolean; hasIpv6?: boolean };
 
-/** @throws {ClusterError} unavailable, naming what is missing and how to get it. */
+/**
+ * Checks for the required commands and VXLAN support, and detects optional features.
+ * @throws {ClusterError} unavailable if a requirement is missing.
+ */
 export async function probeHost(run: RunCommand): Promise<HostFeatures> {
   const missing: string[] = [];
   for (const { argv, packageName } of TOOLS) {
@@ -41,7 +44,7 @@ export async function probeHost(run: RunCommand): Promise<HostFeatures> {
   if (missing.length > 0) {
     throw new ClusterError(
       "unavailable",
-      `Cannot start the mesh: commands not found: ${missing.join(", ")}`,
+      `Cannot start overlay networking: commands not found: ${missing.join(", ")}`,
     );
   }
   await probeVxlan(run);
@@ -52,10 +55,10 @@ export async function probeHost(run: RunCommand): Promise<HostFeatures> {
   };
 }
 
-/** Back-ends in the order in which `auto` tries them; IPVS only by configuration. */
+/** The backends that `auto` tries, in order. IPVS must be selected explicitly. */
 const AUTO: readonly BackendName[] = ["nftables", "iptables"];
 
-/** One back-end, not probed yet. `namespacePath`: where IPVS is, in tests of several hosts in one process. */
+/** Creates a backend without probing it. Tests set `namespacePath` to run several hosts in one process. */
 export function makeBackend(
   name: BackendName,
   run: RunCommand,
@@ -73,9 +76,9 @@ export function makeBackend(
 }
 
 /**
- * The first back-end that this kernel can carry, or the one that is asked for. Its notes begin with what those before
- * it lack.
- * @throws {ClusterError} unavailable, with what each of them lacks.
+ * Returns the requested backend, or for `auto` the first that the kernel supports. Its notes include the reasons why
+ * earlier backends were skipped.
+ * @throws {ClusterError} unavailable with each backend's error.
  */
 export async function chooseBackend(
   wanted: BackendName | "auto",
@@ -106,22 +109,26 @@ async function probeVxlan(run: RunCommand): Promise<void> {
   if (made.code !== 0) {
     throw new ClusterError(
       "unavailable",
-      `Cannot start the mesh: the kernel makes no VXLAN device (module vxlan; root is needed): ${complaint(made)}`,
+      `Cannot start overlay networking: failed to create a VXLAN device (requires root and kernel module vxlan): ${complaint(made)}`,
     );
   }
 }
 
-/** Not fatal: without it only the client's address is lost, and only towards a task on its node. */
+/**
+ * Loads br_netfilter if necessary. It is optional: without it, a task does not see the address of a client on the same
+ * node.
+ */
 async function probeBrNetfilter(run: RunCommand): Promise<boolean> {
   const isThere = async () => (await run(["sysctl", "-n", BRIDGE_SYSCTL])).code === 0;
   if (await isThere()) return true;
   await run(["modprobe", "br_netfilter"]);
-  // Loaded, it filters all bridges of the host; nobody else has asked for it, and ours have a setting of their own.
+  // Loading the module enables filtering on all bridges, so turn that off again. Shoal's bridges enable it
+  // individually.
   await run(["sysctl", "-q", "-w", ...BRIDGE_SYSCTLS.map((key) => `${key}=0`)]);
   return isThere();
 }
 
-/** One of everything that a real plan can hold. */
+/** Returns a plan that uses every kind of rule, for probing a backend. */
 function sampleFilter(hasBrNetfilter: boolean): FilterPlan {
   return {
     family: "ipv4",

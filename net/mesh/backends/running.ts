@@ -1,21 +1,24 @@
-/** The back-end that runs, and what others have left on this host. */
+/** Tracks the active backend and removes the leftovers of the other backends. */
 import { BACKEND_NAMES, type BackendName, type MeshBackend, type RunCommand } from "./backend.ts";
 import { chooseBackend, type HostFeatures, makeBackend } from "./probe.ts";
 
 export type RunningBackend = {
   current(): MeshBackend;
   /**
-   * Gives false when that one runs already.
-   * @throws {ClusterError} unavailable, and nothing changed, when the kernel cannot carry it.
+   * Switches to another backend. Returns false if it is already active.
+   * @throws {ClusterError} unavailable if the kernel does not support it. The active backend is then unchanged.
    */
   switchTo(name: "auto" | BackendName): Promise<boolean>;
-  /** Wipes what others have left, of an earlier run or from before a switch: once the own rules stand. */
+  /** Removes the objects of inactive backends. Call this after the active backend's rules are in place. */
   wipeOthers(): Promise<void>;
-  /** Wipes them all. */
+  /** Removes the objects of all backends. */
   wipe(): Promise<void>;
 };
 
-/** @throws {ClusterError} unavailable, with what the kernel lacks. */
+/**
+ * Selects and probes the initial backend.
+ * @throws {ClusterError} unavailable if the kernel does not support it.
+ */
 export async function startBackend(
   name: "auto" | BackendName,
   run: RunCommand,

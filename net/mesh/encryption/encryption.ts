@@ -1,17 +1,17 @@
 /**
- * Encrypted networks in the kernel of this node: the device, policies and associations that
- * encryption-plan.ts asks for, by `ip`, `bridge` and `ip xfrm`.
+ * Programs the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks, as planned by
+ * encryption-plan.ts.
  *
- * Owns the one thing that is not a function of the table: the generation by which this node sends (esp.ts
- * says why). Its life:
+ * It also owns the sending generation, a random value that goes into this node's outbound keys (see esp.ts):
  *
- *   needed (none yet, or an association is gone) → drawn, announced → it comes back in the own peer entry, so
- *   all peers were told as well → associations by it are made, a moment later where an older one works → those
- *   of the generation before stay until that is forgotten; the kernel sends by the one made last
+ * 1. When an outbound SA is missing and cannot be created, a new generation is generated and reported to the managers.
+ * 2. The generation comes back in this node's peer entry, which shows that the peers were sent it too.
+ * 3. SAs are created with it, after a short delay for peers that an older SA still reaches.
+ * 4. SAs of the previous generation remain until it is dropped. The kernel sends with the newest SA.
  *
- * Invariants: an association to send by is made only by a generation that this process has drawn, and noted in
- * `made` before the command runs; policies stand before the device, and go after it; keys are given to the tool
- * by its standard input, and are in no message.
+ * An outbound SA is created only with a generation from this process, and is recorded in `made` before the command
+ * runs. Policies are added before the device and removed after it. Keys are passed on standard input and never appear
+ * in messages.
  */
 import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
@@ -45,25 +45,27 @@ import { type Interface, parseForwarding, parseNeighbours } from "../kernel/obse
 import type { MeshTable } from "../../endpoints/table.ts";
 
 const GENERATION_BYTES = 16;
-/** Peers that an older generation reaches are sent to by a new one this long after it is known here. */
+/**
+ * The delay before using a new generation for peers that the old one still reaches, so that they can install its SAs.
+ */
 const HOLD_MS = 2_000;
-/** Generations are not drawn more often than this, and ever more rarely if that does not help: all are told of each. */
+/** The backoff range for creating generations. Each new generation is sent to every node. */
 const DRAW_PERIOD_MS = 5_000;
 const DRAW_PERIOD_MS_MAX = 300_000;
 const PROBE_PERIOD_MS = 60_000;
-/** Complaints of commands whose effect is there already. */
+/** Errors which mean that the object already exists or is already gone. */
 const HARMLESS =
   /File exists|No such process|No such file or directory|Cannot find device|Cannot assign requested/;
 
 export type Encryption = {
   canEncrypt(): boolean;
-  /** Asks the kernel whether it can, by the rules of the back-end that runs. */
+  /** Tests whether the kernel and the active backend support encryption. */
   probe(): Promise<void>;
-  /** The same once a minute while it cannot: somebody may have loaded the modules. */
+  /** Repeats a failed probe at most once a minute, in case the modules have been loaded since. */
   probeAgain(): Promise<void>;
   /**
-   * Makes what the plan needs, before routes and filter refer to it. `isCheck`: compares with the kernel even if
-   * the plan is the one applied last; then `counts` is what had drifted. A failure is told by `end`.
+   * Creates the objects that the plan needs. Call this before applying routes and filter rules. `isCheck` compares with
+   * the kernel even if the plan is unchanged, and `counts` then reports the drift. Errors are deferred to `end`.
    */
   begin(
     plan: EncryptionPlan | undefined,
@@ -71,20 +73,20 @@ export type Encryption = {
     isCheck: boolean,
   ): Promise<{ counts: Counts; isLinkNew: boolean }>;
   /**
-   * Removes what the plan does not have, after routes and filter.
-   * @throws {ClusterError} unavailable with the tool's words, also what `begin` met.
+   * Removes the objects that the plan no longer has. Call this after applying routes and filter rules.
+   * @throws {ClusterError} unavailable if a command failed here or in `begin`.
    */
   end(plan: EncryptionPlan | undefined): Promise<void>;
-  /** What `begin` met: with a device missing, routes over it fail as well. */
+  /** Returns the error from `begin`. It is the root cause if routes over the missing device fail too. */
   failure(): unknown;
-  /** What the managers are to know. */
+  /** Returns the encryption state to report to the managers. */
   told(): NodeEncryption;
-  /** A round is due after this time although nothing has changed. */
+  /** Returns the delay after which another round is needed even without changes, if any. */
   againInMs(): number | undefined;
   wipe(): Promise<void>;
 };
 
-/** `table`: the last one from disk says what the managers know of this node. */
+/** Probes the kernel and starts from the generations and key IDs in this node's saved peer entry. */
 export async function startEncryption(
   run: RunCommand,
   table: Pick<MeshTable, "peers" | "settings">,
@@ -99,20 +101,20 @@ export async function startEncryption(
   let againInMs: number | undefined;
   let memory: SenderMemory = { made: new Set() };
   let drawnAtMs = Number.NEGATIVE_INFINITY;
-  /** Generations drawn since all associations to send by were there. */
+  /** The number of generations created since all outbound SAs were last in place. */
   let drawCount = 0;
   let heldUntilMs = Number.NEGATIVE_INFINITY;
   let isBack = false;
-  /** What is to be removed at the end of the round. */
+  /** The removal commands to run at the end of the round. */
   let last: Pick<EncryptionSteps, "ipLast" | "bridgeLast"> = { ipLast: [], bridgeLast: [] };
   /** The plan that is known to be in the kernel. */
   let applied: EncryptionPlan | undefined;
-  /** Nothing of ours is there. */
+  /** The kernel is known to have none of shoal's encryption objects. */
   let isClean = false;
 
   const { batch, observe, removeAll } = createCommands(run);
 
-  /** `known`: those that the managers know. */
+  /** Creates a new generation. `known` lists the generations that the managers have. */
   const draw = (known: readonly string[]) => {
     const before = memory.drawn === undefined ? known : [...known, memory.drawn];
     const drawn = withFreeTurn(randomBytes(GENERATION_BYTES).toString("hex"), before);
@@ -126,13 +128,13 @@ export async function startEncryption(
     const { generations } = plan;
     const isNew = drawn !== undefined && !generations.includes(drawn);
     announced = {
-      // The one before stays: others receive by it what is still sent by it.
+      // Keep the previous generation, because peers still need it to decrypt traffic from existing SAs.
       generations: isNew ? [...generations.slice(-1), drawn] : generations,
       keyIds: plan.keyed?.keyIds ?? announced.keyIds,
     };
   };
 
-  /** Makes associations to send by; when it is to be called again, and how many had been lost. */
+  /** Creates outbound SAs. Returns the delay before the next attempt, if any, and the number of SAs that were lost. */
   const send = async (
     keyed: NonNullable<EncryptionPlan["keyed"]>,
     generations: readonly string[],
@@ -182,7 +184,7 @@ export async function startEncryption(
     const sent = keyed ? await send(keyed, plan.generations, found) : undefined;
     announce(plan);
     againInMs = sent?.againInMs;
-    // With something left to do the next round looks again.
+    // If work is pending, leave `applied` unset so that the next round reads the kernel again.
     if (againInMs === undefined) applied = plan;
     const { counts, isLinkNew } = steps;
     if (sent?.lostCount) counts.ipsec = (counts.ipsec ?? 0) + sent.lostCount;
@@ -242,7 +244,7 @@ function createCommands(run: RunCommand) {
     const words = complaint({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
     throw new ClusterError(
       "unavailable",
-      `Cannot program encrypted networks with ${tool}: ${words}`,
+      `Failed to configure encrypted networks with ${tool}: ${words}`,
     );
   };
   const observe = async (interfaces: readonly Interface[]): Promise<EncryptionState> => {
@@ -265,7 +267,8 @@ function createCommands(run: RunCommand) {
       run(["ip", "xfrm", "policy", "list"]),
       run(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
     ]);
-    // Where IPsec cannot be asked for there is none. ("deleteall" ends a batch without a word.)
+    // If the listing fails, the kernel has no IPsec. Objects are deleted one by one because `deleteall` silently ends a
+    // batch.
     const policies = parsePolicies(listed.code === 0 ? listed.stdout : "");
     const associations = parseAssociations(states.code === 0 ? states.stdout : "");
     await batch("ip", removalLines({ policies, associations }));
@@ -295,14 +298,14 @@ async function probeSupport(run: RunCommand, backendName: () => BackendName) {
 
 const KEY = /0x[0-9a-f]{32,}/g;
 
-/** Addresses for documentation: no packet is ever meant by them. */
+/** Documentation addresses (RFC 5737), which never match real traffic. */
 const PROBE_ADDRESSES = "src 192.0.2.1 dst 192.0.2.2";
 const PROBE_STATE = `${PROBE_ADDRESSES} proto esp spi 0x1001`;
 const PROBE_POLICY = "src 192.0.2.1/32 dst 192.0.2.2/32 proto udp dport 1 dir out";
 
 /**
- * Makes one of each object that encrypted networks need, and takes it away again.
- * Gives what is missing and what to do about it; undefined when all is there.
+ * Creates and removes one of each object that encrypted networks need. Returns the problem and its remedy, or undefined
+ * if encryption is supported.
  */
 async function probeEncryption(run: RunCommand, backend: BackendName): Promise<string | undefined> {
   const key = `0x${randomBytes(36).toString("hex")}`;
@@ -321,7 +324,7 @@ async function probeEncryption(run: RunCommand, backend: BackendName): Promise<s
   return probeGuard(run, backend);
 }
 
-/** The rules that drop what would leave or come in clear. */
+/** Tests support for the filter rules that drop plaintext packets. */
 async function probeGuard(run: RunCommand, backend: BackendName): Promise<string | undefined> {
   if (backend === "nftables") {
     const table =
@@ -330,7 +333,7 @@ async function probeGuard(run: RunCommand, backend: BackendName): Promise<string
     const result = await run(["nft", "-c", "-f", "-"], table);
     return result.code === 0
       ? undefined
-      : `nftables cannot tell encrypted packets (${complaint(result)})`;
+      : `nftables cannot match IPsec packets (${complaint(result)})`;
   }
   const chain = "SH-PROBE-IPSEC";
   const rules =
@@ -343,18 +346,18 @@ async function probeGuard(run: RunCommand, backend: BackendName): Promise<string
   }
   return result.code === 0
     ? undefined
-    : `iptables cannot tell encrypted packets: load module xt_policy (${complaint(result)})`;
+    : `iptables cannot match IPsec packets: load module xt_policy (${complaint(result)})`;
 }
 
 function explainLack(words: string): string {
   if (/Requested AEAD algorithm not found|Function not implemented/.test(words)) {
     return "kernel lacks AES-GCM for IPsec: load modules gcm and esp4";
   }
-  // Since Linux 6.1 the kernel has words of its own for it.
+  // Linux 6.1 and later report "Requested type not found".
   if (/Protocol not supported|Requested type not found/.test(words))
     return "kernel lacks ESP: load module esp4";
   if (/Cannot open netlink|Operation not supported|Address family/.test(words)) {
     return "kernel lacks IPsec: load modules xfrm_user and esp4";
   }
-  return `kernel refuses IPsec (${words})`;
+  return `kernel rejected the IPsec configuration (${words})`;
 }

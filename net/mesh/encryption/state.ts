@@ -1,7 +1,9 @@
 /**
- * Wanted × found of encrypted networks → lines for `ip -batch` and `bridge -batch`; what the tools print →
- * the same maps. Pure. As diff.ts, but associations are not alike: one by which this node receives can be
- * made again at any time, one by which it sends only once (esp.ts), so those are chosen in `chooseOutbound`.
+ * Compares the desired and actual state of encrypted networks and returns `ip -batch` and `bridge -batch` commands.
+ * Also parses `ip xfrm` output. Pure.
+ *
+ * An inbound security association (SA) can be recreated at any time. An outbound SA may be created only once (see
+ * esp.ts), so `chooseOutbound` handles those separately.
  */
 import { type DeviceState, type DeviceSteps, diffDevice, wantedDevice } from "../kernel/device.ts";
 import { compareLines, countDrift } from "../kernel/drift.ts";
@@ -9,23 +11,23 @@ import type { EncryptionPlan, EncryptionPolicy } from "../plan/encryption-plan.t
 import type { Association } from "../plan/esp.ts";
 import { ENCRYPTED_DEVICE, XFRM_BLOCK_PRIORITY, XFRM_PRIORITY, XFRM_REQID } from "../plan/names.ts";
 
-/** How far packets may arrive out of order, as several cores and queues bring them. */
+/** The anti-replay window, large enough for the reordering caused by multiple CPUs and queues. */
 const REPLAY_WINDOW = 1_024;
 
 export type EncryptionState = DeviceState & {
-  /** Line by direction and addresses. */
+  /** The `ip xfrm policy` arguments of each policy, keyed by direction and addresses. */
   policies: Map<string, string>;
   /** Associations by addresses and SPI. */
   associations: Map<string, Association>;
 };
 
-// --- lines
+// Rendering commands.
 
 export function policyKey({ direction, between }: EncryptionPolicy): string {
   return between ? `${direction} ${between.source} ${between.target}` : `${direction} all`;
 }
 
-/** What `ip xfrm policy update` takes. */
+/** Returns the arguments of `ip xfrm policy update`. */
 export function policyLine({ direction, port, between }: EncryptionPolicy): string {
   const from = between ? `${between.source}/32` : "0.0.0.0/0";
   const to = between ? `${between.target}/32` : "0.0.0.0/0";
@@ -54,9 +56,9 @@ function associationLine(one: Association): string {
   );
 }
 
-// --- what the tools print
+// Parsing command output.
 
-/** Blocks of a listing of ip xfrm: a line that is not indented begins each. */
+/** Splits `ip xfrm` output into entries. Each entry starts with an unindented line. */
 function blocksOf(text: string): string[] {
   return text
     .split(/\n(?=\S)/)
@@ -64,7 +66,10 @@ function blocksOf(text: string): string[] {
     .filter((block) => block !== "");
 }
 
-/** Output of `ip xfrm policy list`: ours, by key; what is not as we make it has a line that no plan has. */
+/**
+ * Parses shoal's policies from `ip xfrm policy list`. A modified policy gets a value that matches no plan, so it is
+ * replaced.
+ */
 export function parsePolicies(text: string): Map<string, string> {
   const policies = new Map<string, string>();
   for (const block of blocksOf(text)) {
@@ -86,7 +91,7 @@ export function parsePolicies(text: string): Map<string, string> {
     const isAsMade =
       line.startsWith(`src ${from} dst ${to} `) && block.includes("action block") === !template;
     const key = policyKey(policy);
-    // A second one of a key (of another port) is to go.
+    // A duplicate for another port gets a key that no plan has, so it is removed.
     const name = policies.has(key) ? `${key} ${port}` : key;
     const removable = `src ${from} dst ${to} proto udp dport ${port} dir ${direction} priority ${priority}`;
     policies.set(name, isAsMade ? line : removable);
@@ -94,7 +99,7 @@ export function parsePolicies(text: string): Map<string, string> {
   return policies;
 }
 
-/** Output of `ip xfrm state list reqid N`. What waits for somebody to make a key (SPI 0) is not ours. */
+/** Parses `ip xfrm state list reqid N`. Entries with SPI 0 are the kernel's pending key requests and are skipped. */
 export function parseAssociations(text: string): Map<string, Association> {
   const associations = new Map<string, Association>();
   for (const block of blocksOf(text)) {
@@ -111,34 +116,34 @@ export function parseAssociations(text: string): Map<string, Association> {
 
 function isThere(found: ReadonlyMap<string, Association>, one: Association): boolean {
   const key = found.get(associationKey(one))?.key;
-  // A kernel in lockdown shows zeros for every key; then addresses and SPI decide, which are made of it.
+  // A kernel in lockdown mode shows all keys as zeros. The SPI, derived along with the key, then has to suffice.
   return key === one.key || (key !== undefined && /^0x0+$/.test(key));
 }
 
-// --- sending
+// Outbound security associations.
 
-/** What this process knows of its own sending. */
+/** The record of the outbound SAs that this process has created. */
 export type SenderMemory = {
-  /** The generation that it has drawn last; only by that one it may make associations. */
+  /** The newest generation created by this process. New outbound SAs may use no other. */
   drawn?: string;
-  /** Peer and key of those that it has made by `drawn`. */
+  /** The peer and key ID of each SA already created with `drawn`. */
   made: Set<string>;
 };
 
 export type OutboundChoice = {
-  /** Associations to be made now; `name` goes into `made` before. */
+  /** The SAs to create now. The caller must add each `name` to `made` first. */
   add: { name: string; association: Association }[];
-  /** An association that this process has made is gone, or one of an earlier process cannot be made again. */
+  /** A new generation is needed, because a missing SA was already created once by this or an earlier process. */
   isGenerationWanted: boolean;
-  /** How many associations this process has made that are gone. */
+  /** The number of SAs that this process created and that have disappeared. */
   lostCount: number;
-  /** Some associations wait until all peers have surely heard of the newest generation. */
+  /** Some SAs are delayed until the peers have had time to receive the newest generation. */
   isHeld: boolean;
 };
 
 /**
- * The associations by which this node should send now. `isHolding`: its newest generation has come back from the
- * managers a moment ago; the peers that it can reach by an older one wait.
+ * Decides which outbound SAs to create. `isHolding` means that the managers have only just confirmed the newest
+ * generation, so peers that an older SA still reaches are skipped for now.
  */
 export function chooseOutbound(
   keyed: NonNullable<EncryptionPlan["keyed"]>,
@@ -164,7 +169,7 @@ export function chooseOutbound(
       continue;
     }
     if (isDrawn) choice.lostCount += 1;
-    // One that is drawn and has not come back from the managers yet will do.
+    // No further generation is needed while one awaits the managers' confirmation.
     const isUnderWay =
       memory.drawn !== undefined && !byGeneration.some((one) => one.generation === memory.drawn);
     if (!isUnderWay) choice.isGenerationWanted = true;
@@ -172,12 +177,12 @@ export function chooseOutbound(
   return choice;
 }
 
-// --- difference
+// Comparing desired and actual state.
 
-/** Policies come first, then the device, then associations; all of it before routes and filter. */
+/** The commands add policies, then the device, then SAs. All run before routes and filter rules are applied. */
 export type EncryptionSteps = DeviceSteps & { isLinkNew: boolean };
 
-/** All but the associations by which this node sends, which are only removed here. */
+/** Returns the commands that apply the plan. Outbound SAs are only removed here, never created. */
 export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): EncryptionSteps {
   const steps: EncryptionSteps = {
     ip: [],
@@ -187,7 +192,7 @@ export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): En
     isLinkNew: false,
     counts: {},
   };
-  // Policies are there before the device, and after it is gone: there is no moment in which it sends in clear.
+  // Add policies before the device and remove them after it, so that the device never sends plaintext.
   const policies = new Map(plan.policies.map((policy) => [policyKey(policy), policyLine(policy)]));
   const policyChanges = compareLines(
     policies,
@@ -219,7 +224,7 @@ function diffAssociations(
   for (const one of keyed.inbound) {
     if (isThere(found.associations, one)) continue;
     changes += 1;
-    // An association with another key, by somebody's hand: nothing that is sent to us can be read with it.
+    // The SA exists with a wrong key and cannot decrypt traffic, so replace it.
     if (found.associations.has(associationKey(one))) {
       steps.ip.push(`xfrm state delete ${associationName(one)}`);
     }
@@ -233,12 +238,12 @@ function diffAssociations(
   return changes;
 }
 
-/** Lines that make associations by which this node sends; nothing else may make them. */
+/** Returns the commands that create outbound SAs. No other code may create them. */
 export function outboundLines(choice: OutboundChoice): string[] {
   return choice.add.map(({ association }) => associationLine(association));
 }
 
-/** Lines that take away the device, and after it what it was not allowed to do without. */
+/** Returns the commands that remove the device first, then the SAs and policies that protect it. */
 export function removalLines(found: Pick<EncryptionState, "policies" | "associations">): string[] {
   return [
     `link del ${ENCRYPTED_DEVICE}`,

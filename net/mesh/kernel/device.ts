@@ -1,15 +1,15 @@
 /**
- * A VXLAN device and what hangs on it: wanted × found → lines for `ip -batch` and `bridge -batch`. Pure. The mesh has
- * two, one of them for encrypted networks.
+ * Compares the desired and actual state of a VXLAN device, including its addresses, neighbours and forwarding entries,
+ * and returns `ip -batch` and `bridge -batch` commands. Used for both the plain and the encrypted device. Pure.
  */
 import type { MeshLink } from "../plan/plan.ts";
 import { compareLines, countDrift, type Counts, type DriftKind } from "./drift.ts";
 import type { Interface } from "./observe.ts";
 import { fdbLine, linkLine, neighbourLine } from "./render.ts";
 
-/** Lines by key. */
+/** A device's state. Each map goes from an object's key to its command arguments. */
 export type DeviceState = {
-  /** The device as made; undefined when it is missing or must be made again. */
+  /** The device's immutable settings. Undefined if the device is missing or must be recreated. */
   link: string | undefined;
   mtu: number;
   addresses: Map<string, string>;
@@ -19,30 +19,30 @@ export type DeviceState = {
 
 type DevicePlan = {
   link: MeshLink;
-  /** Without prefix length. */
+  /** Addresses without a prefix length. */
   addresses: readonly string[];
   neighbours: readonly { address: string; mac: string }[];
   forwarding: readonly { mac: string; address: string }[];
 };
 
 export type DeviceSteps = {
-  /** Lines for `ip -batch`, before the filter changes. */
+  /** Commands for `ip -batch`, to run before the filter rules change. */
   ip: string[];
-  /** Lines for `bridge -batch`. */
+  /** Commands for `bridge -batch`, to run before the filter rules change. */
   bridge: string[];
-  /** Lines for `ip -batch` and `bridge -batch`, after the filter has changed. */
+  /** Commands for `ip -batch` and `bridge -batch`, to run after the filter rules have changed. */
   ipLast: string[];
   bridgeLast: string[];
-  /** How many objects of which kind were not as wanted. */
+  /** The number of objects that differed, by kind. */
   counts: Counts;
 };
 
-/** What cannot be changed on a VXLAN device that exists. */
+/** Returns the settings that cannot be changed without recreating the VXLAN device. */
 export function linkIdentity(link: Omit<MeshLink, "mtu">): string {
   return `${link.mac} ${link.vni} ${link.local} ${link.port}`;
 }
 
-/** What the kernel holds of the device once the plan is applied. */
+/** Returns the device state that the plan asks for. */
 export function wantedDevice(device: string, plan: DevicePlan): DeviceState {
   const { link, neighbours, forwarding } = plan;
   const addresses = plan.addresses.map((address) => `${address}/32`);
@@ -55,7 +55,7 @@ export function wantedDevice(device: string, plan: DevicePlan): DeviceState {
   };
 }
 
-/** The device of that name among the host's interfaces. */
+/** Returns the actual state of the named device. */
 export function foundDevice(
   interfaces: readonly Interface[],
   name: string,
@@ -75,7 +75,9 @@ export function foundDevice(
   };
 }
 
-/** Adds the steps; gives whether the device is made (again), with which everything goes that hung on it. */
+/**
+ * Appends the commands to `steps`. Returns true if the device is recreated, which removes all objects attached to it.
+ */
 export function diffDevice(
   { name, link }: { name: string; link: MeshLink },
   wanted: DeviceState,
@@ -97,7 +99,7 @@ export function diffDevice(
     remove: (key: string) => void,
   ) => {
     const changes = compareLines(wanted[of], isNew ? new Map() : found[of], put, remove);
-    // A new device has nothing: that is one drift, not hundreds.
+    // Count a recreated device as one repair, not one for each of its entries.
     if (!isNew) countDrift(steps.counts, kind, changes);
   };
   compare(

@@ -1,8 +1,8 @@
 /**
- * Wanted × found → the fewest commands. Pure. Both sides are maps from an object's key to one
- * canonical line (the object as the tool takes it), so "is it as wanted" is one comparison of text,
- * and the same code serves a change (found = what was applied last) and a resync (found = what the
- * kernel shows).
+ * Computes the minimal commands that turn the actual routing state into the desired state. Pure.
+ *
+ * Both states map each object's key to its canonical command arguments, so comparing is a string comparison. The actual
+ * state is either the last applied plan, for an update, or read from the kernel, for a resync.
  */
 import {
   addressLine6,
@@ -32,11 +32,11 @@ import type { MeshPlan, MeshProxy, MeshRoute, MeshSysctl } from "../plan/plan.ts
 import { differenceOf } from "../plan/lists.ts";
 import { routeLine, ruleLine } from "./render.ts";
 
-/** Everything below the filter: lines by key. */
+/** All kernel state except the filter rules. Each map goes from an object's key to its command arguments. */
 export type RoutingState = DeviceState & {
   routes: Map<string, string>;
   rules: Map<string, string>;
-  /** Absent while there is nothing of IPv6. */
+  /** Absent if there is no IPv6 state. */
   six?: RoutingState6;
 };
 export type RoutingState6 = Record<
@@ -45,12 +45,12 @@ export type RoutingState6 = Record<
 >;
 
 export type RoutingSteps = DeviceSteps & {
-  /** As `ip` and `ipLast`, for `ip -6 -batch`. */
+  /** Like `ip` and `ipLast`, for `ip -6 -batch`. */
   ip6: string[];
   ip6Last: string[];
 };
 
-/** What the kernel holds once the plan is applied. */
+/** Returns the routing state that the plan asks for. */
 export function wantedRouting(plan: MeshPlan): RoutingState {
   const byKey = <T>(items: T[], key: (item: T) => string, line: (item: T) => string) =>
     new Map(items.map((item) => [key(item), line(item)]));
@@ -70,15 +70,12 @@ export function wantedRouting(plan: MeshPlan): RoutingState {
   };
 }
 
-/**
- * The step from one plan to the next: both without the routes and proxy entries that they share, which with
- * ten thousand services are nearly all.
- */
+/** Reduces two plans to the routes and proxy entries that differ. In a large cluster nearly all are unchanged. */
 export function changedRouting(
   before: MeshPlan,
   after: MeshPlan,
 ): { plan: MeshPlan; found: RoutingState } {
-  // A device that is made again has none of them.
+  // Recreating the device removes all routes, so the full plan is needed.
   if (linkIdentity(before.link) !== linkIdentity(after.link)) {
     return { plan: after, found: wantedRouting(before) };
   }
@@ -117,7 +114,9 @@ function routeKey(route: { destination: string; table: string }): string {
   return `${route.destination} table ${route.table}`;
 }
 
-/** Addresses of IPv6 that we gave devices, in this or an earlier run; the kernel gives them others. */
+/**
+ * Returns the IPv6 addresses that shoal assigned in this or an earlier run, excluding those that the kernel assigned.
+ */
 export function foundAddresses6(interfaces: Interface[]): Map<string, string> {
   const isOurs = (device: string, address: string) =>
     isMeshDevice(device)
@@ -131,7 +130,10 @@ export function foundAddresses6(interfaces: Interface[]): Map<string, string> {
   return new Map(lines.map((line) => [line, line]));
 }
 
-/** Objects that go with the mesh device are gone when it has to be made again. */
+/**
+ * Returns the commands that apply the plan. If the VXLAN device is recreated, its routes and neighbours are added
+ * again.
+ */
 export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
   const wanted = wantedRouting(plan);
   const steps: RoutingSteps = {
@@ -176,7 +178,7 @@ export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
     "address",
     want.addresses,
     have.addresses,
-    // The kernel would look for others with this address first, and not use it meanwhile.
+    // Skip duplicate address detection, during which the address would be unusable.
     (line) => steps.ip6.push(`addr replace ${line} nodad`),
     (key) => steps.ip6Last.push(`addr del ${key}`),
   );
@@ -222,7 +224,10 @@ function emptyState6(): RoutingState6 {
   };
 }
 
-/** Settings to write: `key=value`. A setting whose key is not found does not exist in this kernel. */
+/**
+ * Returns the sysctls that need writing, as `key=value`. Keys missing from `found` do not exist in this kernel and are
+ * skipped.
+ */
 export function diffSysctls(
   wanted: MeshSysctl[],
   found: Map<string, number>,

@@ -1,4 +1,4 @@
-/** What in the kernel was not as wanted, counted by kind. */
+/** Counts drift, the kernel objects that differ from the plan, by kind. */
 
 export type DriftKind =
   | "link"
@@ -16,7 +16,7 @@ export type DriftKind =
   | "iptables"
   | "ipsec";
 
-/** How many objects of which kind. */
+/** The number of objects of each kind. */
 export type Counts = Partial<Record<DriftKind, number>>;
 
 export function countDrift(counts: Counts, kind: DriftKind, number: number): void {
@@ -25,13 +25,13 @@ export function countDrift(counts: Counts, kind: DriftKind, number: number): voi
 
 /** Adds `more` to `counts`. */
 export function addCounts(counts: Counts, more: Counts): void {
-  // The keys of such an object are its kinds.
+  // Object.entries loses the key type.
   for (const [kind, count] of Object.entries(more) as [DriftKind, number][]) {
     countDrift(counts, kind, count);
   }
 }
 
-/** Has what is missing or different put, and what is too much removed; gives how much that was. */
+/** Calls `put` for each missing or changed entry and `remove` for each extra entry. Returns the number of calls. */
 export function compareLines(
   want: ReadonlyMap<string, string>,
   have: ReadonlyMap<string, string>,

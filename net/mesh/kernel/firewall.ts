@@ -1,21 +1,18 @@
 /**
- * The few iptables rules that let our packets through other people's firewalls. Pure.
+ * Plans the iptables rules that let shoal's traffic through the firewalls of Docker and the administrator. Pure.
  *
- * - Accepts for packets that our own forward chain permitted, as the last rules of DOCKER-USER: the administrator's
- *   filters stand before them and hold. By mark; what has one of other software keeps that alone, and is accepted
- *   since it is translated.
- * - The jump to DOCKER-USER first in FORWARD: a restarted dockerd puts its isolation of bridges
- *   before it, which would drop a published port asked from another bridge.
- * - The same accepts behind that jump where rules of DOCKER-USER end it early for some, as ufw-docker's do for private
- *   addresses: what the administrator lets through so would be judged by the engine, which does not know it.
- * - Where INPUT filters at all: accepts for DNS from our bridges, for VXLAN (the nft table lets in peers only), and for
- *   what nodes without managers, and those of a site, tell each other through it.
- * - The same for IPsec while the cluster has an encrypted network.
- * - One accept for what comes by the tunnels, in the raw table.
- * The same `iptables` as dockerd's is used, whichever variant that is. Others edit these chains too: the commands of a
- * plan delete by content only and run as one transaction (`../shared-chains.ts`).
+ * - At the end of DOCKER-USER, after the administrator's filters: accepts for packets that shoal's forward chain
+ *   permitted. They match shoal's mark, or the DNAT state if other software has marked the packet.
+ * - First in FORWARD: the jump to DOCKER-USER. A restarted dockerd inserts its bridge isolation before the jump, which
+ *   would drop connections to published ports from other bridges.
+ * - Directly after that jump: the same accepts, if DOCKER-USER has early RETURN rules, as with ufw-docker. Docker's
+ *   rules would otherwise drop traffic that the administrator allowed.
+ * - In INPUT, if it filters at all: accepts for DNS from shoal's bridges, for VXLAN (shoal's own rules admit only
+ *   peers), for peer health checks and image layers through the tunnel, and for IPsec if a network is encrypted.
+ * - In the raw table: an accept for packets from the VXLAN devices.
  *
- * IPv6 only where it filters: most engines leave ip6tables alone, and then there is nothing to pass.
+ * Other software edits these chains too, so rules are deleted only by content and in one transaction
+ * (`../shared-chains.ts`). IPv6 rules are added only if ip6tables filters, which most engines do not enable.
  */
 import {
   DNS_SERVER_PORT,
@@ -32,18 +29,18 @@ import { BRIDGE_PATTERN } from "./render.ts";
 
 const USER_CHAIN = "DOCKER-USER";
 const MARK = `0x${MARK_PERMIT.toString(16)}`;
-/** Accepts connections for service addresses, on their way to IPVS. */
+/** Accepts connections that are marked for IPVS, which pass through INPUT. */
 export const IPVS_INPUT_RULE = `-m mark --mark 0x${IPVS_MARK.toString(16)}/0x${IPVS_MARK.toString(16)} -j ACCEPT`;
 const USER_RULES = [
   `-o ${BRIDGE_PATTERN} -m mark ! --mark 0x0 -m conntrack --ctstate DNAT -j ACCEPT`,
   `-m mark --mark ${MARK}/${MARK} -j ACCEPT`,
 ];
 
-/** Tags an accept that an administrator could have written too, so that only ours is ever deleted. */
+/** Tags an accept that an administrator could also have written, so that only shoal's copy is ever deleted. */
 const TAGGED_ACCEPT = "-m comment --comment shoal -j ACCEPT";
 const acceptUdp = (port: number) => `-p udp -m udp --dport ${port} ${TAGGED_ACCEPT}`;
 
-/** Rules in `iptables -S` form, without the chain. */
+/** Returns shoal's INPUT rules in `iptables -S` form, without the chain. */
 function inputRules(dataPathPort: number, backendRules: readonly string[]): string[] {
   return [
     ...backendRules,
@@ -60,29 +57,27 @@ const OLD_DNS_RULES = ["tcp", "udp"].map(
   (protocol) => `-i ${BRIDGE_PATTERN} -p ${protocol} -m ${protocol} --dport 53 -j ACCEPT`,
 );
 
-/** Rules for IPsec: ESP from the peers, and what was inside of it. IPv4 only. */
+/** Returns the IPv4 INPUT rules for IPsec: ESP, and the decrypted VXLAN packets. */
 export function encryptionInputRules(port: number | undefined): string[] {
   if (port === undefined) return [];
   return [`-p esp ${TAGGED_ACCEPT}`, acceptUdp(port)];
 }
 
-/**
- * Nodes that have moved say where they are (agent/node/offline/peer-discovery.ts): let in while no manager is in reach.
- */
+/** Accepts LAN peer discovery (agent/node/offline/peer-discovery.ts). Used only while no manager is reachable. */
 export const WHEREABOUTS_RULE = acceptUdp(NEIGHBOUR_PORT);
 
-/** Nodes behind address translation are heard there (net/nat-tunnel). */
+/** Accepts NAT tunnel packets from nodes behind NAT (net/nat-tunnel). */
 export function passageRule(dataPathPort: number): string {
   return acceptUdp(passagePort(dataPathPort));
 }
 
-/** What comes by the tunnels is judged by our own chains; see `planRaw`. */
+/** Exempts packets from the VXLAN devices from Docker's raw rules (see `planRaw`). Shoal's own chains filter them. */
 const ACCEPT_TUNNELS = `-i ${MESH_DEVICE_PREFIX}+ -j ACCEPT`;
 
 /**
- * The commands that mend PREROUTING of the raw table, given `iptables -w -t raw -S PREROUTING`. Engines from 28 on
- * drop there whatever is for a container and does not come by its own bridge. They append, so one accept before the
- * first drop holds; behind other rules, such as the iptables back-end's.
+ * Returns the commands that repair the raw table's PREROUTING chain, given its `iptables -S` output. Docker 28 and
+ * later drop packets there that reach a container from any device but its bridge. Docker appends its rules, so one
+ * accept before the first drop is enough. The accept stays behind other rules, such as the iptables backend's.
  */
 export function planRaw(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
@@ -98,7 +93,7 @@ export function planRaw(output: string): string[][] {
   return place === -1 ? [add] : [["-D", "PREROUTING", ...words], add];
 }
 
-/** Takes the accept out again. */
+/** Returns the commands that remove the accept added by `planRaw`. */
 export function planRawRemoval(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
   return rules
@@ -142,14 +137,14 @@ export function planFirewall(
   ];
 }
 
-/** Our accepts last in DOCKER-USER, and the jump to that first in FORWARD. */
+/** Returns the commands that put shoal's accepts last in DOCKER-USER, and the jump to DOCKER-USER first in FORWARD. */
 function userChainCommands(chains: Chains): string[][] {
   const commands: string[][] = [];
   const run = (line: string) => commands.push(line.split(" "));
   const user = chains.get(USER_CHAIN);
   if (!user) run(`-N ${USER_CHAIN}`);
   const rules = user ?? [];
-  // Before a closing RETURN, else at the end.
+  // Insert before a final RETURN, or else append.
   const end = rules.at(-1) === "-j RETURN" ? rules.length - 1 : rules.length;
   const old = rules.filter((rule) => USER_RULES.includes(rule));
   const last = rules.slice(Math.max(0, end - USER_RULES.length), end);
@@ -168,7 +163,7 @@ function userChainCommands(chains: Chains): string[][] {
   const jump = `-j ${USER_CHAIN}`;
   const endsEarly = rules.slice(0, end).some((rule) => /(^| )-j RETURN$/.test(rule));
   const first = endsEarly ? [jump, ...USER_RULES] : [jump];
-  // The engine moves the jump in two steps: a check between them leaves a second jump.
+  // Docker moves the jump in two steps, so a repair between them can leave a duplicate.
   const isPlaced = (rule: string) => rule === jump || USER_RULES.includes(rule);
   const isAsWanted =
     Bun.deepEquals(forward.slice(0, first.length), first) &&
@@ -184,7 +179,7 @@ function inputCommands(
   chains: Chains,
   policies: ReadonlyMap<string, string>,
   ours: readonly string[],
-  /** Of these those that are not among ours any more are taken out. */
+  /** Conditional or obsolete rules. They are deleted unless they are in `ours`. */
   passing: readonly string[] = [],
 ): string[][] {
   const found = chains.get("INPUT") ?? [];
@@ -193,19 +188,19 @@ function inputCommands(
   const removal = found.filter(isOver).map((rule) => `-D INPUT ${rule}`.split(" "));
   const isOurs = (rule: string) => ours.includes(rule) || / -j S[HI]-/.test(rule);
   if (policies.get("INPUT") === "ACCEPT" && input.every(isOurs)) return removal;
-  // Present is enough: an order that other tools change would be a fight without end.
+  // Only ensure that the rules exist. Enforcing their position would fight with other firewall tools.
   const missing = ours.filter((rule) => !input.includes(rule));
   return [...removal, ...missing.map((rule) => `-I INPUT 1 ${rule}`.split(" "))];
 }
 
-/** Neighbours are asked for by ICMPv6; names only over IPv4. */
+/** Returns the IPv6 INPUT rules. Neighbour discovery needs ICMPv6, and DNS is served over IPv4 only. */
 function inputRules6(backendRules: readonly string[]): string[] {
   return [...backendRules, `-i ${BRIDGE_PATTERN} -p ipv6-icmp -j ACCEPT`];
 }
 
 /**
- * As `planFirewall`, given the output of `ip6tables -w -S`. Forwarding only where that filters, or
- * somebody (the engine, our back-end) has made the chain.
+ * Like `planFirewall`, for the output of `ip6tables -w -S`. Forwarding rules are added only if FORWARD filters or
+ * DOCKER-USER exists.
  */
 export function planFirewall6(output: string, backendRules: readonly string[] = []): string[][] {
   const { chains, policies } = parseChains(output);
@@ -217,7 +212,7 @@ export function planFirewall6(output: string, backendRules: readonly string[] = 
   ];
 }
 
-/** Commands that take our rules out again; Docker's own chain and jump stay. */
+/** Returns the commands that remove shoal's rules. Docker's chain and jump remain. */
 export function planFirewallRemoval(output: string, dataPathPort: number): string[][] {
   return removalCommands(output, [
     ...inputRules(dataPathPort, [IPVS_INPUT_RULE]),
@@ -228,7 +223,7 @@ export function planFirewallRemoval(output: string, dataPathPort: number): strin
   ]);
 }
 
-/** As `planFirewallRemoval`. */
+/** Like `planFirewallRemoval`, for IPv6. */
 export function planFirewall6Removal(output: string): string[][] {
   return removalCommands(output, inputRules6([IPVS_INPUT_RULE]));
 }
@@ -247,7 +242,7 @@ function removalCommands(output: string, ownInputRules: readonly string[]): stri
   ];
 }
 
-/** The engine may put its jump in while we move it: of two, one is nobody's. */
+/** Removes duplicate jumps to DOCKER-USER, which appear if Docker adds its jump while shoal is moving it. */
 function surplusJumps(chains: Chains): string[][] {
   const jumps = (chains.get("FORWARD") ?? []).filter((rule) => rule === `-j ${USER_CHAIN}`);
   return jumps.slice(1).map(() => ["-D", "FORWARD", "-j", USER_CHAIN]);

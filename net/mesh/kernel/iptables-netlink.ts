@@ -1,10 +1,8 @@
 /**
- * Counters of iptables' rules by netlink, where iptables is the variant on nf_tables: `iptables-save`
- * prints the whole table, which takes more than a second at ten thousand services, and only the rules
- * that lead to services are wanted. Encoding and parsing are pure; the socket is the caller's.
+ * Reads iptables-nft rule counters over netlink. `iptables-save` prints the whole table, which takes over a second with
+ * 10,000 services, while only the rules that lead to services are needed. The caller owns the socket.
  *
- * Numbers are of the kernel's stable interface (linux/netfilter/nf_tables.h); numbers of these
- * messages are in the network's byte order.
+ * Constants are from linux/netfilter/nf_tables.h. Numbers in these messages are big-endian.
  */
 import {
   ADDRESS_FAMILY,
@@ -28,15 +26,15 @@ const COUNTER_PACKETS = 2;
 const IMMEDIATE_DATA = 2;
 const DATA_VERDICT = 2;
 const VERDICT_CHAIN = 2;
-/** Chains of a tree; a walk that finds more has left it. */
+/** A safety limit. A traversal that finds more chains than this has left shoal's trees. */
 const CHAINS_MAX = 65_536;
-/** After so many chains, which take about 5 ms, others may go on. */
+/** Yield to the event loop after this many chains, which take about 5 ms. */
 const CHAINS_AT_ONCE = 64;
 
-/** One rule: how many packets it met, and to which chain it sends them. */
+/** A rule's packet counter and the chain that it jumps to. */
 export type CountedRule = { packets: number; target: string };
 
-/** The rule in an answer to `GET_RULE`, after the header; undefined when it leads nowhere. */
+/** Parses the attributes of a `GET_RULE` response. Returns undefined if the rule does not jump to a chain. */
 export function parseCountedRule(attributes: Buffer): CountedRule | undefined {
   let packets = 0;
   let target: string | undefined;
@@ -58,8 +56,8 @@ export function parseCountedRule(attributes: Buffer): CountedRule | undefined {
 }
 
 /**
- * Packets by the chain to which they went, of the chains that `isLeaf`, below these roots of the table
- * nat; undefined where nf_tables has none, such as where iptables is the other variant.
+ * Walks the nat table from `roots` and returns the packet count for each leaf chain. Returns undefined if nf_tables has
+ * no such chains, as with iptables-legacy.
  */
 export async function readChainCounts(
   socket: NetlinkSocket,
@@ -73,7 +71,7 @@ export async function readChainCounts(
   for (const chain of seen) {
     if (seen.size > CHAINS_MAX) return undefined;
     sequence += 1;
-    // A round of the mesh need not wait for the whole walk.
+    // Yield, so that a long traversal does not delay mesh updates.
     if (sequence % CHAINS_AT_ONCE === 0) await new Promise((resolve) => setImmediate(resolve));
     const rules = askRules(socket, family, chain, sequence);
     if (!rules) return undefined;
@@ -82,11 +80,11 @@ export async function readChainCounts(
       else seen.add(target);
     }
   }
-  // The kernel has no rules of a chain that it does not have: that is no error.
+  // For a missing chain, the kernel returns an empty list rather than an error.
   return counts.size === 0 ? undefined : counts;
 }
 
-/** The rules of one chain that lead to others; undefined when the kernel refuses the question. */
+/** Returns the chain's rules that jump to other chains, or undefined if the kernel rejects the request. */
 function askRules(
   socket: NetlinkSocket,
   family: Family,

@@ -1,14 +1,17 @@
-/** IPv6 objects as `ip -6` takes them: one line an object, the same for a planned one and for one found. Pure. */
+/**
+ * Formats IPv6 objects as `ip -6` arguments. Planned and observed objects use the same format so that they can be
+ * compared.
+ */
 import { MESH_DEVICE, ROUTE_PROTOCOL } from "../plan/names.ts";
 import type { MeshAddress6, MeshNeighbour6, MeshProxy, MeshRoute } from "../plan/plan.ts";
 import { neighbourLine } from "./render.ts";
 
-/** `ip -6 addr` arguments. */
+/** Returns the arguments of `ip -6 addr`. */
 export function addressLine6({ address, prefixLength, device }: MeshAddress6): string {
   return `${address}/${prefixLength} dev ${device}`;
 }
 
-/** `ip -6 route` arguments; the scope, which IPv4 has, says nothing in IPv6. */
+/** Returns the arguments of `ip -6 route`. Unlike IPv4 routes, these have no scope. */
 export function routeLine6(route: MeshRoute): string {
   const kind = route.isLocal ? "local " : "";
   const way = route.via === undefined ? "" : ` via ${route.via}`;
@@ -20,12 +23,12 @@ export function routeLine6(route: MeshRoute): string {
   );
 }
 
-/** `ip -6 neigh` arguments. */
+/** Returns the arguments of `ip -6 neigh replace`. */
 export function neighbourLine6(neighbour: MeshNeighbour6): string {
   return neighbourLine(neighbour, neighbour.device);
 }
 
-/** `ip -6 neigh del` arguments. */
+/** Returns the arguments of `ip -6 neigh del`. */
 export function neighbourKey6({
   address,
   device,
@@ -33,7 +36,7 @@ export function neighbourKey6({
   return `${address} dev ${device}`;
 }
 
-/** `ip -6 neigh … proxy` arguments. */
+/** Returns the arguments of `ip -6 neigh … proxy`. */
 export function proxyLine({ address, bridge }: MeshProxy): string {
   return `${address} dev ${bridge}`;
 }

@@ -1,9 +1,7 @@
 /**
- * IPVS by generic netlink: the kernel's own interface, so that a change of one target is one message
- * and no process is started. Encoding is pure; the socket is `openIpvs`.
+ * Programs IPVS over generic netlink, so that changing a target takes one message and no process.
  *
- * Numbers are of the kernel's stable interface (linux/ip_vs.h); ports and addresses are in the
- * network's byte order, the rest in the machine's.
+ * Constants are from linux/ip_vs.h. Ports and addresses are big-endian; other values are in host byte order.
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -29,7 +27,9 @@ import {
 } from "./netlink.ts";
 import type { Family } from "../plan/plan.ts";
 
-/** What keeps all clients apart: of IPv4 a mask, of IPv6 a prefix length. */
+/**
+ * The persistence granularity that treats each client address separately: a netmask for IPv4, a prefix length for IPv6.
+ */
 const CLIENT_MASK: Record<Family, number> = { ipv4: 0xffff_ffff, ipv6: 128 };
 const GENL_ID_CTRL = 16;
 const CTRL_CMD_GETFAMILY = 3;
@@ -63,24 +63,24 @@ const STATS = { connections: 1 } as const;
 /** The flag that the kernel itself sets on a service. */
 const FLAG_HASHED = 0x2;
 const TARGET = { address: 1, port: 2, method: 3, weight: 4, upper: 5, lower: 6 } as const;
-/** Address translation; the other ways need the target to know the service's address. */
+/** The NAT forwarding method. The other methods require the target to have the virtual IP. */
 const METHOD_NAT = 0;
 
-/** Messages in one call; the kernel's answers to all of them must fit the socket's queue. */
+/** The number of messages per send. Their acknowledgements must fit in the socket's receive buffer. */
 const BATCH = 64;
 export type IpvsTimeouts = { tcpS: number; finS: number; udpS: number };
 
 export type IpvsFound = IpvsScheduling & {
   mark: number;
-  /** New connections since the service was made. */
+  /** The number of connections since the service was created. */
   connections: number;
 };
 
 export type Ipvs = {
-  /** Our services (by mark) of a family, without their targets. */
+  /** Lists shoal's IPVS services of one address family, without their targets. */
   services(family: Family): IpvsFound[];
   targets(family: Family, mark: number): Map<string, number>;
-  /** @throws {ClusterError} unavailable at the first refused command; those after it may have been done. */
+  /** @throws {ClusterError} unavailable for the first rejected command. Later commands may still have been applied. */
   execute(commands: readonly IpvsCommand[]): void;
   timeouts(): IpvsTimeouts;
   setTimeouts(timeouts: IpvsTimeouts): void;
@@ -95,7 +95,7 @@ function serviceAttribute(family: Family, mark: number, scheduling?: IpvsSchedul
   if (scheduling !== undefined) {
     const flags = Buffer.alloc(8);
     flags.writeUInt32LE(scheduling.flags, 0);
-    // The second word says which of the flags are meant.
+    // The second word is the mask of flags to change.
     flags.writeUInt32LE(0xffff_ffff, 4);
     parts.push(
       attribute(SERVICE.scheduler, Buffer.from(`${scheduling.scheduler}\0`)),
@@ -125,7 +125,7 @@ function targetAttribute(family: Family, target: string, weight?: number): Buffe
   return nestedAttribute(ATTR.target, parts);
 }
 
-/** The attributes of a command, as the kernel takes them. */
+/** Encodes a command as netlink attributes. */
 export function encodeIpvsCommand(command: IpvsCommand): Buffer {
   const { family, mark } = command;
   switch (command.kind) {
@@ -149,23 +149,23 @@ export function encodeIpvsCommand(command: IpvsCommand): Buffer {
   return unreachable(command);
 }
 
-/** Header of generic netlink, then attributes. */
+/** Prepends the generic netlink header to the attributes. */
 function genericBody(command: number, attributes: Buffer): Buffer {
   return Buffer.concat([Buffer.from([command, 1, 0, 0]), attributes]);
 }
 
 /**
- * A socket to the IPVS of this network namespace, or of the one at `namespacePath` (in tests).
- * @throws {ClusterError} unavailable when the kernel has no IPVS.
+ * Opens IPVS in the current network namespace, or in `namespacePath` for tests.
+ * @throws {ClusterError} unavailable if the kernel has no IPVS.
  */
 export function openIpvs(namespacePath?: string): Ipvs {
   const socket = openNetlink(NETLINK_GENERIC, namespacePath);
   let sequence = 0;
 
   const fail = (what: string): never => {
-    throw new ClusterError("unavailable", `Cannot program IPVS: ${what}`);
+    throw new ClusterError("unavailable", `Failed to configure IPVS: ${what}`);
   };
-  /** Attributes of every answer to one request. */
+  /** Sends a request and returns the attributes of each response. */
   const ask = (type: number, command: number, flags: number, attributes: Buffer) => {
     sequence += 1;
     const body = genericBody(command, attributes);
@@ -177,7 +177,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
         if (answer.type === NLMSG_DONE) return found;
         if (answer.type === NLMSG_ERROR) {
           const error = errorNumber(answer);
-          if (error !== 0) fail(`error ${error} to command ${command}`);
+          if (error !== 0) fail(`command ${command} returned errno ${error}`);
           return found;
         }
         found.push(parseAttributes(answer.payload.subarray(4)));
@@ -190,7 +190,9 @@ export function openIpvs(namespacePath?: string): Ipvs {
   try {
     const name = attribute(CTRL_ATTR_FAMILY_NAME, Buffer.from("IPVS\0"));
     const [answer] = ask(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, 0, name);
-    family = answer?.get(CTRL_ATTR_FAMILY_ID)?.readUInt16LE(0) ?? fail("no family");
+    family =
+      answer?.get(CTRL_ATTR_FAMILY_ID)?.readUInt16LE(0) ??
+      fail("the IPVS netlink family was not found");
   } catch {
     socket.close();
     throw new ClusterError(
@@ -204,7 +206,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
       ask(family, CMD.getService, NLM_F_DUMP, none).flatMap((answer) => {
         const service = parseAttributes(answer.get(ATTR.service) ?? none);
         const mark = service.get(SERVICE.mark)?.readUInt32LE(0) ?? 0;
-        // Two bits: others' marks with the highest one are not ours.
+        // Shoal's marks have bit 30 set and bit 31 clear. Other services belong to other software.
         if (mark >>> 30 !== IPVS_MARK >>> 30) return [];
         if (service.get(SERVICE.family)?.readUInt16LE(0) !== ADDRESS_FAMILY[wanted]) return [];
         const long = parseAttributes(service.get(SERVICE.stats64) ?? none).get(STATS.connections);
@@ -229,7 +231,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
         const port = target.get(TARGET.port)?.readUInt16BE(0) ?? 0;
         const weight = target.get(TARGET.weight)?.readUInt32LE(0) ?? 0;
         const isNat = (target.get(TARGET.method)?.readUInt32LE(0) ?? 0) === METHOD_NAT;
-        // A weight that no plan has: it is set anew.
+        // A target with another forwarding method gets an impossible weight, so that it is rewritten.
         found.set(`${formatDigits(wanted, digits)} ${port}`, isNat ? weight : -1);
       }
       return found;
@@ -259,7 +261,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
             left -= 1;
             const error = errorNumber(answer);
             if (error !== 0 && refused === "") {
-              refused = `error ${error} to ${JSON.stringify(batch[answer.sequence - first])}`;
+              refused = `${JSON.stringify(batch[answer.sequence - first])} returned errno ${error}`;
             }
           }
         }
@@ -287,7 +289,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
   };
 }
 
-/** All our services of a family with their targets, as `diffIpvs` compares them. */
+/** Reads shoal's IPVS services with their targets, in the form that `diffIpvs` compares. */
 export function readIpvs(ipvs: Ipvs, family: Family): Map<number, IpvsService> {
   const services = new Map<number, IpvsService>();
   for (const { mark, scheduler, flags, timeoutS } of ipvs.services(family)) {

@@ -1,30 +1,27 @@
 /**
- * Filter plan → IPVS services, and the commands from one set to another. Pure.
+ * Converts a filter plan to IPVS services and computes the commands between two sets of services. Pure.
  *
- * Every service address and every published port is one service by packet mark: all ports and
- * protocols of an address are one service, and a published port is one whichever of the host's
- * addresses was asked. IPVS maps ports for them as well (a target's port is not 0 then).
+ * Each virtual IP and each published port is one firewall-mark service. A virtual IP's service covers all ports and
+ * protocols. A published port's service covers all host addresses and also maps the port.
  *
- * A task that is no longer ready stays as a target of weight 0: it gets no new connection, and its
- * old ones go on; removing a target breaks its connections, which is what is wanted once it is gone.
+ * A task that is no longer ready keeps weight 0, so it gets no new connections but keeps existing ones. Once the task
+ * is gone its target is removed, which breaks its connections.
  *
- * A service with affinity has the scheduler `mh`: a table of targets by the hash of the client's
- * address, the same on every node. It holds no state of a client, so nothing of it is idle and ends;
- * a change of the targets moves the clients of those that changed, and few others. Where the kernel
- * has no such scheduler, IPVS remembers each client's target instead (`persistence`), until the
- * client has had no connection for three hours; then each node chooses for itself.
+ * Client affinity uses the stateless `mh` scheduler, which hashes the client address identically on every node and
+ * moves few other clients when a target changes. Without `mh`, IPVS persistence is used instead: each node chooses
+ * independently and forgets a client after three idle hours.
  *
- * IPv6 has services of the same marks: IPVS tells families apart. An IPv6 address is too long to be
- * in a mark, so a service's has the mark of its IPv4 address on the same network.
+ * An IPv6 address does not fit in a mark, so an IPv6 virtual IP reuses the mark of the service's IPv4 address on the
+ * same network. IPVS keeps the families apart.
  */
 import { ipvsAddressMark, ipvsPortMark } from "../plan/names.ts";
 import type { Family, FilterPlan } from "../plan/plan.ts";
 
-/** How IPVS chooses among a service's targets. Numbers are of linux/ip_vs.h. */
+/** The scheduler settings of an IPVS service. Flag values are from linux/ip_vs.h. */
 export type IpvsScheduling = { scheduler: string; flags: number; timeoutS: number };
 export type IpvsService = IpvsScheduling & {
   mark: number;
-  /** `address port` to weight; port 0 keeps the port that was asked. */
+  /** Maps `address port` to a weight. Port 0 keeps the original destination port. */
   targets: ReadonlyMap<string, number>;
 };
 /** The services of one family, by mark. */
@@ -37,17 +34,17 @@ export type IpvsCommand = { family: Family; mark: number } & (
   | { kind: "delete-target"; target: string }
 );
 
-/** How a service with affinity is balanced: by a scheduler, or by IPVS's memory of clients. */
+/** How client affinity is implemented: by the `mh` scheduler, or by IPVS persistence. */
 export type IpvsAffinity = "hash" | "persistence";
 
 const FLAG_PERSISTENT = 0x1;
-/** A flag of the scheduler mh: what would go to a target of weight 0 goes to another. */
+/** Makes the `mh` scheduler fall back to another target if the hashed target has weight 0. */
 const FLAG_HASH_FALLBACK = 0x8;
 const PERSISTENCE_S = 10_800;
 
-/** Least connections first, by weight. */
+/** Weighted least connections. */
 const BY_LOAD: IpvsScheduling = { scheduler: "wlc", flags: 0, timeoutS: 0 };
-/** Exact turns, for tests. */
+/** Round robin, which gives tests a predictable order. */
 const IN_TURN: IpvsScheduling = { scheduler: "rr", flags: 0, timeoutS: 0 };
 export const BY_CLIENT: Record<IpvsAffinity, IpvsScheduling> = {
   hash: { scheduler: "mh", flags: FLAG_HASH_FALLBACK, timeoutS: 0 },
@@ -57,8 +54,8 @@ export const BY_CLIENT: Record<IpvsAffinity, IpvsScheduling> = {
 export type VirtualIp = FilterPlan["virtualIps"][number];
 
 /**
- * The mark of a service address; undefined for an IPv6 one whose service has no IPv4 address on the
- * same network, which no plan has. `ipv4`: the plan of IPv4 at the same time.
+ * Returns a function that gives the firewall mark of a virtual IP. An IPv6 address gets the mark of its IPv4
+ * counterpart in the plan `ipv4`, which always exists in a valid plan.
  */
 export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | undefined {
   let marks: Map<string, number> | undefined;
@@ -70,7 +67,7 @@ export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | 
   };
 }
 
-/** The services of a plan, with the marks of `ipvsMarks`. */
+/** Returns the plan's IPVS services by firewall mark. */
 export function renderIpvs(
   plan: FilterPlan,
   markOf: (virtualIp: VirtualIp) => number | undefined = ipvsMarks(plan),
@@ -97,8 +94,8 @@ export function renderIpvs(
 }
 
 /**
- * What turns `before` into `after`; `removals` are to be run after the marks of what goes are gone.
- * Services that did not change cost one comparison.
+ * Returns the commands that turn `before` into `after`. Run `removals` only after the rules that set their marks are
+ * gone.
  */
 export function diffIpvs(
   family: Family,

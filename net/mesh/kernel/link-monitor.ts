@@ -1,27 +1,27 @@
 /**
- * The kernel's link events as they happen: one long-lived `ip -o monitor link`. It is only a hint
- * that something is to be looked at; the periodic check does not depend on it.
+ * Streams kernel link events from a long-lived `ip -o monitor link`. Events only speed up the reaction; the periodic
+ * check works without them.
  */
 import { isBridgeName, isMeshDevice } from "../plan/names.ts";
 
 export type LinkEvent =
-  /** A port of one of our bridges appeared or changed. */
+  /** A port on one of shoal's bridges was added or changed. */
   | { type: "port" }
-  /** One of our bridges, or a mesh device, appeared, changed or went. */
+  /** One of shoal's bridges or VXLAN devices was added, changed or removed. */
   | { type: "device"; name: string };
 
 export type LinkMonitor = { stop(): void };
 
 /**
- * The shell's command for a monitor that ends with whoever holds the other end of its standard input, however that
- * ends: an agent that is killed, or that cannot start, leaves no monitor behind. Its output ends with the tool's.
+ * Runs the monitor until standard input closes, so that a killed agent leaves no process behind. The shell closes its
+ * own copy of standard output, so the output ends when `ip` exits.
  */
 const MONITOR = "ip -o monitor link </dev/null & exec >/dev/null; read -r _; kill $!";
 const RESTART_DELAY_MS = 1_000;
-/** No line of the tool is longer; more means that the framing is lost. */
+/** Far longer than any real line. A longer unterminated line is discarded. */
 const LINE_BYTES_MAX = 65_536;
 
-/** What a line of `ip -o monitor link` tells; undefined for other people's devices. */
+/** Parses a line of `ip -o monitor link`. Returns undefined for devices that are not shoal's. */
 export function parseLinkEvent(line: string): LinkEvent | undefined {
   const master = / master (\S+)/.exec(line)?.[1];
   if (master !== undefined && isBridgeName(master)) return { type: "port" };
@@ -33,8 +33,8 @@ export function parseLinkEvent(line: string): LinkEvent | undefined {
 }
 
 /**
- * Follows the kernel's events until stopped; a tool that ends or is missing is started again after a
- * second. `prefix` is put before the command, to enter another network namespace.
+ * Reports link events until stopped, and restarts the monitor a second after it exits. `prefix` is prepended to the
+ * command, to enter another network namespace.
  */
 export function startLinkMonitor(
   prefix: string[],
@@ -67,7 +67,7 @@ export function startLinkMonitor(
       try {
         await follow();
       } catch {
-        // Not started, or its pipe broke: the periodic check covers the gap.
+        // The monitor failed to start or its pipe broke. The periodic check covers the gap.
       }
       end();
       if (!state.isStopped) await Bun.sleep(RESTART_DELAY_MS);

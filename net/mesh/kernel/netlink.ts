@@ -1,16 +1,16 @@
 /**
- * Netlink: messages and attributes (pure), and a socket by FFI, for the few questions and changes that
- * come too often for a process each. Everything else goes by the tools.
+ * Netlink message encoding, and a socket opened through FFI. It is used for operations that are too frequent to start a
+ * process for each.
  *
- * Numbers are of the kernel's stable interface (linux/netlink.h, linux/genetlink.h). They are in the
- * machine's byte order, which is little on all machines that shoal is built for.
+ * Constants are from linux/netlink.h and linux/genetlink.h. Headers are in host byte order, which is little-endian on
+ * all supported platforms.
  */
 import { closeSync, openSync } from "node:fs";
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 
-/** The kernel's numbers for the families of sockets, and of whatever a message is about. */
+/** AF_INET and AF_INET6. */
 export const ADDRESS_FAMILY = { ipv4: 2, ipv6: 10 } as const;
 export const NETLINK_NETFILTER = 12;
 export const NETLINK_GENERIC = 16;
@@ -31,10 +31,10 @@ const ATTR_NESTED = 0x8000;
 const ATTR_TYPE_MASK = 0x3fff;
 const HEADER_BYTES = 16;
 const RECEIVE_BYTES = 64 * 1024;
-/** The kernel answers within the call that asked; this only keeps a surprise from hanging the mesh. */
+/** The kernel responds during the send call. This timeout only keeps a lost response from hanging the mesh. */
 const RECEIVE_TIMEOUT_S = 5;
 
-/** One attribute, padded as netlink wants it. */
+/** Encodes an attribute, padded to a multiple of four bytes. */
 export function attribute(type: number, value: Buffer): Buffer {
   const length = 4 + value.length;
   const bytes = Buffer.alloc((length + 3) & ~3);
@@ -60,7 +60,7 @@ export function nestedAttribute(type: number, parts: Buffer[]): Buffer {
   return attribute(type | ATTR_NESTED, Buffer.concat(parts));
 }
 
-/** One message; `body` begins with the family's own header of four bytes. */
+/** Encodes a message. `body` starts with the subsystem's four-byte header. */
 export function netlinkMessage(message: {
   type: number;
   flags: number;
@@ -75,7 +75,7 @@ export function netlinkMessage(message: {
   return Buffer.concat([header, message.body]);
 }
 
-/** Attributes in their order; what is cut off is left out. */
+/** Parses attributes in order, ignoring a truncated last attribute. */
 export function attributeList(bytes: Buffer): { type: number; value: Buffer }[] {
   const found: { type: number; value: Buffer }[] = [];
   let offset = 0;
@@ -89,14 +89,14 @@ export function attributeList(bytes: Buffer): { type: number; value: Buffer }[] 
   return found;
 }
 
-/** Attributes by type, the last of each; what is cut off is left out. */
+/** Parses attributes into a map by type. If a type repeats, the last value wins. */
 export function parseAttributes(bytes: Buffer): Map<number, Buffer> {
   return new Map(attributeList(bytes).map(({ type, value }) => [type, value]));
 }
 
 export type NetlinkAnswer = { type: number; sequence: number; payload: Buffer };
 
-/** The messages of one datagram; what is cut off is left out. */
+/** Parses the messages in a datagram, ignoring a truncated last message. */
 export function parseMessages(bytes: Buffer): NetlinkAnswer[] {
   const answers: NetlinkAnswer[] = [];
   let offset = 0;
@@ -113,15 +113,18 @@ export function parseMessages(bytes: Buffer): NetlinkAnswer[] {
   return answers;
 }
 
-/** The kernel's error number in an answer of type NLMSG_ERROR; 0 is success. */
+/** Returns the errno of an NLMSG_ERROR message. 0 acknowledges success. */
 export function errorNumber(answer: NetlinkAnswer): number {
   return -answer.payload.readInt32LE(0);
 }
 
 export type NetlinkSocket = {
-  /** @throws {ClusterError} unavailable when the kernel does not take it. */
+  /** @throws {ClusterError} unavailable if the send fails. */
   send(bytes: Buffer): void;
-  /** Waits for the next datagram. @throws {ClusterError} unavailable after 5 s without one. */
+  /**
+   * Blocks until the next datagram arrives.
+   * @throws {ClusterError} unavailable after 5 s.
+   */
   receive(): NetlinkAnswer[];
   close(): void;
 };
@@ -137,12 +140,12 @@ function loadLibc() {
     close: { args: [i32], returns: i32 },
   }).symbols;
 }
-/** Loaded once: it takes ten times as long as a question to the kernel. */
+/** Cached, because loading libc takes ten times as long as a netlink request. */
 let libc: ReturnType<typeof loadLibc> | undefined;
 
 /**
- * A socket of this network namespace, or of the one at `namespacePath`.
- * @throws {ClusterError} unavailable when it cannot be opened.
+ * Opens a netlink socket in the current network namespace, or in `namespacePath`.
+ * @throws {ClusterError} unavailable if the socket cannot be opened.
  */
 export function openNetlink(protocol: number, namespacePath?: string): NetlinkSocket {
   const c = (libc ??= loadLibc());
@@ -154,14 +157,14 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
   const timeout = Buffer.alloc(16);
   timeout.writeBigInt64LE(BigInt(RECEIVE_TIMEOUT_S));
   c.setsockopt(socket, SOL_SOCKET, SO_RCVTIMEO, ptr(timeout), timeout.length);
-  // A refusal does not carry the refused message back: many of them would not fit the socket's queue.
+  // Omit the request from error responses, which could otherwise overflow the receive buffer.
   const yes = Buffer.from([1, 0, 0, 0]);
   c.setsockopt(socket, SOL_NETLINK, NETLINK_CAP_ACK, ptr(yes), yes.length);
   const received = Buffer.alloc(RECEIVE_BYTES);
   return {
     send: (bytes) => {
       if (Number(c.send(socket, ptr(bytes), bytes.length, 0)) !== bytes.length) {
-        throw new ClusterError("unavailable", "Cannot send a netlink message to the kernel");
+        throw new ClusterError("unavailable", "Failed to send a netlink message to the kernel");
       }
     },
     receive: () => {
@@ -169,7 +172,7 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
       if (count <= 0) {
         throw new ClusterError(
           "unavailable",
-          `Cannot read the kernel's netlink answer: none within ${RECEIVE_TIMEOUT_S} s`,
+          `The kernel did not respond to a netlink request within ${RECEIVE_TIMEOUT_S} s`,
         );
       }
       return parseMessages(received.subarray(0, count));
@@ -181,8 +184,9 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
 }
 
 /**
- * A socket stays in the namespace in which it was made; this thread comes back at once.
- * @throws {ClusterError} unavailable when there is no way there.
+ * Calls `make` inside another network namespace and switches the thread back. A socket created by `make` stays in that
+ * namespace.
+ * @throws {ClusterError} unavailable if the namespace cannot be entered.
  */
 export function inNamespace(path: string, make: () => number): number {
   const { setns } = (libc ??= loadLibc());
@@ -199,7 +203,10 @@ export function inNamespace(path: string, make: () => number): number {
       try {
         return make();
       } finally {
-        assert(setns(home, CLONE_NEWNET) === 0, "a thread can go back to its own network");
+        assert(
+          setns(home, CLONE_NEWNET) === 0,
+          "Failed to return the thread to its original network namespace",
+        );
       }
     } finally {
       closeSync(there);
@@ -209,7 +216,9 @@ export function inNamespace(path: string, make: () => number): number {
   }
 }
 
-/** Of a process that ends in that moment the kernel says one of several things: ENOENT, ESRCH, EACCES. */
+/**
+ * Opens a namespace file. All errors are treated alike, because an exiting process can cause ENOENT, ESRCH or EACCES.
+ */
 function openNamespace(path: string): number {
   try {
     return openSync(path, "r");

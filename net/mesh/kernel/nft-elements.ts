@@ -1,17 +1,16 @@
 /**
- * Elements of nft's sets and maps: one description of what each is made of, out of which come the
- * declaration for the tool and the bytes for the kernel. Pure.
+ * Describes the elements of nftables sets and maps. One description yields both the `nft` declaration and the netlink
+ * encoding. Pure.
  *
- * Elements are kept as the tool writes them (`10.0.0.2 . 1 : 10.0.0.3`): their text is what two tables
- * are compared by. The kernel compares bytes, as its rules load them: what comes from the packet in the
- * network's order, what the kernel itself counts or marks in the machine's (see `netlink.ts`).
+ * Elements are stored and compared in `nft` syntax, such as `10.0.0.2 . 1 : 10.0.0.3`. In the binary encoding, packet
+ * fields are big-endian, while marks, zones and generated numbers are in host byte order.
  */
 import { assert, AssertionError, unreachable } from "../../../core/assert.ts";
 import { addressDigits, wordsOf } from "../plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../plan/names.ts";
 import type { Family } from "../plan/plan.ts";
 
-/** `turn`: the number that a rule draws or counts up to choose a target. */
+/** `turn` is the target index that a load-balancing rule generates. */
 export type NftField =
   | "address"
   | "device"
@@ -23,19 +22,19 @@ export type NftField =
   | "verdict"
   | "zone";
 
-/** What the elements of one set or map are made of; several fields of a key or value are joined. */
+/** The fields of a set's or map's elements. Multiple fields in a key or value are concatenated. */
 export type NftShape = {
   key: readonly NftField[];
   /** Present in maps only. */
   value?: readonly NftField[];
-  /** Elements count what is looked up. */
+  /** Each element counts the packets that match it. */
   hasCounter?: boolean;
 };
 
-/** Key and, in maps, value. */
+/** A key and, in a map, its value. */
 export type NftElement = readonly [key: string, value: string | undefined];
 
-/** Elements that come into one set, or leave it. */
+/** Elements to add to or delete from one set. */
 export type NftElementChange = {
   kind: "add" | "delete";
   family: Family;
@@ -46,10 +45,10 @@ export type NftElementChange = {
 
 const JOINT = " . ";
 const DEVICE_BYTES = 16;
-/** An expression whose type fits any number that the turn of a rule gives. */
+/** An expression for `typeof` whose type fits any target index. */
 const TURN_WORDS = "numgen random mod 65536";
 
-/** The tool's words: some fields have only the name of a type, some only an expression of that type. */
+/** Returns a field's `nft` syntax. Some fields have only a type name, and some only an expression for `typeof`. */
 function wordsOfField(field: NftField, family: Family): { type?: string; expression?: string } {
   const { family: ip, addressType } = wordsOf(family).nft;
   switch (field) {
@@ -75,7 +74,7 @@ function wordsOfField(field: NftField, family: Family): { type?: string; express
   return unreachable(field);
 }
 
-/** Type and flags of a set of this shape, as nft wants them. */
+/** Returns the `nft` type and flags declaration for a set of this shape. */
 export function nftDeclaration(family: Family, shape: NftShape): string {
   const { key, value = [], hasCounter } = shape;
   const way = [...key, ...value].every((field) => wordsOfField(field, family).type !== undefined)
@@ -85,7 +84,7 @@ export function nftDeclaration(family: Family, shape: NftShape): string {
     fields
       .map((field) => {
         const words = wordsOfField(field, family)[way];
-        assert(words !== undefined, `Field ${field} of a set has words as ${way}`);
+        assert(words !== undefined, `nftables set field ${field} has no ${way} syntax`);
         return words;
       })
       .join(JOINT);
@@ -95,17 +94,20 @@ export function nftDeclaration(family: Family, shape: NftShape): string {
   );
 }
 
-/** An element as the tool takes it. */
+/** Formats an element in `nft` syntax. */
 export function nftElementText([key, value]: NftElement): string {
   return value === undefined ? key : `${key} : ${value}`;
 }
 
-/** A key or a value as the kernel holds it; a verdict is told otherwise (`nft-netlink.ts`). */
+/** Encodes a key or value for the kernel. Verdicts are encoded separately, in `nft-netlink.ts`. */
 export function nftElementBytes(family: Family, fields: readonly NftField[], text: string): Buffer {
   const parts = text.split(JOINT);
-  assert(parts.length === fields.length, `"${text}" is made of ${fields.join(JOINT)}`);
+  assert(
+    parts.length === fields.length,
+    `nftables element "${text}" must consist of ${fields.join(JOINT)}`,
+  );
   const bytes = parts.map((part, place) => fieldBytes(family, fields[place] ?? "verdict", part));
-  // Joined parts each begin at a register of four bytes.
+  // Each field of a concatenation is padded to the four-byte register size.
   return bytes.length === 1 ? (bytes[0] ?? Buffer.alloc(0)) : Buffer.concat(bytes.map(padded));
 }
 
@@ -143,11 +145,11 @@ function fieldBytes(family: Family, field: NftField, text: string): Buffer {
     }
     case "protocol": {
       const number = new Map<string, number>(Object.entries(PROTOCOL_NUMBERS)).get(text);
-      assert(number !== undefined, `Protocol "${text}" of a plan is known`);
+      assert(number !== undefined, `Unknown protocol "${text}" in the network plan`);
       return Buffer.from([number]);
     }
     case "verdict":
-      throw new AssertionError("A verdict stands alone and has no bytes");
+      throw new AssertionError("An nftables verdict cannot be encoded as a data field");
   }
   return unreachable(field);
 }

@@ -1,15 +1,12 @@
 /**
- * nf_tables by netlink: changes of elements in one batch, and the count of changes, without a process.
- * The tool needs 15 to 25 ms for such a change, nearly all of it to start and to read the table's
- * declarations. Encoding is pure; the socket is `openNft`.
+ * Changes nftables set elements and reads the ruleset generation over netlink. The `nft` command needs 15 to 25 ms per
+ * change, mostly to start and read the table's declarations.
  *
- * The kernel takes a batch whole or not at all, and counts it as one change. It answers each message,
- * after the batch: with 0, or with the error that made it refuse the batch. An error to the batch's
- * first message is about all of it (not permitted, no nf_tables, refused at the end), and those that
- * follow then say nothing.
+ * The kernel applies a batch atomically, as one generation, and then acknowledges each message with 0 or an errno. An
+ * error for the batch's first message applies to the whole batch (no permission, no nf_tables, or a failed commit), and
+ * later acknowledgements are then meaningless.
  *
- * Numbers are of the kernel's stable interface (linux/netfilter/nfnetlink.h, nf_tables.h); numbers of
- * these messages are in the network's byte order.
+ * Constants are from linux/netfilter/nfnetlink.h and nf_tables.h. Numbers in these messages are big-endian.
  */
 import { assert } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -53,28 +50,31 @@ const VERDICT = { code: 1, chain: 2 } as const;
 const VERDICT_GOTO = -4;
 const GENERATION_ID = 1;
 
-/** How large the elements in one message may be: the length of an attribute has 16 bits. */
+/** The size limit for the elements in one message, since an attribute's length field has 16 bits. */
 const LIST_BYTES_MAX = 32 * 1024;
-/** A larger change goes by the tool, whose cost is then small beside: a socket's default buffer takes 200 KiB. */
+/**
+ * A batch must fit in the default socket buffer of 200 KiB. Larger changes use `nft`, whose overhead is then
+ * negligible.
+ */
 const BATCH_BYTES_MAX = 128 * 1024;
-/** Messages sent at once: the answers to all must fit the socket's queue, 200 KiB, of which each takes 768 bytes. */
+/** All acknowledgements, at 768 bytes each, must fit in the 200 KiB receive buffer. */
 const BATCH_MESSAGES_MAX = 128;
 
-/** What nftables does in the kernel without its tool. */
+/** The nftables operations that are available over netlink. */
 export type Nft = {
   /**
-   * Makes these changes, all or none; false when they are too many for it, and nothing was done.
-   * @throws {ClusterError} unavailable when the kernel refuses, or cannot be asked.
+   * Applies the changes atomically. Returns false, without applying any, if the batch is too large.
+   * @throws {ClusterError} unavailable if the kernel rejects the batch or netlink fails.
    */
   change(changes: readonly NftElementChange[]): boolean;
-  /** What the kernel counts up with every change of any table by anybody; undefined where it cannot be read. */
+  /** Returns the ruleset generation, which increases whenever any table changes, or undefined if it cannot be read. */
   readGeneration(): number | undefined;
 };
 
-/** One message, without its number. `what`: of refusals. */
+/** A message without its sequence number. `what` describes it in error messages. */
 export type NftMessage = { what: string; type: number; flags: number; body: Buffer };
 
-/** Header of the subsystem, then attributes. */
+/** Prepends the nfnetlink header to the attributes. */
 function body(family: number, resource: number, attributes: Buffer[]): Buffer {
   return Buffer.concat([Buffer.from([family, 0, resource >> 8, resource & 255]), ...attributes]);
 }
@@ -93,7 +93,7 @@ function dataAttribute(
     return nestedAttribute(type, [attribute(DATA.value, nftElementBytes(family, fields, data))]);
   }
   const [word, chain = ""] = data.split(" ");
-  assert(word === "goto", `The verdict "${data}" goes to a chain`);
+  assert(word === "goto", `The nftables verdict "${data}" must be a goto`);
   const code = Buffer.alloc(4);
   code.writeInt32BE(VERDICT_GOTO);
   return nestedAttribute(type, [
@@ -111,7 +111,7 @@ function elementAttribute(change: NftElementChange, [key, value]: NftElement): B
   ]);
 }
 
-/** The messages of a change, in the order of its elements; more than one where they are many. */
+/** Encodes a change as one or more messages, keeping the order of its elements. */
 export function encodeNftChange(change: NftElementChange): NftMessage[] {
   const lists: Buffer[][] = [];
   let lengthBytes = Infinity;
@@ -137,8 +137,8 @@ export function encodeNftChange(change: NftElementChange): NftMessage[] {
 }
 
 /**
- * The nf_tables of this network namespace, or of the one at `namespacePath` (in tests of several hosts).
- * The socket is opened at the first use. `open`: @default a socket of the kernel
+ * Returns nftables access for the current network namespace, or for `namespacePath` in tests. The socket is opened on
+ * first use.
  */
 export function openNft(
   namespacePath?: string,
@@ -146,7 +146,9 @@ export function openNft(
 ): Nft {
   let socket: NetlinkSocket | undefined;
   let sequence = 0;
-  /** Answers were lost: asked again, the mesh might wait for each of them. */
+  /**
+   * Set once a response is lost. Netlink is then disabled, since each further request could block until its timeout.
+   */
   let isMute = false;
 
   const receive = (from: NetlinkSocket) => {
@@ -159,7 +161,11 @@ export function openNft(
     }
   };
   const ask = () => {
-    if (isMute) throw new ClusterError("unavailable", "Cannot use netlink: its answers were lost");
+    if (isMute)
+      throw new ClusterError(
+        "unavailable",
+        "Netlink is disabled until the agent restarts, because an earlier response from the kernel was lost",
+      );
     socket ??= open();
     return socket;
   };
@@ -180,7 +186,7 @@ export function openNft(
       const sizeBytes = messages.reduce((sum, message) => sum + message.body.length, 0);
       if (sizeBytes > BATCH_BYTES_MAX || messages.length > BATCH_MESSAGES_MAX) return false;
       const edge = (type: number) => ({
-        what: "all of it",
+        what: "the batch",
         type,
         flags: NLM_F_REQUEST,
         body: body(0, SUBSYSTEM, []),
@@ -191,18 +197,18 @@ export function openNft(
       let left = messages.length;
       while (left > 0) {
         for (const answer of receive(kernel)) {
-          // Not those to an earlier batch that was refused as a whole.
+          // Skip leftover acknowledgements from an earlier batch that was rejected as a whole.
           if (answer.type !== NLMSG_ERROR || answer.sequence < first) continue;
           const error = errorNumber(answer);
           if (answer.sequence === first) left = 0;
           else left -= 1;
           if (error !== 0 && refusal === "") {
-            refusal = `error ${error} to ${batch[answer.sequence - first]?.what}`;
+            refusal = `${batch[answer.sequence - first]?.what} returned errno ${error}`;
           }
         }
       }
       if (refusal !== "") {
-        throw new ClusterError("unavailable", `Cannot change nftables by netlink: ${refusal}`);
+        throw new ClusterError("unavailable", `Failed to update nftables over netlink: ${refusal}`);
       }
       return true;
     },
@@ -210,7 +216,7 @@ export function openNft(
       try {
         const { kernel, first } = send([
           {
-            what: "count of changes",
+            what: "get ruleset generation",
             type: MESSAGE.generation,
             flags: NLM_F_REQUEST,
             body: body(0, 0, []),
@@ -223,7 +229,7 @@ export function openNft(
           return parseAttributes(answer.payload.subarray(4)).get(GENERATION_ID)?.readUInt32BE(0);
         }
       } catch {
-        // Without it every check looks at the table.
+        // Without the generation, every drift check inspects the table.
         return undefined;
       }
     },

@@ -1,6 +1,6 @@
 /**
- * What the tools print → the same canonical lines as `diff.ts` makes of a plan. Pure. Unknown or
- * missing fields make a line that no plan has, so that the object is replaced; never an exception.
+ * Parses the output of `ip`, `bridge` and `sysctl` into the canonical form that `diff.ts` produces from a plan. An
+ * object with unexpected fields gets a value that matches no plan, so it is replaced. Pure.
  */
 import {
   ENCRYPTED_DEVICE,
@@ -28,15 +28,15 @@ export type Interface = {
   isUp: boolean;
   master?: string;
   hairpin?: boolean;
-  /** True for a bridge when what it passes on goes through the filter's hooks, by a setting of its own. */
+  /** Set for bridges only: whether the bridge's own flags pass bridged traffic through netfilter. */
   isFiltered?: boolean;
   vxlan?: { id: number; local: string; port: number; isLearning: boolean };
   addresses: { address: string; prefixLength: number }[];
-  /** Absent for none. */
+  /** Absent if the interface has no IPv6 address. */
   addresses6?: { address: string; prefixLength: number; isAdvertised: boolean }[];
 };
 
-// The tools' JSON, as far as it is read: every field may be missing in another version.
+// The parts of iproute2's JSON output that are used. Any field may be missing in another version.
 type LinkJson = {
   ifname?: string;
   ifindex?: number;
@@ -81,23 +81,23 @@ type RuleJson = {
   goto?: number;
   table?: string;
   iif?: string;
-  /** `all` where it does not matter. */
+  /** `all` if the rule matches any source. */
   src?: string;
 };
-/** All that is told of a rule of ours. Source: iproute2, ip/iprule.c. */
+/** The fields that shoal's rules can have in `ip -j rule` output. Source: iproute2, ip/iprule.c. */
 const RULE_FIELDS: ReadonlySet<string> = new Set(
   "priority src fwmark fwmask iif iif_detached table goto unresolved protocol".split(" "),
 );
 
-/** A list printed by `-j`; empty for no output at all, as some versions have it. */
+/** Parses a JSON list. Some iproute2 versions print nothing for an empty list. */
 function parseList<T>(text: string): T[] {
   if (text.trim() === "") return [];
   const value: unknown = JSON.parse(text);
-  // The element type says that every field may be missing.
+  // The cast is safe because all fields of the element types are optional.
   return Array.isArray(value) ? (value as T[]) : [];
 }
 
-/** Output of `ip -j -d addr show`. */
+/** Parses the output of `ip -j -d addr show`. */
 export function parseInterfaces(text: string): Interface[] {
   return parseList<LinkJson>(text).map((link) => {
     const { info_kind: kind, info_data: data, info_slave_data: slave } = link.linkinfo ?? {};
@@ -141,14 +141,14 @@ function addresses6Part(link: LinkJson): Pick<Interface, "addresses6"> {
   return addresses6.length > 0 ? { addresses6 } : {};
 }
 
-/** Ports of our bridges that would not send a frame back the way it came. */
+/** Returns the ports on shoal's bridges that have hairpin mode off. */
 export function portsWithoutHairpin(interfaces: Interface[]): Interface[] {
   return interfaces
     .filter((port) => port.master !== undefined && isBridgeName(port.master))
     .filter((port) => port.hairpin === false);
 }
 
-/** Output of `ip -j -4 neigh show dev shmesh`: permanent entries by address. */
+/** Parses `ip -j -4 neigh show dev shmesh` into the permanent entries, by address. */
 export function parseNeighbours(text: string, device = MESH_DEVICE): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<NeighbourJson>(text)) {
@@ -158,7 +158,7 @@ export function parseNeighbours(text: string, device = MESH_DEVICE): Map<string,
   return lines;
 }
 
-/** Output of `ip -j -6 neigh show nud permanent`: those on our devices, by address and device. */
+/** Parses `ip -j -6 neigh show nud permanent` into the entries on shoal's VXLAN devices, by address and device. */
 export function parseNeighbours6(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const { dst, lladdr, dev } of parseList<NeighbourJson>(text)) {
@@ -170,7 +170,7 @@ export function parseNeighbours6(text: string): Map<string, string> {
   return lines;
 }
 
-/** Output of `bridge -j fdb show dev shmesh`: entries with a destination, by MAC address. */
+/** Parses `bridge -j fdb show dev shmesh` into the entries that have a destination, by MAC address. */
 export function parseForwarding(text: string, device = MESH_DEVICE): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<{ mac?: string; dst?: string; state?: string }>(text)) {
@@ -185,7 +185,7 @@ export function parseForwarding(text: string, device = MESH_DEVICE): Map<string,
   return lines;
 }
 
-/** Output of `ip -j -4 route show table all proto 117`, by table and destination. */
+/** Parses `ip -j -4 route show table all proto 117` into routes, by destination and table. */
 export function parseRoutes(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<RouteJson>(text)) {
@@ -207,7 +207,7 @@ export function parseRoutes(text: string): Map<string, string> {
   return lines;
 }
 
-/** Output of `ip -j -6 route show table all proto 117`, by table and destination. */
+/** Parses `ip -j -6 route show table all proto 117` into routes, by destination and table. */
 export function parseRoutes6(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const { dst, table = "main", gateway, prefsrc, type, dev, flags } of parseList<RouteJson>(
@@ -227,7 +227,7 @@ export function parseRoutes6(text: string): Map<string, string> {
   return lines;
 }
 
-/** Output of `ip -j -6 neigh show proxy`: what our bridges answer for. */
+/** Parses `ip -j -6 neigh show proxy` into the proxy entries on shoal's bridges. */
 export function parseProxies(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const { dst, dev } of parseList<{ dst?: string; dev?: string }>(text)) {
@@ -238,13 +238,13 @@ export function parseProxies(text: string): Map<string, string> {
   return lines;
 }
 
-/** Output of `ip -j rule`: our rules, by their line. */
+/** Parses `ip -j rule` into shoal's policy routing rules. */
 export function parseRules(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<RuleJson>(text)) {
     const { priority, src = "all", fwmark, iif } = entry;
     const isPlain = src === "all" && Object.keys(entry).every((name) => RULE_FIELDS.has(name));
-    // Another's, in our range: it is left alone, and nothing to repair.
+    // Shoal never writes such a rule, so leave it alone even if its priority is in shoal's range.
     if (priority === undefined || !isPlain || (fwmark ?? iif) === undefined) continue;
     const line = lineOfRule({ ...entry, priority });
     const isOurs = isOurPriority(priority) && hasOurSelector(entry);
@@ -282,7 +282,7 @@ function isOurPriority(priority: number): boolean {
   );
 }
 
-/** Output of `sysctl -e KEY…`. */
+/** Parses the output of `sysctl -e KEY…`. */
 export function parseSysctls(text: string): Map<string, number> {
   const values = new Map<string, number>();
   for (const line of text.split("\n")) {

@@ -1,15 +1,14 @@
 /**
- * Plans as text for nft, ip and bridge. Pure.
+ * Renders plans as input for `nft`, `ip` and `bridge`. Pure.
  *
- * The nft table has two halves. Sets and maps change with every task; they are kept as objects, so
- * that a change can be told in a few elements. The chains are constant: they only look things up.
- * Text of the hooked chains and the reason for each rule stand together in `fixedChains`.
+ * In the nftables table, only set and map elements change with tasks. They are kept as objects so that an update can
+ * send just the elements that differ. The base chains are constant and only do lookups.
  *
- * Balancing is by maps too, address and turn to target, with one chain per number of targets and none
- * per service: a rule with a map of its own is an unnamed set in the kernel, and the tool reads the
- * list of all sets and chains for every change.
+ * Load balancing uses shared maps from (address, index) to target, with one chain per number of targets instead of one
+ * per service. A map inside a rule would be an anonymous set, and `nft` reads the list of all sets and chains for every
+ * change.
  *
- * There is one table a family, of the same text but for the family's words (`family.ts`).
+ * IPv4 and IPv6 each have a table with the same structure (`../plan/family.ts`).
  */
 import { LINK_LOCAL_SOURCES, LINK_LOCAL_TARGETS, wordsOf } from "../plan/family.ts";
 import {
@@ -46,9 +45,9 @@ import {
 export type NftSet = {
   kind: "set" | "map";
   name: string;
-  /** Type and flags, as nft wants them. */
+  /** The set's type and flags in `nft` syntax. */
   declaration: string;
-  /** None of interval sets, which are only ever replaced whole. */
+  /** Undefined for interval sets, which are only ever replaced with the whole table. */
   shape: NftShape | undefined;
   /** Key to value; the value is undefined in sets. */
   elements: Map<string, string | undefined>;
@@ -56,24 +55,26 @@ export type NftSet = {
 export type NftTable = {
   family: Family;
   sets: NftSet[];
-  /** Load-balancing chains, one per number of targets and way of choosing: name to rules. */
+  /** The rules of each load-balancing chain, by name. There is one chain per number of targets and balancing mode. */
   chains: Map<string, string>;
   fixed: string;
 };
 
-/** What not every nft or kernel has. */
+/** Optional features of nft and the kernel. */
 export type NftFeatures = {
-  /** Elements of sets that count what is looked up. */
+  /** Set elements can have packet counters. */
   hasCounters: boolean;
 };
 
 /** Sets that count new connections, by address and by protocol and port. */
 export const ADDRESS_COUNTERS = "viphits";
 export const PORT_COUNTERS = "porthits";
-/** The same on all nodes and in every table: a client keeps its task whichever node it asks. */
+/**
+ * The hash seed for client affinity. It is the same on all nodes, so a client reaches the same task through any node.
+ */
 const AFFINITY_SEED = "0x73686f61";
 
-/** The table of a family, as nft's commands want it. */
+/** Returns the table's family and name in `nft` syntax. */
 export function nftTableName(family: Family): string {
   return `${wordsOf(family).nft.family} ${NFT_TABLE}`;
 }
@@ -82,8 +83,8 @@ const hex = (value: number) => `0x${value.toString(16)}`;
 const quote = (device: string) => `"${device}"`;
 
 /**
- * The whole table of a plan. Virtual addresses without targets get no chain: they are in the set
- * `dead`, whose packets are refused.
+ * Renders the whole table for a plan. Virtual IPs without targets go in the set `dead`, and packets to them are
+ * rejected.
  */
 export function renderNftTable(
   plan: FilterPlan,
@@ -141,7 +142,7 @@ function topologySets(plan: FilterPlan): NftSet[] {
     { key: ["mac"], value: ["zone"] },
     marked.map(({ mac, index }) => [mac, String(index)] as const),
   );
-  // The tunnel itself is IPv4.
+  // The VXLAN underlay is always IPv4.
   if (plan.family === "ipv4") {
     add(
       "set",
@@ -243,7 +244,7 @@ function balancingSets(plan: FilterPlan, features: NftFeatures): NftSet[] {
     livePorts.map((port) => [portKey(port), `goto ${spreadName("pub", port)}`] as const),
   );
   if (features.hasCounters) {
-    // Sets of their own: what is counted stays while the tasks behind an address change.
+    // The counters have separate sets so that they survive changes to a service's tasks.
     add(
       "set",
       ADDRESS_COUNTERS,
@@ -261,28 +262,28 @@ function portKey(port: FilterPlan["ports"][number]): string {
 }
 
 /**
- * Chains come in blocks of so many numbers of targets, so that a task more or less is elements only;
- * those of the first block are always there. For a rule the tool first reads what the table holds, and
- * nft 1.0.6 cannot add those of ports to a table that is there: a new block is then the whole table.
+ * Load-balancing chains are created in blocks of this many target counts, and the first block always exists, so scaling
+ * a service usually changes only elements. Adding a chain is slow, and nft 1.0.6 cannot add a published-port chain to
+ * an existing table, so the whole table is then replaced.
  */
 const COUNTS_BLOCK = 8;
 
-/** The numbers of targets in the block of this one. */
+/** Returns all target counts in the block that contains `count`. */
 function countsBeside(count: number): number[] {
   const first = count - ((count - 1) % COUNTS_BLOCK);
   return Array.from({ length: COUNTS_BLOCK }, (_, place) => first + place);
 }
 
-/** How the targets of an address or a port are chosen. */
+/** The properties that select a load-balancing chain. */
 type Spread = { targets: { length: number }; hasAffinity: boolean; isSnat?: boolean };
 
 function spreadName(kind: "vip" | "pub", { targets, hasAffinity, isSnat }: Spread): string {
-  // With one target there is nothing to choose.
+  // Affinity is irrelevant with a single target.
   const way = `${hasAffinity && targets.length > 1 ? "a" : ""}${isSnat ? "s" : ""}`;
   return `${kind}_${targets.length}${way === "" ? "" : `_${way}`}`;
 }
 
-/** Per way of choosing, one chain per number of targets that there is or may soon be. */
+/** Returns the load-balancing chains: for each mode, the blocks of target counts that are in use. */
 export function spreadChains(plan: FilterPlan): NftTable["chains"] {
   const chains: NftTable["chains"] = new Map();
   const add = (
@@ -310,7 +311,7 @@ export function spreadChains(plan: FilterPlan): NftTable["chains"] {
   return chains;
 }
 
-/** The number of the target for this connection. */
+/** Returns the expression that picks the target index for a connection. */
 function turn(plan: FilterPlan, { targets, hasAffinity }: Spread): string {
   const count = targets.length;
   if (!hasAffinity || count === 1) {
@@ -343,7 +344,7 @@ function ruleFragments(plan: FilterPlan) {
   const ip = words.nft.family;
   const isIpv4 = plan.family === "ipv4";
   const secure = plan.encryptedPort;
-  /** Both mesh devices, where there are two. */
+  /** An interface pattern that matches the VXLAN device and, if present, the encrypted VXLAN device. */
   const mesh = quote(secure === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}*`);
   const internalBridges = plan.networks
     .flatMap(({ bridge, internal }) => (internal ? [quote(bridge)] : []))
@@ -369,16 +370,16 @@ function inboundChains(plan: FilterPlan): string[] {
   const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
   const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
   return [
-    // The tunnel itself is IPv4.
+    // The VXLAN underlay is always IPv4.
     ...(isIpv4
       ? [
           ...chain("vx_in", "type filter hook input priority raw + 10;", [
-            // By the network's number, behind 8 bytes of UDP and 4 of flags: other software may use the port, too.
+            // Match shoal's VNIs (at bit 96 of the UDP header), because other software may use the same port.
             `udp dport ${ports} @th,96,24 { ${MESH_VNI}, ${ENCRYPTED_VNI} } ip saddr != @peers drop`,
-            // Anybody on the host's own network could name such an address.
+            // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
             plan.peers.some(({ address }) => isPassageAddress(address)) &&
               `udp dport ${ports} ip saddr { ${PASSAGE_SUBNETS.join(", ")} } iifname != ${quote(PASSAGE_DEVICE)} drop`,
-            // The kernel's policies say so as well; these hold if somebody flushes them.
+            // This backs up the IPsec policies in case they are flushed.
             secure !== undefined && `udp dport ${secure} meta ipsec missing drop`,
           ]),
           ...chain("raw_out", "type filter hook output priority raw;", [
@@ -389,23 +390,24 @@ function inboundChains(plan: FilterPlan): string[] {
       : []),
     ...chain("raw_pre", "type filter hook prerouting priority raw;", [
       isIpv4 && `udp dport ${ports} fib daddr type local notrack`,
-      // What is not of the overlays leaves here: the host's own packets cost one look-up.
+      // Return early for traffic that is not from an overlay, so that the host's own packets cost one lookup.
       "iifname != @ifs accept",
-      // route_localnet is on for our devices: nobody may reach the host's loopback by them.
+      // route_localnet is enabled on shoal's devices, so block access to the host's loopback addresses through them.
       `${ip} daddr ${words.loopback} drop`,
-      // No container speaks with an address of another network.
+      // Anti-spoofing: a container may only use source addresses from its own network.
       `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${words.nft.unsourced} drop`,
-      // A client that uses one source port towards two ingress nodes and one task gives two equal
-      // flows here. A zone per ingress node, for the original direction only, tells them apart.
+      // A client that reaches one task from the same source port through two ingress nodes creates two identical flows
+      // here. A conntrack zone per ingress node, in the original direction only, keeps them apart.
       `iifname ${mesh} ${ip} saddr != @pools ct original zone set ether saddr map @mac2zone`,
     ]),
-    // After other software, which may give packets the whole mark of their connection (WireGuard's: all of UDP).
+    // Run after other software, which may copy the whole connection mark to the packet, as WireGuard does for all UDP.
     ...chain("mark_pre", "type filter hook prerouting priority mangle + 5;", [
-      // Remember by which node an outside client came in; its answers go back there by mark. There it was translated:
-      // here it asked for a task's address. Whoever came in by this host did not, and other software may have marked it.
+      // Record the ingress node of an external client, and mark replies so that they are routed back through it. Only
+      // connections to a task address came through another node; on others, these mark bits may belong to other
+      // software.
       `iifname ${mesh} ct direction original ${ip} saddr != @pools ct mark set ether saddr map @mac2node`,
       `iifname @bridges ct direction reply ct original ${ip} daddr @pools ct mark & ${node} != 0 meta mark set ct mark & ${node} | ${returning}`,
-      // Before any NAT, so that published ports count as the host's.
+      // Check internal networks before DNAT, so that published ports still count as the host's ports.
       internalBridges !== "" &&
         `iifname { ${internalBridges} } ct state new fib daddr type local goto internal`,
     ]),
@@ -424,13 +426,15 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
   const redirectDns = (isIpv4 ? ["udp", "tcp"] : []).map(
     (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
   );
-  /** Only the first packet of a connection comes here: no verdict, only the set's own counting. */
+  /**
+   * A lookup without a verdict, which only increments the element's counter. NAT chains see one packet per connection.
+   */
   const count = (rule: string) => features.hasCounters && rule;
   return [
-    // Before Docker's own translation (dstnat).
+    // Run before Docker's DNAT rules, which have priority dstnat.
     ...chain("nat_pre", "type nat hook prerouting priority dstnat - 5;", [
       count(`iifname @bridges ${ip} daddr @${ADDRESS_COUNTERS}`),
-      // Who asks for an address of another network is translated, and dropped by the forward chain.
+      // DNAT also applies to virtual IPs of other networks. The forward chain then drops those packets.
       `iifname @bridges ${ip} daddr vmap @vips`,
       `iifname ${mesh} return`,
       // Before published ports: a service that publishes port 53 must not catch queries to the cluster's DNS.
@@ -440,7 +444,7 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
       "fib daddr type local meta l4proto . th dport vmap @ports",
     ]),
     ...chain("nat_out", "type nat hook output priority -105;", [
-      // Answers to ::1 would be answers from outside, which the kernel drops: refused at once instead.
+      // Skip ::1, so that connections are refused at once. The kernel would drop replies to ::1 from other interfaces.
       !isIpv4 && `${ip} daddr ${words.loopback} return`,
       count(`${ip} daddr @${ADDRESS_COUNTERS}`),
       `${ip} daddr vmap @vips`,
@@ -452,13 +456,13 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
     ...chain("nat_post", "type nat hook postrouting priority srcnat - 5;", [
       `${ip} saddr . ${ip} daddr @hairpin masquerade`,
       `${published} jump pub_post`,
-      // Without br_netfilter the answer of a task on the same node would bypass conntrack.
+      // Without br_netfilter, the reply from a task on the same node would bypass conntrack.
       !plan.hasBrNetfilter && "ct status dnat iifname @bridges oifname @bridges masquerade",
-      // What stays on the host keeps its source.
+      // Masquerade outbound traffic. Traffic that stays on the host keeps its source address.
       `${ip} saddr @pools oifname != @ifs oifname != "lo" masquerade`,
     ]),
-    // Published flows that cannot keep their source, or are not to: those to other nodes from one beyond the
-    // marks, those of a port that hides its clients, ours, loopback, and the task's own node.
+    // Masquerade a connection to a published port if: this node has no return mark (index above 4,095) and the task is
+    // remote; the port's policy is snat; or the client is an overlay address, loopback, or the task's own node.
     ...chain("pub_post", "", [
       plan.isBeyondMarks === true && `oifname ${mesh} masquerade`,
       `ct mark & ${hex(MARK_SNAT)} != 0 masquerade`,
@@ -477,47 +481,49 @@ function filterChains(plan: FilterPlan): string[] {
   const secretSubnets = plan.encryptedSubnets ?? [];
   const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
   const returning = hex(MARK_RETURN);
-  /** Takes bits off the packet mark, and leaves those of other software. */
+  /** Clears these bits of the packet mark and keeps the bits of other software. */
   const unmark = (bits: number) => `meta mark set meta mark & ${hex(~bits >>> 0)}`;
   const refuse = [
-    // A reset is queued for a connect() that is under way; an ICMP error that comes back within the
-    // same call is only noted, and the client would wait a second for its next SYN.
+    // Reject TCP with a reset. The kernel ignores an ICMP error that arrives during the connect() call, so the client
+    // would wait a second for its next SYN.
     `${ip} daddr @dead meta l4proto tcp reject with tcp reset`,
     `${ip} daddr @dead reject with ${words.nft.reject}`,
   ];
   return [
     ...chain("forward", "type filter hook forward priority mangle;", [
       "iifname != @ifs oifname != @ifs accept",
-      // Nothing of an encrypted network in clear, and nothing in clear is taken for it.
+      // Keep encrypted networks off the plaintext VXLAN device, in both directions.
       secret.length > 0 && `iifname ${quote(MESH_DEVICE)} oifname { ${secretBridges} } drop`,
       secret.length > 0 && `iifname { ${secretBridges} } oifname ${quote(MESH_DEVICE)} drop`,
       ...refuse,
       "ct state established,related goto permit",
-      // Who else filters here may know its own packets by their whole mark; DOCKER-USER lets in what is translated.
+      // Leave an existing packet mark unchanged, since other software may match the whole mark. DOCKER-USER accepts
+      // these packets by their DNAT state.
       `${published} meta mark != 0 accept`,
       `${published} goto permit`,
-      // Plain containers and outside clients reach only ports that the engine publishes (host mode). The sending
-      // node must decide this: once the engine has masqueraded a packet, other nodes take it for this host's.
+      // Standalone containers and external clients may only reach ports that Docker publishes (host mode). The sending
+      // node must enforce this: after Docker masquerades a packet, other nodes cannot tell it from the host's.
       "iifname != @ifs ct status dnat accept",
       "iifname != @ifs drop",
-      // Neighbour discovery on a bridge; no router forwards these.
+      // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
       !isIpv4 && `iifname @bridges ip6 daddr { ${LINK_LOCAL_TARGETS.join(", ")} } goto permit`,
       !isIpv4 && `iifname @bridges ip6 saddr ${LINK_LOCAL_SOURCES} goto permit`,
       `iifname @bridges iifname . ${ip} saddr . ${ip} daddr @same goto permit`,
       `oifname @bridges oifname . ${ip} saddr . ${ip} daddr @same goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} daddr . meta l4proto . th dport @pubtasks goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} saddr @meships goto permit`,
-      // The engine has such a rule too, but not with `--iptables=false`, and most engines have none for IPv6.
+      // Block other traffic from internal networks. Docker does too, but not with `--iptables=false` and usually not
+      // for IPv6.
       internalBridges !== "" && `iifname { ${internalBridges} } drop`,
-      // A port that the engine publishes on this host leads to another bridge. VIPs are in the pools.
+      // Permit ports that Docker publishes on this host, which lead to another bridge. Virtual IPs are excluded.
       `iifname @bridges oifname != ${mesh} ct status dnat ct original ${ip} daddr != @pools goto permit`,
-      // Isolation; egress is for Docker's own rules.
+      // Drop traffic between networks. Outbound traffic is left to Docker's rules.
       "iifname @bridges oifname @ifs drop",
       `iifname ${mesh} drop`,
     ]),
-    // Service addresses are routed to the mesh device: other packets of the host pass by one comparison.
+    // Virtual IPs are routed to the VXLAN device, so the host's other packets skip the lookups.
     ...chain("refuse_out", "type filter hook output priority filter - 5;", [
-      // The host's setting for all devices may ask for redirects, which would take clients past our translation.
+      // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
       isIpv4 && "oifname @ifs icmp type redirect drop",
       `oifname != ${mesh} accept`,
       ...refuse,
@@ -527,17 +533,17 @@ function filterChains(plan: FilterPlan): string[] {
       `oifname ${mesh} tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu`,
     ]),
     ...chain("post", "type filter hook postrouting priority mangle;", [
-      // Whatever route there is or lacks: not to the outside, and not by the other device.
+      // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
       secretSubnets.length > 0 &&
         `${ip} daddr { ${secretSubnets.join(", ")} } oifname != { ${secretWays.join(", ")} } drop`,
-      // VXLAN routes its outer packet by the same mark: it must end here, or packets go in circles.
+      // Clear the return mark. The outer VXLAN packet inherits it and would be routed into the tunnel again.
       `meta mark & ${returning} != 0 ${unmark(RETURN_MASK)}`,
       `meta mark & ${hex(MARK_PERMIT)} != 0 ${unmark(MARK_PERMIT)}`,
     ]),
   ];
 }
 
-/** The whole table as one transaction that replaces whatever was there. */
+/** Renders a transaction that replaces any existing table with this table. */
 export function nftTableText(table: NftTable): string {
   const name = nftTableName(table.family);
   const lines = [`table ${name}`, `delete table ${name}`, `table ${name} {`];
@@ -554,13 +560,13 @@ export function nftTableText(table: NftTable): string {
   return lines.join("\n");
 }
 
-/** Removes the table of a family, whether or not it is there. */
+/** Renders a transaction that deletes the family's table. It also succeeds if the table does not exist. */
 export function nftDeleteText(family: Family): string {
   const name = nftTableName(family);
   return `table ${name}\ndelete table ${name}\n`;
 }
 
-/** `ip link` arguments that make the mesh device. */
+/** Returns the `ip link add` arguments for a VXLAN device. */
 export function linkLine(link: MeshLink, device = MESH_DEVICE): string {
   return (
     `${device} mtu ${link.mtu} address ${link.mac} type vxlan id ${link.vni} ` +
@@ -568,7 +574,7 @@ export function linkLine(link: MeshLink, device = MESH_DEVICE): string {
   );
 }
 
-/** `ip route` arguments of a route over the mesh device; equal routes give equal lines. */
+/** Returns the canonical `ip route` arguments for a route over a VXLAN device. */
 export function routeLine(route: MeshRoute): string {
   const way = route.via === undefined ? "" : ` via ${route.via}`;
   const scope = route.isLocal ? " scope host" : route.via === undefined ? " scope link" : " onlink";
@@ -580,7 +586,7 @@ export function routeLine(route: MeshRoute): string {
   );
 }
 
-/** What `ip rule` takes; equal rules give equal lines. */
+/** Returns the canonical `ip rule` arguments for a rule. */
 export function ruleLine(rule: MeshRule): string {
   const target = "goto" in rule ? `goto ${rule.goto}` : `lookup ${rule.table}`;
   if ("from" in rule) return `pref ${rule.priority} iif ${rule.from} ${target}`;
@@ -588,7 +594,7 @@ export function ruleLine(rule: MeshRule): string {
   return `pref ${rule.priority} fwmark ${mark}/${hex(rule.mask)} ${target}`;
 }
 
-/** What `ip neigh` takes. */
+/** Returns the `ip neigh` arguments for a permanent neighbour. */
 export function neighbourLine(
   entry: { address: string; mac: string },
   device = MESH_DEVICE,
@@ -600,5 +606,5 @@ export function fdbLine(entry: { mac: string; address: string }, device = MESH_D
   return `${entry.mac} dev ${device} dst ${entry.address} self permanent`;
 }
 
-/** Device pattern of our bridges in iptables' words. */
+/** The iptables interface pattern for shoal's devices. */
 export const BRIDGE_PATTERN = `${BRIDGE_PREFIX}+`;

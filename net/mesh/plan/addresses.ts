@@ -1,18 +1,18 @@
-/** Addresses of either family as the plan sorts and writes them. Pure. */
+/** Sorting and formatting of IPv4 and IPv6 addresses in plans. Pure. */
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import { compareText } from "./lists.ts";
 
-/** The block of this one address. */
+/** Returns the address as a /32 or /128 block. */
 export function hostBlock(address: string): string {
   return `${address}/${address.includes(":") ? 128 : 32}`;
 }
 
-/** Orders addresses by value in IPv4, by text in IPv6. */
+/** Orders IPv4 addresses numerically and IPv6 addresses as text. */
 export function compareAddress(a: string, b: string): number {
   return (parseIpv4(a) ?? 0) - (parseIpv4(b) ?? 0) || compareText(a, b);
 }
 
-/** Sorts as `compareAddress` does, but reads each address once. */
+/** Sorts like `compareAddress`, but parses each address only once. */
 export function sortByAddress<Item>(
   items: readonly Item[],
   addressOf: (item: Item) => string,
@@ -23,10 +23,10 @@ export function sortByAddress<Item>(
     .map(({ item }) => item);
 }
 
-/** Longer lists are sorted by reading each address once; most lists are a service's few tasks. */
+/** Lists up to this length, such as one service's tasks, are sorted without pre-parsing the addresses. */
 const SHORT = 16;
 
-/** Each address once, sorted. */
+/** Sorts addresses and removes duplicates. */
 export function uniqueAddresses(addresses: readonly string[]): string[] {
   const sorted =
     addresses.length <= SHORT

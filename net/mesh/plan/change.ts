@@ -1,7 +1,6 @@
 /**
- * Two filter plans → the parts in which they differ. Pure. With ten thousand services a change of one
- * task must not cost the rendering of all: most rules of a back-end come from one entry of one list,
- * so rendering and comparing the entries that differ gives the same commands as rendering all.
+ * Reduces two filter plans to the entries that differ, so that changing one task does not render all services. Most
+ * backend rules depend on a single entry, so comparing the reduced plans yields the same commands. Pure.
  */
 import type { FilterPlan } from "./plan.ts";
 import { differenceOf } from "./lists.ts";
@@ -10,14 +9,14 @@ type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps"
 type Entry<Name extends ListName> = FilterPlan[Name][number];
 
 /**
- * Both plans without the entries of the long lists that are in both and equal. The short lists
- * (networks, peers, addresses of nodes) are left whole.
+ * Returns both plans without the task and service entries that they share. Networks, peers and node addresses are kept
+ * in full.
  */
 export function changedParts(
   before: FilterPlan,
   after: FilterPlan,
 ): { before: FilterPlan; after: FilterPlan } {
-  // It is in the rules of every entry.
+  // The balancing mode affects the rules of every entry.
   if (before.balance !== after.balance) return { before, after };
   const left = { ...before };
   const right = { ...after };
@@ -82,7 +81,7 @@ function isSamePort(a: Entry<"ports">, b: Entry<"ports">): boolean {
   );
 }
 
-/** The plan as a back-end's chains see it that only ask which addresses and ports have targets. */
+/** Reduces each target list to whether it is empty. The iptables dispatch trees depend on nothing more. */
 export function membershipOf(plan: FilterPlan): object {
   const member = <Item extends { targets: string[]; unready: string[] }>(item: Item) => ({
     ...item,

@@ -1,6 +1,6 @@
 /**
- * What of the table is planned at all: of entries that contradict each other one is left out and named.
- * Pure; which one it is depends on what they say and not on the order in which they came.
+ * Selects the table entries to plan. Invalid or conflicting entries are skipped and reported in `conflicts`. The choice
+ * does not depend on the order in which entries arrived. Pure.
  */
 import type { Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { Network } from "../../../core/objects/network.ts";
@@ -14,9 +14,9 @@ import { compareText } from "./lists.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /**
- * Other nodes, by the addresses that lead to them; of those with one underlay address only the newest (a node that
- * joined again), but none that has never had a session, and so no name, if another has. Mesh addresses are given out in
- * turn, and tell which is the newest: indexes go back to the first free one.
+ * Selects the peers, each with the address that reaches it from this node. If several have the same address, as after a
+ * rejoin, the newest wins, unless it has never connected and so has no hostname. The newest has the highest mesh
+ * address, because those are allocated sequentially while indexes are reused.
  */
 export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): Peer[] {
   const byAddress = new Map<string, Peer>();
@@ -38,7 +38,7 @@ export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): 
       peer.index >= 1 &&
       peer.index <= NODE_INDEX_MAX;
     if (!isUsable) {
-      conflicts.push(`node ${peer.nodeId}: bad address or index`);
+      conflicts.push(`node ${peer.nodeId}: invalid address or index`);
       continue;
     }
     if (
@@ -59,7 +59,7 @@ export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): 
 
 export type OverlayNetwork = Network & { subnet: string; gateway: string };
 
-/** Networks with a subnet, ordered by it; one that overlaps an earlier one is left out. */
+/** Selects the networks that have a subnet, sorted by subnet. A network that overlaps an earlier one is skipped. */
 export function chooseNetworks(table: MeshTable, conflicts: string[]): OverlayNetwork[] {
   const candidates: { network: OverlayNetwork; first: number; last: number }[] = [];
   for (const network of table.networks.values()) {
@@ -68,7 +68,9 @@ export function chooseNetworks(table: MeshTable, conflicts: string[]): OverlayNe
     const block = parseIpv4Block(subnet);
     const gatewayValue = parseIpv4(gateway);
     if (!block || gatewayValue === undefined || !isInBlock(block, gatewayValue)) {
-      conflicts.push(`network ${network.spec.Name}: bad subnet ${subnet} or gateway ${gateway}`);
+      conflicts.push(
+        `network ${network.spec.Name}: invalid subnet ${subnet} or gateway ${gateway}`,
+      );
       continue;
     }
     candidates.push({ network: { ...network, subnet, gateway }, ...block });
@@ -80,7 +82,9 @@ export function chooseNetworks(table: MeshTable, conflicts: string[]): OverlayNe
   for (const { network, first, last } of candidates) {
     const bridge = bridgeName(network.id);
     if (first <= lastTaken || bridges.has(bridge)) {
-      conflicts.push(`network ${network.spec.Name}: subnet ${network.subnet} is taken`);
+      conflicts.push(
+        `network ${network.spec.Name}: subnet ${network.subnet} conflicts with another network`,
+      );
       continue;
     }
     lastTaken = last;
@@ -103,8 +107,8 @@ export function portKey({ publishedPort, protocol }: PortEntry): string {
 }
 
 /**
- * Published ports by service; a port that two services claim stays with the first by id. `taken`: by others
- * already, and then by these as well.
+ * Selects the published ports of each service. If two services claim a port, the first by ID gets it. `taken` holds the
+ * ports already in use, and the selected ports are added to it.
  */
 export function choosePorts(
   services: Iterable<ServiceEntry>,
@@ -117,13 +121,13 @@ export function choosePorts(
     for (const port of service.ports) {
       const { protocol, publishedPort, targetPort } = port;
       const key = portKey(port);
-      // Text of a table is one transaction: nothing in it may be what nft does not know.
+      // One invalid value would make nft reject the whole transaction.
       if (!PROTOCOLS.has(protocol) || !isPort(publishedPort) || !isPort(targetPort)) {
-        conflicts.push(`service ${service.name}: bad port ${key} to ${targetPort}`);
+        conflicts.push(`service ${service.name}: invalid port mapping ${key} to ${targetPort}`);
         continue;
       }
       if (taken.has(key)) {
-        conflicts.push(`service ${service.name}: port ${key} is taken`);
+        conflicts.push(`service ${service.name}: port ${key} is already published`);
         continue;
       }
       taken.add(key);
@@ -134,7 +138,7 @@ export function choosePorts(
   return chosen;
 }
 
-/** One address, and one chain, is of one service: the first by id. */
+/** Selects the virtual IPs. If two services have the same address or chain name, the first by ID gets it. */
 export function chooseVirtualIps(
   virtualIps: FilterPlan["virtualIps"],
   conflicts: string[],
@@ -143,7 +147,7 @@ export function chooseVirtualIps(
   const chosen: FilterPlan["virtualIps"] = [];
   for (const virtualIp of virtualIps) {
     if (taken.has(virtualIp.address) || taken.has(virtualIp.chain)) {
-      conflicts.push(`service address ${virtualIp.address}: given twice`);
+      conflicts.push(`virtual IP ${virtualIp.address}: assigned more than once`);
       continue;
     }
     taken.add(virtualIp.address).add(virtualIp.chain);

@@ -1,4 +1,4 @@
-/** The Docker network that carries an overlay network's containers on one node. */
+/** Builds the local Docker bridge network that implements an overlay network on a node. */
 import { assert } from "../../../core/assert.ts";
 import { isEncrypted, type Network, type NetworkSpec } from "../../../core/objects/network.ts";
 import { encryptedMtu } from "./esp.ts";
@@ -20,7 +20,7 @@ export type DockerNetworkBody = {
   Labels: Record<string, string>;
 };
 
-/** MTU of the mesh device over an underlay of the given MTU, and of every overlay network that is not encrypted. */
+/** Returns the MTU of the VXLAN device and of unencrypted overlay networks, given the underlay's MTU. */
 export function overlayMtu(underlayMtu: number): number {
   return underlayMtu - VXLAN_OVERHEAD_BYTES;
 }
@@ -59,8 +59,8 @@ export function networkMtu(
  */
 export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkBody {
   const { subnet, gateway, subnet6, gateway6, spec } = network;
-  assert(subnet !== undefined, `Network "${spec.Name}" has a subnet`);
-  assert(gateway !== undefined, `Network "${spec.Name}" has a gateway`);
+  assert(subnet !== undefined, `Network "${spec.Name}" must have a subnet`);
+  assert(gateway !== undefined, `Network "${spec.Name}" must have a gateway`);
   return {
     Name: spec.Name,
     CheckDuplicate: true,
@@ -79,7 +79,7 @@ export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkB
     },
     Options: {
       "com.docker.network.bridge.name": bridgeName(network.id),
-      // Egress is masqueraded by our own rule, which knows the other nodes' containers.
+      // Shoal masquerades outbound traffic itself, because traffic to containers on other nodes must keep its source.
       "com.docker.network.bridge.enable_ip_masquerade": "false",
       // The engine's default-network-opts for bridges must not separate the containers of one overlay network.
       "com.docker.network.bridge.enable_icc": "true",

@@ -1,11 +1,10 @@
 /**
- * Endpoint table → the device, the IPsec policies and the associations of encrypted networks. Pure.
+ * Plans the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks. Pure.
  *
- * - All traffic of encrypted networks leaves by a VXLAN device of its own, whose UDP port is what the policies
- *   look at. Towards each peer they ask for ESP, for all else on that port (either way) they say drop: where
- *   an association is missing, nothing goes out and nothing comes in.
- * - This node receives by every key of the cluster and every generation of each peer. It sends to each peer by
- *   the newest key by which that one says it can receive (core/encryption/mesh-keys.ts).
+ * - Encrypted networks use a separate VXLAN device and UDP port. The policies require ESP on that port for each peer
+ *   and block all other traffic on it, so a missing SA drops packets instead of exposing them.
+ * - A node accepts every cluster key with every generation of each peer. It sends to a peer with the newest key that
+ *   the peer reports having installed (core/encryption/mesh-keys.ts).
  */
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
 import type { MeshKeys, Peer } from "../../../core/dispatcher/assignment.ts";
@@ -15,13 +14,13 @@ import type { MeshLink } from "./plan.ts";
 
 type MeshKey = MeshKeys["keys"][number];
 
-/** How many generations a node tells: its newest and the one before. */
+/** A node reports its newest generation and the previous one. */
 export const GENERATIONS_MAX = 2;
 
 export type EncryptionPolicy = {
   direction: "in" | "out";
   port: number;
-  /** Undefined: the one for all others, which drops. */
+  /** Undefined for the catch-all policy, which blocks. */
   between?: { source: string; target: string };
 };
 
@@ -29,24 +28,24 @@ export type Outbound = {
   peerId: string;
   keyId: string;
   target: string;
-  /** The association of each generation of this node, the newest last. */
+  /** The SA for each of this node's generations, newest last. */
   byGeneration: { generation: string; association: Association }[];
 };
 
 export type EncryptionPlan = {
   link: MeshLink;
-  /** Addresses of the device: the mesh address, and the one for probing. */
+  /** The device's addresses: the mesh address and the `net doctor` probe address. */
   addresses: string[];
   peers: { address: string; mac: string }[];
   policies: EncryptionPolicy[];
   /** This node's generations, as the managers know them. */
   generations: string[];
-  /** Absent while the keys are not known (a start without managers): then what there is stays. */
+  /** Absent while the keys are unknown, as after a start without managers. Existing SAs are then left in place. */
   keyed?: {
     keyIds: string[];
     inbound: Association[];
     outbound: Outbound[];
-    /** May stay until their key or generation is gone: the kernel sends by the one made last. */
+    /** Outbound SAs that may remain until their key or generation is dropped. The kernel sends with the newest SA. */
     allowed: Association[];
   };
 };
@@ -60,7 +59,7 @@ export type EncryptionInput = {
   underlayMtu: number;
 };
 
-/** Undefined while the cluster has no encrypted network. */
+/** Returns the encryption plan, or undefined if the cluster has no encrypted network. */
 export function planEncryption(input: EncryptionInput): EncryptionPlan | undefined {
   const { self, peers, keys } = input;
   if (!input.networks.some(isEncrypted)) return undefined;
@@ -132,7 +131,7 @@ function planAssociations(
   return { keyIds: keys.map(({ id }) => id), inbound, outbound, allowed };
 }
 
-/** A plan is made at every change of the table; its keys are the same for hours. */
+/** Caches derived keys. Plans are recomputed often, while the keys stay the same for hours. */
 const recalled = new Map<string, Pick<Association, "spi" | "key">>();
 const RECALLED_MAX = 20_000;
 

@@ -1,17 +1,14 @@
 /**
- * Keys and numbers of the IPsec associations between two nodes. Pure.
+ * Derives the keys and SPIs of the IPsec security associations (SAs) between nodes. Pure.
  *
- * AES-GCM must never see one (key, nonce) pair twice. The kernel makes the nonce of the association's salt,
- * its own sequence number (64 bits, ESN: it refuses to wrap) and a constant that it draws for each
- * association. So within one association nothing repeats, and two associations must not have one key. Theirs
- * is a function of:
+ * AES-GCM must never reuse a (key, nonce) pair. The kernel builds the nonce from the SA's salt, a 64-bit sequence
+ * number that cannot wrap (ESN), and a per-SA random constant. Nonces are therefore unique within an SA, and two SAs
+ * must never share a key.
  *
- *   the cluster's key (its own 12 hours) · sender · receiver · the sender's generation
- *
- * A generation is 124 random bits and its turn (core/encryption/key-epochs.ts), drawn by the process that makes the
- * association; for each generation it makes the one to a peer by a key at most once (encryption.ts, `made`). An
- * association that is lost, by a reboot or by hand, is never made again: another generation is drawn, and told to the
- * peers.
+ * An SA's key is derived from the cluster key (rotated every 12 hours), the sender, the receiver and the sender's
+ * generation. A generation is 124 random bits plus an epoch (core/encryption/key-epochs.ts), created by the process
+ * that installs the SA. That process installs each SA at most once (encryption.ts, `made`). A lost SA is never
+ * recreated: the node creates a new generation and announces it to its peers.
  */
 import { hkdfSync } from "node:crypto";
 import { assert } from "../../../core/assert.ts";
@@ -20,11 +17,11 @@ import { turnOf } from "../../../core/encryption/key-epochs.ts";
 import { KDF_LABELS } from "../../../core/frozen.ts";
 import { isMarked, MARKED_INDEX_MAX, NODE_INDEX_MAX } from "../../../core/objects/node.ts";
 
-/** One direction between two nodes. */
+/** A security association, which covers one direction between two nodes. */
 export type Association = {
   source: string;
   target: string;
-  /** Unique at the receiver (`spiOf`). */
+  /** The security parameter index, unique per receiver (see `spiOf`). */
   spi: number;
   /** `0x` and 72 hex digits: AES-256 key, then the 4 bytes of salt of RFC 4106. */
   key: string;
@@ -33,9 +30,9 @@ export type Association = {
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;
 const SPI_BITS = 20;
-/** Lower ones are reserved. Source: RFC 4303, section 2.1. */
+/** Lower SPIs are reserved (RFC 4303 §2.1). */
 const SPI_MIN = 256;
-/** Two turns. */
+/** The bits for two epochs: the key's and the generation's. */
 const TURNS_BITS = 4;
 
 export type EspParties = {
@@ -44,14 +41,17 @@ export type EspParties = {
   generation: string;
 };
 
-/** `secret`: base64. */
+/** Derives an SA's key and SPI from the base64-encoded cluster secret. */
 export function deriveEsp(
   { id, secret }: MeshKeys["keys"][number],
   parties: EspParties,
 ): Pick<Association, "spi" | "key"> {
   const { sender, receiver, generation } = parties;
-  assert(sender.index >= 1 && sender.index <= NODE_INDEX_MAX, "A node's index is in its range");
-  // Lists in JSON: no two different triples give one text.
+  assert(
+    sender.index >= 1 && sender.index <= NODE_INDEX_MAX,
+    `Node index ${sender.index} is out of range`,
+  );
+  // JSON encoding keeps the three fields unambiguous.
   const info = JSON.stringify([sender.nodeId, receiver.nodeId, generation]);
   const bytes = Buffer.from(
     hkdfSync(
@@ -70,8 +70,8 @@ export function deriveEsp(
 }
 
 /**
- * The sender's index, and 20 bits of the derivation. That takes all numbers but those of index 0: nodes beyond the
- * marks share these, 16 each, which the turns of the key and of the generation tell apart.
+ * Builds the SPI from the sender's index and 20 derived bits. That leaves only the range of index 0 for nodes with an
+ * index above 4,095. Each of those gets 16 SPIs, selected by the epochs of the key and the generation.
  */
 function spiOf(index: number, low: number, [keyId, generation]: [string, string]): number {
   if (isMarked({ index })) return index * 2 ** SPI_BITS + low;
@@ -81,15 +81,15 @@ function spiOf(index: number, low: number, [keyId, generation]: [string, string]
 
 /** Outer IPv4 header. */
 const IPV4_BYTES = 20;
-/** SPI and sequence number, the explicit part of the nonce, and the integrity value. */
+/** The ESP overhead: SPI and sequence number, explicit IV, and integrity check value. */
 const ESP_BYTES = 8 + 8 + 16;
-/** What is encrypted beside the inner packet: UDP, VXLAN, inner Ethernet. */
+/** The encrypted headers around the inner packet: UDP, VXLAN and Ethernet. */
 const INSIDE_BYTES = 8 + 8 + 14;
-/** Length of the padding and next header; all that is encrypted is padded to words of 4 bytes. */
+/** The ESP trailer: pad length and next header. The encrypted part is padded to a multiple of 4 bytes. */
 const TRAILER_BYTES = 2;
 
 /**
- * The largest packet of an encrypted network that fits into one of the underlay, 84 to 87 bytes less:
+ * Returns the MTU of an encrypted network, which is 84 to 87 bytes less than the underlay's:
  * 20 + 32 + align4(packet + 30 + 2) ≤ underlay.
  */
 export function encryptedMtu(underlayMtu: number): number {

@@ -1,12 +1,11 @@
 /**
- * What tasks and services give to the plan of one family: routes, and the long lists of the filter. Pure.
+ * Plans the routes and filter lists that depend on tasks and services, for one address family. Pure.
  *
- * Each list is made of what single tasks or single services give to it, so that a change of some tasks
- * patches the lists (`patchFamily`) and gives what planning all of them again (`planFamily`) would.
+ * Each task or service contributes its own entries to each list. `patchFamily` can therefore update the lists for a few
+ * changes and get the same result as a full `planFamily`.
  *
- * That holds as long as nobody else claims the addresses that change: who of several has an address is
- * decided among all of them. So the state counts the claims of each address, and a patch that meets a
- * contested one gives up.
+ * This fails if several entries claim one address, because the winner depends on all of them. The state counts the
+ * claims on each address, and a patch that touches a contested address gives up.
  */
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -27,13 +26,13 @@ import {
 } from "./lists.ts";
 import type { Hop } from "./node-plan.ts";
 
-/** A task as the family sees it. */
+/** A task as planned for one address family. */
 export type PlannedTask = {
-  /** The key of its entry in the table. */
+  /** The task's key in the endpoint table. */
   key: string;
-  /** Its entry with the legs that are planned, in the family's addresses. */
+  /** The task's endpoint, with only its usable addresses of this family. */
   endpoint: EndpointEntry;
-  /** The address to which published ports are translated. */
+  /** The task address that published ports forward to. */
   published: string | undefined;
 };
 export type TaskChange = {
@@ -42,7 +41,7 @@ export type TaskChange = {
   after: PlannedTask | undefined;
 };
 
-/** All that the lists depend on beside the tasks. */
+/** All planning inputs other than the tasks. */
 export type FamilyContext = {
   selfId: string;
   /** Preferred source of routes: the node's own mesh address. */
@@ -50,19 +49,19 @@ export type FamilyContext = {
   hopOf: ReadonlyMap<string, Hop>;
   networkById: ReadonlyMap<NetworkId, Network>;
   presentIds: ReadonlySet<NetworkId>;
-  /** The addresses by which a node speaks to others. */
+  /** The source addresses that each node may use, by node ID. */
   sources: ReadonlyMap<string, readonly string[]>;
-  /** Bridge of every network that is here. */
+  /** The bridge name of each network on this node. */
   bridges: ReadonlyMap<NetworkId, string>;
-  /** Bridges that answer for single addresses. */
+  /** The bridges that need a proxy NDP entry for each remote address. */
   proxyBridges: ReadonlySet<string>;
-  /** Services by id, in the family's addresses. */
+  /** Services by ID, with the virtual IPs of this family. */
   services: ReadonlyMap<string, ServiceEntry>;
-  /** Ports that are planned, by service. */
+  /** The selected published ports, by service ID. */
   publishedOf: ReadonlyMap<string, PortEntry[]>;
-  /** A service that has neither address nor task in this family is none of it. */
+  /** Skip services that have neither a virtual IP nor a task in this family. */
   isSparse: boolean;
-  /** Service addresses are the host's own. */
+  /** Virtual IPs are local addresses of the host, as IPVS requires. */
   hasLocalVirtualIps: boolean;
   isAddress(text: string): boolean;
 };
@@ -81,23 +80,23 @@ type TaskParts = {
   proxies: readonly MeshProxy[];
 };
 
-/** The lists of one family, and what a patch of them needs. */
+/** The planned lists of one address family, and the indexes needed to patch them. */
 export type FamilyState = {
   context: FamilyContext;
-  /** How many tasks, services and nodes have this address; how many services have this chain. */
+  /** The number of tasks, services and nodes that claim each address or chain name. */
   claims: Map<string, number>;
   tasksOf: Map<string, PlannedTask[]>;
-  /** Routes to uncontested tasks elsewhere, by key. */
+  /** Routes to remote tasks with uncontested addresses, by task key. */
   routes: Runs<MeshRoute>;
   contestedRoutes: MeshRoute[];
-  /** Routes to service addresses, sorted. */
+  /** Routes to virtual IPs, sorted. */
   serviceRoutes: MeshRoute[];
-  /** Legs of tasks, by key. */
+  /** The tasks' network attachments, by task key. */
   legs: Runs<string>;
   ready: Runs<string>;
   /** Published ports, by service. */
   ports: Runs<FilterPlan["ports"][number]>;
-  /** Sorted. */
+  /** This and the following lists are sorted. */
   virtualIps: FilterPlan["virtualIps"];
   localAddresses: string[];
   selfLoops: SelfLoop[];
@@ -106,8 +105,8 @@ export type FamilyState = {
 };
 
 /**
- * All lists. The context's services are in the order of their ids, `tasks` in that of their keys. `hosts`:
- * addresses of nodes within the mesh. `conflicts` takes what is left out of the services.
+ * Plans all lists from scratch. Services must be sorted by ID and `tasks` by key. `hosts` lists the nodes' addresses
+ * inside the mesh. Skipped virtual IPs are reported in `conflicts`.
  */
 export function planFamily(
   context: FamilyContext,
@@ -176,18 +175,17 @@ export function planFamily(
   };
 }
 
-/** What has changed: the ids of services, and each key of tasks once, those of the services, too. */
+/** The IDs of changed services, and the changed tasks. `tasks` includes all tasks of those services, each once. */
 export type FamilyChanges = {
   services: ReadonlySet<string>;
   tasks: readonly TaskChange[];
-  /** The context after the changes of services; the one before where there are none. */
+  /** The context with the service changes applied. */
   context: FamilyContext;
 };
 
 /**
- * The lists after these changes; undefined where the claim to an address is contested. Services change only
- * while all of what they ask for is planned.
- * Uses up the state before, and one that is given up as well.
+ * Applies the changes to the lists. Returns undefined if an affected address is contested. Services may change only
+ * while the plan has no conflicts. `state` is consumed in either case.
  */
 export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyState | undefined {
   const { tasks, context } = changes;
@@ -222,7 +220,7 @@ export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyS
   return patchServices(patched, state.context, changes);
 }
 
-/** False where one of these addresses is not claimed once only, before or after. */
+/** Updates the address claims of changed tasks. Returns false if an address has another claimant, before or after. */
 function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChange[]): boolean {
   for (const { before } of changes) {
     for (const { address } of before?.endpoint.addresses ?? []) {
@@ -239,7 +237,7 @@ function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChang
   return true;
 }
 
-/** The lists by service; `contextBefore`: for what the services that change gave to them. */
+/** Patches the per-service lists. `contextBefore` is needed to find the old entries of changed services. */
 function patchServices(
   state: FamilyState,
   contextBefore: FamilyContext,
@@ -295,7 +293,7 @@ function moveTasks(
   }
 }
 
-/** The same as `moveTaskClaims` for service addresses and their chains. */
+/** Like `moveTaskClaims`, for virtual IPs and their chain names. */
 function moveServiceClaims(
   claims: Map<string, number>,
   gone: readonly VirtualIp[],
@@ -312,7 +310,7 @@ function moveServiceClaims(
   return true;
 }
 
-/** One that is not in the list has lost its address or chain to another, and stays out of it. */
+/** Updates virtual IPs in a copy of the list. An entry that is not in the list lost a conflict and stays out. */
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();
   for (const one of changed) {
@@ -358,7 +356,7 @@ function taskParts(context: FamilyContext, task: PlannedTask): TaskParts {
   };
 }
 
-/** Routes to a task elsewhere; on an encrypted network it is reached over the encrypted device only. */
+/** Returns the routes to a remote task. Addresses on encrypted networks are routed over the encrypted device. */
 function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask): MeshRoute[] {
   const { source } = context;
   const hop = context.hopOf.get(endpoint.nodeId);
@@ -379,8 +377,8 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
 }
 
 /**
- * Of contested addresses the last route by key. None leads away from what is this node's own or a service's:
- * a route to elsewhere for an address that lives here would be a black hole.
+ * Resolves contested routes: the last by task key wins. Routes for the addresses of nodes, local tasks and virtual IPs
+ * are dropped, because they would blackhole that traffic.
  */
 function settledRoutes(
   contested: readonly MeshRoute[],
@@ -410,7 +408,7 @@ function loopsOf(context: FamilyContext, { endpoint, published }: PlannedTask) {
   return sources.map((node) => ({ node, task: published }));
 }
 
-/** Two published ports may lead to one port of the task. */
+/** Returns the task's target ports without duplicates, since two published ports may share a target port. */
 function publishedPortsOf(context: FamilyContext, { endpoint, published }: PlannedTask) {
   if (published === undefined) return NONE;
   const ports = context.publishedOf.get(endpoint.serviceId) ?? [];
@@ -436,7 +434,7 @@ function proxiesTo(context: FamilyContext, virtualIps: readonly VirtualIp[]): Me
     .map(({ bridge, address }) => ({ bridge, address }));
 }
 
-/** What one service gives to the filter; `tasks` in any order. */
+/** Returns one service's virtual IP and published port entries. `tasks` may be in any order. */
 function serviceParts(
   context: FamilyContext,
   serviceId: string,
@@ -450,7 +448,7 @@ function serviceParts(
   const isHere = ({ endpoint }: PlannedTask) => endpoint.nodeId === context.selfId;
   const { balancing } = service;
   const hasAffinity = balancing?.hasAffinity === true;
-  /** Prefers tasks on this node to all others, where that is asked for. */
+  /** Returns only the local tasks if the service prefers them and there are any. */
   const nearest = (some: readonly PlannedTask[]) => {
     const here = balancing?.isLocalFirst ? some.filter(isHere) : [];
     return here.length > 0 ? here : some;
@@ -475,7 +473,7 @@ function serviceParts(
       hasAffinity,
       chain: `vip_${chainNamePart(serviceId)}_${bridge}`,
       targets,
-      // What is ready elsewhere keeps the connections that it has, as a task that drains does.
+      // Tasks that are not targets keep their existing connections, like draining tasks.
       unready: without(legsOf(tasks), targets),
     });
   }
@@ -495,7 +493,7 @@ function serviceParts(
   return parts;
 }
 
-/** `others`: some of the addresses. */
+/** Returns `addresses` without `others`, which must be a subset. */
 function without(addresses: readonly string[], others: readonly string[]): string[] {
   if (addresses.length === others.length) return [];
   const left = new Set(others);

@@ -1,7 +1,6 @@
 /**
- * What differs between IPv4 and IPv6 for those who write rules: the tools' words, the addresses that
- * every network has beside its own, and addresses as digits of one length. Rules are written once,
- * for both families, out of these.
+ * The differences between IPv4 and IPv6 that rules depend on: tool syntax, special addresses and address formatting.
+ * They allow each rule to be written once for both families.
  */
 import { assert, unreachable } from "../../../core/assert.ts";
 import { formatAddress6, parseAddress6 } from "../../../core/store/cidr6.ts";
@@ -13,14 +12,14 @@ export type FamilyWords = {
   /** The family's name in messages to users. */
   title: string;
   bits: 32 | 128;
-  /** The host's own addresses, which nobody else has. */
+  /** The loopback range. */
   loopback: string;
-  /** Sources that a device has without an address of its network: none yet, and of the link only. */
+  /** Valid source addresses outside a network's subnet: the unspecified address and link-local addresses. */
   unsourced: readonly string[];
   /** The protocol number of ICMP. */
   icmp: 1 | 58;
   nft: {
-    /** The family of our table, and the word for a field of the packet. */
+    /** The table's family, which is also the prefix of header fields such as `ip saddr`. */
     family: "ip" | "ip6";
     addressType: "ipv4_addr" | "ipv6_addr";
     reject: string;
@@ -65,7 +64,7 @@ const WORDS: Record<Family, FamilyWords> = {
   },
 };
 
-/** Neighbour discovery and the like, of one link: bridges carry it, and no router does. */
+/** Link-local destinations, used by neighbour discovery. Bridges pass this traffic and routers do not. */
 export const LINK_LOCAL_TARGETS = ["fe80::/10", "ff02::/16"] as const;
 export const LINK_LOCAL_SOURCES = "fe80::/10";
 
@@ -73,14 +72,17 @@ export function wordsOf(family: Family): FamilyWords {
   return WORDS[family];
 }
 
-/** An address of a plan as hex digits, of one length in a family, so that text sorts as numbers do. */
+/** Formats an address as fixed-length hex, so that text order equals numeric order. */
 export function addressDigits(family: Family, address: string): string {
   const value = family === "ipv4" ? parseIpv4(address) : parseAddress6(address);
-  assert(value !== undefined, `"${address}" of a plan is ${WORDS[family].title}`);
+  assert(
+    value !== undefined,
+    `"${address}" in the network plan must be an ${WORDS[family].title} address`,
+  );
   return value.toString(16).padStart(WORDS[family].bits / 4, "0");
 }
 
-/** The address whose first digits these are, and whose others are 0. */
+/** Formats hex digits as an address, padding with zeros on the right. */
 export function formatDigits(family: Family, digits: string): string {
   return formatValue(family, BigInt(`0x${digits.padEnd(WORDS[family].bits / 4, "0")}`));
 }
@@ -95,7 +97,7 @@ function formatValue(family: Family, value: bigint): string {
   return unreachable(family);
 }
 
-/** `address` or `address/n`; undefined when malformed. */
+/** Parses `address` or `address/n` into a range. Returns undefined if it is malformed. */
 function parseRange(family: Family, text: string): { first: bigint; last: bigint } | undefined {
   const { bits } = WORDS[family];
   const [address = "", lengthText = String(bits), rest] = text.split("/");
@@ -108,7 +110,9 @@ function parseRange(family: Family, text: string): { first: bigint; last: bigint
   return { first, last: first + size - 1n };
 }
 
-/** The fewest blocks `address/n` that hold the same addresses; malformed ones are left out. */
+/**
+ * Merges addresses and blocks into the fewest CIDR blocks that cover the same addresses. Malformed input is skipped.
+ */
 export function mergeBlocks(family: Family, texts: readonly string[]): string[] {
   const ranges = texts
     .flatMap((text) => parseRange(family, text) ?? [])
@@ -125,7 +129,7 @@ export function mergeBlocks(family: Family, texts: readonly string[]): string[] 
     const blocks: string[] = [];
     let next = first;
     while (next <= last) {
-      // The largest block that starts here and ends within.
+      // Take the largest aligned block that starts at `next` and fits in the range.
       let length = bits;
       while (length > 0) {
         const size = 1n << BigInt(bits - length + 1);

@@ -1,11 +1,9 @@
 /**
- * IPv6 of the plan: the table as it looks in IPv6, and what IPv6 needs beside the same kinds of objects
- * as IPv4. Pure.
+ * The IPv6 parts of the plan. Pure.
  *
- * An entry "in IPv6" is the same entry with its IPv6 addresses in the places of the IPv4 ones, so that
- * both families are planned by the same rules. The kernel answers for a whole block in IPv4 (proxy
- * ARP follows the routes); in IPv6 it answers for single addresses: a *proxy* is one that a bridge
- * answers for.
+ * Table entries are converted to the same shape with IPv6 addresses in place of IPv4, so the same code plans both
+ * families. Proxy ARP follows the routes automatically, but IPv6 needs a proxy NDP entry on the bridge for each remote
+ * address.
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import { parseAddress6, parseCidr6 } from "../../../core/store/cidr6.ts";
@@ -22,7 +20,9 @@ import type { OverlayNetwork } from "./choices.ts";
 import type { PlannedTask } from "./family-plan.ts";
 import type { Hop } from "./node-plan.ts";
 
-/** Networks that have IPv6, in IPv6, by subnet; one that is malformed or overlaps an earlier one is left out. */
+/**
+ * Returns the IPv6 form of the networks that have IPv6, sorted by subnet. Invalid or overlapping subnets are skipped.
+ */
 export function networksInIpv6(
   networks: readonly OverlayNetwork[],
   conflicts: string[],
@@ -33,7 +33,7 @@ export function networksInIpv6(
     const block = parseCidr6(subnet6);
     const gateway = parseAddress6(gateway6);
     if (!block || gateway === undefined || gateway < block.first || gateway > block.last) {
-      conflicts.push(`network ${spec.Name}: bad subnet ${subnet6} or gateway ${gateway6}`);
+      conflicts.push(`network ${spec.Name}: invalid subnet ${subnet6} or gateway ${gateway6}`);
       return [];
     }
     return [{ network: { ...network, subnet: subnet6, gateway: gateway6 }, ...block }];
@@ -43,7 +43,9 @@ export function networksInIpv6(
   let lastTaken = -1n;
   for (const { network, first, last } of candidates) {
     if (first <= lastTaken) {
-      conflicts.push(`network ${network.spec.Name}: subnet ${network.subnet} is taken`);
+      conflicts.push(
+        `network ${network.spec.Name}: subnet ${network.subnet} conflicts with another network`,
+      );
       continue;
     }
     lastTaken = last;
@@ -52,7 +54,7 @@ export function networksInIpv6(
   return chosen;
 }
 
-/** Undefined for a task without a leg in these networks of IPv6. */
+/** Returns the IPv6 form of a task, or undefined if it has no address on these IPv6 networks. */
 export function taskInIpv6(
   { key, endpoint, published: published4 }: PlannedTask,
   networkById: ReadonlyMap<string, unknown>,
@@ -61,13 +63,13 @@ export function taskInIpv6(
     networkById.has(networkId),
   );
   if (addresses.length === 0) return undefined;
-  // The engine takes the way out of IPv6 from the leg that has that of IPv4, or from none.
+  // Docker puts the IPv6 default route on the same interface as the IPv4 default route, or sets none.
   const wayOut = endpoint.addresses.find(({ address }) => address === published4)?.networkId;
   const published = addresses.find(({ networkId }) => networkId === wayOut)?.address;
   return { key, endpoint: { ...endpoint, addresses }, published };
 }
 
-/** The same services with their addresses of IPv6. */
+/** Returns the services with their IPv6 virtual IPs. */
 export function servicesInIpv6(
   services: ReadonlyMap<string, ServiceEntry>,
 ): Map<string, ServiceEntry> {
@@ -89,19 +91,19 @@ export function isIpv6(text: string): boolean {
   return parseAddress6(text) !== undefined;
 }
 
-/** Both, while there is an encrypted network that this node carries. */
+/** Returns the VXLAN devices in use. */
 export function meshDevices(hasEncryption: boolean): string[] {
   return hasEncryption ? [MESH_DEVICE, ENCRYPTED_DEVICE] : [MESH_DEVICE];
 }
 
-/** The underlay is IPv4, so that next hops are addresses within the mesh. */
+/** Returns a peer's IPv6 next hops. The underlay is IPv4, so they are addresses inside the mesh. */
 export function hopInIpv6({ nodeId, index, meshAddress }: Peer): Hop {
   const address = meshAddress6(meshAddress);
   const encrypted = encryptedGateway6(meshAddress);
   return { nodeId, index, meshAddress: address, clear: address, encrypted };
 }
 
-/** The next hops of `hopInIpv6`. */
+/** Returns the static neighbour entries for the next hops of `hopInIpv6`. */
 export function neighboursInIpv6(peer: Peer, hasEncryption: boolean): MeshNeighbour6[] {
   const { clear, encrypted } = hopInIpv6(peer);
   const neighbours = [{ device: MESH_DEVICE, address: clear, mac: meshMac(peer.dataPathAddr) }];
@@ -113,8 +115,8 @@ export function neighboursInIpv6(peer: Peer, hasEncryption: boolean): MeshNeighb
 }
 
 /**
- * `advertisedDevices`: those whose addresses routers gave; a host that forwards takes no more
- * advertisements, and would lose its default route, unless it is told to.
+ * Returns the IPv6 sysctls. `advertisedDevices` lists the interfaces configured by router advertisements. They need
+ * `accept_ra=2`, or enabling forwarding would cost the host its default route.
  */
 export function planSysctls6(
   devices: readonly string[],
@@ -122,7 +124,7 @@ export function planSysctls6(
   options: { advertisedDevices: readonly string[] },
 ): MeshSysctl[] {
   const sysctls: MeshSysctl[] = options.advertisedDevices.map((device) => ({
-    // sysctl writes a dot within a name as a slash.
+    // In sysctl keys, a dot in an interface name is written as a slash.
     key: `net.ipv6.conf.${device.replaceAll(".", "/")}.accept_ra`,
     value: 2,
     from: 1,
@@ -137,7 +139,7 @@ export function planSysctls6(
   for (const device of devices) of(device, { accept_ra: 0, forwarding: 1 });
   for (const bridge of bridges) {
     of(bridge, { accept_ra: 0, forwarding: 1, proxy_ndp: 1 });
-    // As for ARP: the default delays each answer.
+    // By default the kernel delays each proxied response, as it does for ARP.
     sysctls.push({ key: `net.ipv6.neigh.${bridge}.proxy_delay`, value: 0, device: bridge });
   }
   return sysctls;

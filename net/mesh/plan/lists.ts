@@ -1,25 +1,24 @@
 /**
- * Long lists of a plan that are patched and not made again. Pure; a patch gives another list and leaves
- * the one before as it was, since the plan before still has it.
+ * Helpers that patch a plan's long lists instead of rebuilding them. A patch returns a new list, because the previous
+ * plan still uses the old list. Pure.
  *
- * With ten thousand services these lists have tens of thousands of entries, of which a change touches a
- * few: copying a list costs microseconds, looking at each entry (sorting, keys in a map) milliseconds.
+ * The lists can have tens of thousands of entries. Copying one takes microseconds, while sorting or indexing it takes
+ * milliseconds.
  */
 
-/** A list made of runs: the entries of one owner stand together, and the runs in the order of their owners. */
+/** A list grouped into runs. Each run holds the entries of one owner, and the runs are sorted by owner. */
 export type Runs<Item> = {
-  /** Sorted; only those that have entries. */
+  /** The sorted owners that have at least one entry. */
   owners: string[];
   runs: (readonly Item[])[];
   items: Item[];
 };
 
-/** A list without entries. */
 export function emptyRuns<Item>(): Runs<Item> {
   return { owners: [], runs: [], items: [] };
 }
 
-/** Adds a run to a list that is being made; owners come in order. */
+/** Appends a run. Call this in sorted order of owners. */
 export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item[]): void {
   if (run.length === 0) return;
   list.owners.push(owner);
@@ -27,7 +26,7 @@ export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item
   for (const item of run) list.items.push(item);
 }
 
-/** The list with these runs in the places of the owners' old ones; the same list where none differs. */
+/** Replaces the runs of the given owners. Returns the same list object if nothing differs. */
 export function patchRuns<Item>(
   list: Runs<Item>,
   changes: ReadonlyMap<string, readonly Item[]>,
@@ -63,7 +62,7 @@ export function patchRuns<Item>(
   return { owners: joined(owners), runs: joined(runs), items: joined(items) };
 }
 
-/** The items sorted, each once. */
+/** Sorts the items and removes duplicates. */
 export function uniqueSorted<Item>(
   items: readonly Item[],
   compare: (a: Item, b: Item) => number,
@@ -75,7 +74,7 @@ export function uniqueSorted<Item>(
   });
 }
 
-/** The sorted list without some entries and with others; each is in it at most once. */
+/** Returns the sorted, duplicate-free list with `removed` taken out and `added` inserted. */
 export function patchSorted<Item>(
   list: Item[],
   removed: readonly Item[],
@@ -99,7 +98,7 @@ export function patchSorted<Item>(
   return next;
 }
 
-/** Where the item is in the sorted list, or would be. */
+/** Returns the item's index in a sorted list, or the index at which to insert it. */
 export function placeOf<Item>(
   list: readonly Item[],
   item: Item,
@@ -117,8 +116,8 @@ export function placeOf<Item>(
 }
 
 /**
- * What only one of two lists has, and some more where equal objects in the middle are not the same ones.
- * Costs next to nothing for a list and its patched successor.
+ * Returns the items that were removed and added. It is fast for a list and its patched successor. Outside the common
+ * prefix and suffix, items are compared by identity, so equal copies may appear in both results.
  */
 export function differenceOf<Item>(
   before: readonly Item[],

@@ -1,16 +1,15 @@
 /**
- * What a plan was made from, and in which services and endpoints the table differs from that now. Pure.
+ * Remembers a plan's inputs and finds the services and endpoints that have changed since. Pure.
  *
- * Entries are compared by identity: the table replaces them and never changes one. So it need not keep a
- * record of changes, which would have to be right after every way to change a map; walking through fifty
- * thousand entries that are the same costs about a millisecond.
+ * Entries are compared by identity, since the table replaces entries and never mutates them. Scanning 50,000 entries
+ * takes about a millisecond, so the table needs no change log.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { NetworkId } from "../../../core/ids.ts";
 import type { PlanOptions } from "./plan.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
-/** All that a plan depends on but services and endpoints. */
+/** All inputs of a plan except services and endpoints. */
 export type Ground = Pick<MeshTable, "settings" | "keys"> & {
   /** Peers and networks. */
   entries: unknown[];
@@ -22,7 +21,7 @@ function groundEntries({ peers, networks }: MeshTable): unknown[] {
   return [...peers.values(), ...networks.values()];
 }
 
-/** A copy, for `isSameGround`. */
+/** Takes a snapshot of the inputs for `isSameGround`. */
 export function groundOf(
   table: MeshTable,
   presentNetworkIds: ReadonlySet<NetworkId>,
@@ -37,7 +36,7 @@ export function groundOf(
   };
 }
 
-/** True where only services and endpoints can have changed since. */
+/** Reports whether all inputs other than services and endpoints are unchanged. */
 export function isSameGround(
   ground: Ground,
   table: MeshTable,
@@ -55,10 +54,10 @@ export function isSameGround(
   );
 }
 
-/** Entries of the table in the order of their map. */
+/** A snapshot of a map's keys and values, in insertion order. */
 export type SeenEntries<Entry> = { keys: string[]; entries: Entry[] };
 
-/** A copy, for `changedEntries`. */
+/** Takes a snapshot of the map for `changedEntries`. */
 export function seenEntries<Entry>(map: ReadonlyMap<string, Entry>): SeenEntries<Entry> {
   return { keys: [...map.keys()], entries: [...map.values()] };
 }
@@ -69,7 +68,9 @@ export type EntryChange<Entry> = {
   after: Entry | undefined;
 };
 
-/** Entries that came, went or were replaced. Any map will do; it is fast for a map that has changed in place. */
+/**
+ * Returns the entries added, removed or replaced since the snapshot. It is fastest if the map was modified in place.
+ */
 export function changedEntries<Entry>(
   { keys, entries }: SeenEntries<Entry>,
   map: ReadonlyMap<string, Entry>,
@@ -80,7 +81,7 @@ export function changedEntries<Entry>(
     changes.set(key, { key, before: entries[place], after: undefined });
     place += 1;
   };
-  // A map keeps its order: what is missing at a place has gone, and what comes is at the end.
+  // A Map keeps insertion order, so skipped keys were removed and new keys are at the end.
   map.forEach((after, key) => {
     for (let seen = keys[place]; seen !== undefined && seen !== key; seen = keys[place]) skip(seen);
     const before = place < keys.length ? entries[place] : changes.get(key)?.before;

@@ -1,48 +1,47 @@
 /**
- * Nodes behind address translation, as others plan them. Pure.
+ * Decides how each peer is reached when nodes are behind NAT. Pure.
  *
- * | this node, the other | |
- * |---|---|
- * | both in the open, or both behind a translation | by the addresses that their hosts have |
- * | one of them behind a translation | by the passage (net/nat-tunnel): the other's address is one that leads there |
- * | both, with different labels shoal.site | by the passage as well, over a node that both reach |
+ * - Neither or both behind NAT: directly, at the peer's own address.
+ * - Exactly one behind NAT: through the NAT tunnel (net/nat-tunnel), using a placeholder address for the peer.
+ * - Both behind NAT with different `shoal.site` labels: through the NAT tunnel, relayed by a node that both can reach.
  *
- * Only the user knows whether two translated hosts are at one place: seen from outside, a site's address changes, and
- * two sites may have the same. Where their hosts have one address and no label, the one that is seen as this node is
- * meant.
+ * Only the user knows whether two hosts behind NAT share a site: public addresses change, and two sites may have the
+ * same. If unlabelled peers have the same private address, the peer with this node's public address is preferred.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { isPassageAddress, passageAddress } from "./names.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
-/** What a node's mesh wants of the passage. */
+/** The NAT tunnel's configuration for one node. */
 export type PassagePlan = {
   nodeId: NodeId;
   index: number;
   /** The underlay address of this host. */
   address: string;
   dataPathPort: number;
-  /** Of the mesh's own packets. */
+  /** The MTU for the outer VXLAN packets. */
   mtu: number;
-  /** Others dial: this node listens. */
+  /** This node is not behind NAT, so it listens for peers that are. */
   isHeard: boolean;
-  /** `address`: where it listens; absent: it dials. */
+  /** A peer's `address` is set if it listens, and absent if it is behind NAT. */
   peers: PassagePlanPeer[];
 };
 
-/** `isFar`: it dials, and so does this node. */
+/** `isFar` means that both nodes are behind NAT and need a relay. */
 export type PassagePlanPeer = { nodeId: NodeId; index: number; address?: string; isFar?: boolean };
 
-/** Where a node is, as far as this goes by it. */
+/** The fields of a node that decide whether it is reached through the NAT tunnel. */
 export type Side = Pick<Peer, "behind" | "site">;
 
-/** The peer by the address that leads to it from here; the same object where that is its own. */
+/**
+ * Returns the peer with the address that reaches it from this node. A directly reachable peer is returned unchanged.
+ */
 export function asReached(self: Peer, peer: Peer): Peer {
   if (isReachedByPassage(self, peer)) {
     return { ...peer, dataPathAddr: passageAddress(peer.index) };
   }
-  // No host has such an address: who names one would be taken for the node that it leads to.
+  // Reject a peer that claims a placeholder address, since it would impersonate the node that the address stands for.
   return isPassageAddress(peer.dataPathAddr) ? { ...peer, dataPathAddr: "" } : peer;
 }
 
@@ -51,25 +50,25 @@ export function isReachedByPassage(self: Side, peer: Side): boolean {
 }
 
 /**
- * One is in the open, and the other is not. Both must be known: a node of an older shoal, or one that a new leader has
- * not heard yet, is reached as before.
+ * Reports whether exactly one of the nodes is behind NAT. Returns false if that is unknown for either, as for a node
+ * with an older version or one that has not yet connected to a new leader.
  */
 export function isTranslatedBetween({ behind: self }: Side, { behind: peer }: Side): boolean {
   return self !== undefined && peer !== undefined && (self === "") !== (peer === "");
 }
 
-/** Both are behind translations, at places that the user has named differently. */
+/** Reports whether both nodes are behind NAT and have different site labels. */
 function areSitesApart(self: Side, peer: Side): boolean {
   const isNamed = self.site !== undefined && peer.site !== undefined;
   return isNamed && self.site !== peer.site && Boolean(self.behind && peer.behind);
 }
 
-/** Seen by another address than this node, so it may be at another place. */
+/** Reports whether both nodes are behind NAT with different public addresses, which suggests different sites. */
 export function isSeenElsewhere(self: Peer, peer: Peer): boolean {
   return Boolean(self.behind && peer.behind) && self.behind !== peer.behind;
 }
 
-/** Undefined where no peer is reached by it. `peers`: as reached. */
+/** Returns the NAT tunnel's plan, or undefined if no peer needs the tunnel. `peers` must come from `asReached`. */
 export function planPassage(
   table: MeshTable,
   self: Peer,

@@ -1,6 +1,6 @@
 /**
- * What the plan has of the node itself and of each peer, whatever tasks there are: routing rules, the routes
- * between nodes, settings of the kernel. Pure.
+ * Plans the parts that depend on nodes rather than tasks: policy routing rules, routes between nodes, and sysctls.
+ * Pure.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
@@ -27,30 +27,32 @@ import {
 import type { MeshRoute, MeshRule, MeshSysctl, PlanOptions } from "./plan.ts";
 import { hostBlock } from "./addresses.ts";
 
-/** Another node in one family. */
+/** A peer's addresses in one address family. */
 export type Hop = {
   nodeId: string;
   index: number;
   meshAddress: string;
-  /** Addresses by which it is the next hop on the mesh device, and on the encrypted one. */
+  /** The peer's next-hop addresses on the plain and the encrypted VXLAN device. */
   clear: string;
   encrypted: string;
 };
 
-/** Routes to the nodes themselves, and for answers to clients who came by them. */
+/**
+ * Returns the routes to the peers' mesh addresses, and the return routes for clients that came in through each peer.
+ */
 export function peerRoutes(hops: readonly Hop[], source: string): MeshRoute[] {
   return hops.flatMap((hop) => {
     const { clear: via, meshAddress } = hop;
     const way = { destination: hostBlock(meshAddress), table: "main", source };
     return [
-      // A next hop itself lies on the device.
+      // If the mesh address is itself the next hop, as in IPv6, the route is on-link.
       via === meshAddress ? way : { ...way, via },
       ...returnRoute(hop, RETURN_TABLE, { via }),
     ];
   });
 }
 
-/** None to a node beyond the marks: it shows its own address, never a client's. */
+/** Returns a peer's return route. Peers with an index above 4,095 masquerade their clients and need none. */
 function returnRoute(
   hop: Hop,
   firstTable: number,
@@ -60,7 +62,9 @@ function returnRoute(
   return [{ destination: "default", table: String(firstTable + hop.index), ...way }];
 }
 
-/** Whoever has other bits in a mark beside bit 31 has a rule of its own for it. */
+/**
+ * The rule that skips other software's rules. It does not match marks with extra bits, which belong to other software.
+ */
 export const pastOthers = {
   priority: RULE_PAST_OTHERS_PRIORITY,
   mark: MARK_RETURN,
@@ -68,12 +72,12 @@ export const pastOthers = {
   goto: RULE_GATE_PRIORITY,
 };
 
-/** What comes back by a peer goes out by it: tables by mark. */
+/** Returns the policy routing rules that send replies back through the ingress node, selected by packet mark. */
 export function planRules(peers: Peer[]): MeshRule[] {
   const mask = RETURN_MASK;
   const rules: MeshRule[] = [
     pastOthers,
-    // The gate: rules are a linear list, and other packets (nearly all) skip ours in one step, and ours only.
+    // Rules are evaluated linearly, so unmarked packets (nearly all) jump over the per-peer rules in one step.
     { priority: RULE_GATE_PRIORITY, mark: 0, mask: MARK_RETURN, goto: RULE_CLOSE_PRIORITY },
     closing(RULE_CLOSE_PRIORITY),
   ];
@@ -88,12 +92,12 @@ export function planRules(peers: Peer[]): MeshRule[] {
   return rules;
 }
 
-/** Something to go to that decides nothing: no node has index 0. */
+/** Returns a jump target that never matches, since no node has index 0. */
 function closing(priority: number): MeshRule {
   return { priority, mark: returnMark(0), mask: RETURN_MASK, table: RETURN_TABLE };
 }
 
-/** What comes from an encrypted network's bridge: nodes by their mesh addresses, outside clients by return tables. */
+/** Returns the routes for traffic from encrypted networks: to peers' mesh addresses, and back to external clients. */
 export function encryptedReturns(hops: readonly Hop[], source: string): MeshRoute[] {
   const device = ENCRYPTED_DEVICE;
   return hops.flatMap((hop) => {
@@ -105,7 +109,10 @@ export function encryptedReturns(hops: readonly Hop[], source: string): MeshRout
   });
 }
 
-/** The underlay is one for both families, so one of them is enough to tell whether ESP gets through. */
+/**
+ * Returns the routes to the peers' encrypted probe addresses. IPv4 is enough, since both families share the ESP
+ * underlay.
+ */
 export function probeRoutes(peers: readonly Peer[], self: Peer): MeshRoute[] {
   const source = encryptedProbeAddress(self.index);
   return peers.map(({ index, dataPathAddr: via }) => ({
@@ -117,12 +124,12 @@ export function probeRoutes(peers: readonly Peer[], self: Peer): MeshRoute[] {
   }));
 }
 
-/** What comes from an encrypted network's bridge goes by tables of its own. */
+/** Returns the rules that send traffic from encrypted networks' bridges to the encrypted routing tables. */
 export function planEncryptedRules(peers: Peer[], present: Network[]): MeshRule[] {
   const mask = RETURN_MASK;
   const table = ENCRYPTED_TABLE;
   const rules: MeshRule[] = [
-    // Where the rules of peers begin; the branch needs something to go to.
+    // The jump target of the per-bridge rules below. The per-peer rules follow it.
     {
       priority: RULE_ENCRYPTED_PRIORITY,
       mark: 0,
@@ -149,10 +156,10 @@ export function planEncryptedRules(peers: Peer[], present: Network[]): MeshRule[
   return rules;
 }
 
-/** The sysctls of a device of the mesh. */
+/** Returns the sysctls of a VXLAN device. */
 export function deviceSysctls(device: string): MeshSysctl[] {
   return [
-    // Answers of published flows leave by another device than the one a strict filter expects.
+    // Use loose reverse-path filtering, because external clients' packets arrive on a device that strict mode rejects.
     { key: `net.ipv4.conf.${device}.rp_filter`, value: 2, device },
     { key: `net.ipv4.conf.${device}.route_localnet`, value: 1, device },
     { key: `net.ipv4.conf.${device}.send_redirects`, value: 0, device },
@@ -160,7 +167,7 @@ export function deviceSysctls(device: string): MeshSysctl[] {
   ];
 }
 
-/** The sysctls of the host, of the mesh device and of each bridge that is here. */
+/** Returns the sysctls of the host, the VXLAN device and each local bridge. */
 export function planSysctls(present: Network[], options: PlanOptions): MeshSysctl[] {
   const sysctls: MeshSysctl[] = [
     ...deviceSysctls(MESH_DEVICE),

@@ -1,8 +1,7 @@
 /**
- * The plan after a change of some services and tasks, made from the plan before. Pure.
+ * Derives a new plan from the previous plan when only services and tasks have changed. Pure.
  *
- * Owns: what has to be known of the last plan for that, and which changes it will do for. Where it will not,
- * nothing is lost: then everything is planned (`plan.ts`), from which the patched plan must not differ.
+ * The result must equal a full plan (`plan.ts`). If a change cannot be patched, the caller plans from scratch.
  */
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -25,7 +24,7 @@ import {
 } from "./memory.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
-/** A plan, and all that it takes to patch it. */
+/** A plan with the state needed to patch it. */
 export type PlanState = {
   ground: Ground;
   services: SeenEntries<ServiceEntry>;
@@ -35,10 +34,10 @@ export type PlanState = {
   fixed: FixedPlan;
   ipv4: FamilyState;
   ipv6?: FamilyState;
-  /** An endpoint as each family plans it; undefined: it has none of it. */
+  /** Converts an endpoint to its form in each address family. Returns undefined if it is not planned in that family. */
   inIpv4(key: string, endpoint: EndpointEntry): PlannedTask | undefined;
   inIpv6(task: PlannedTask): PlannedTask | undefined;
-  /** How many legs of this node's tasks are on each network. */
+  /** The number of local task addresses on each network. */
   legsHere: Map<NetworkId, number>;
   plan: MeshPlan;
 };
@@ -50,18 +49,18 @@ export type FixedPlan = Omit<
   MeshPlan,
   "routes" | "filter" | "filter6" | "ipv6" | "legs" | "ready"
 > & {
-  /** Routes to nodes; they come first, since other routes lead over them. */
+  /** The routes to nodes. They are added first because other routes depend on them. */
   routes: MeshRoute[];
   filter: FixedFilter;
   six?: { filter: FixedFilter; routing: Omit<Ipv6Plan, "proxies"> };
 };
 
-/** How many changes of one round are patched in; for more, planning everything costs less. */
+/** Above this many changes, planning from scratch is cheaper than patching. */
 const CHANGES_MAX = 1_000;
 
 /**
- * The plan from what differs in services and endpoints; undefined where that does not tell it. Uses up the
- * last one, also then.
+ * Patches the plan with the changed services and endpoints. Returns undefined if a full plan is needed. `last` is
+ * consumed in either case.
  */
 export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefined {
   const services = changedEntries(last.services, table.services);
@@ -76,7 +75,7 @@ export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefi
   }));
   const ids = new Set(services.flatMap(({ before, after }) => idsOf(before, after)));
   const keys = new Set(endpoints.map(({ key }) => key));
-  // What a task gives depends on the ports of its service.
+  // A task's entries depend on its service's ports, so replan all tasks of changed services.
   for (const task of [...ids].flatMap((id) => last.ipv4.tasksOf.get(id) ?? [])) {
     if (!keys.has(task.key)) tasks.push({ key: task.key, before: task, after: task });
   }
@@ -110,8 +109,8 @@ function idsOf(...services: (ServiceEntry | undefined)[]): string[] {
 }
 
 /**
- * The context with the changed services and their ports; undefined where contradictions are, or were: who gets what is
- * decided among all services.
+ * Returns the context with the service changes applied. Returns undefined if there are conflicts before or after,
+ * because resolving them requires all services.
  */
 function contextAfter(
   last: PlanState,
@@ -140,7 +139,7 @@ function contextAfter(
   return conflicts.length > 0 ? undefined : { ...context, services, publishedOf };
 }
 
-/** The services and ports of `context` in IPv6. */
+/** Copies the services and ports of an IPv4 context into the IPv6 context. */
 function contextInIpv6(
   context6: FamilyContext,
   { services, publishedOf }: Pick<FamilyContext, "services" | "publishedOf">,
@@ -148,7 +147,10 @@ function contextInIpv6(
   return { ...context6, services: servicesInIpv6(services), publishedOf };
 }
 
-/** False where a network comes to this node or goes with its tasks: that changes what all others plan. */
+/**
+ * Updates the local address counts. Returns false if that adds a network to this node or removes one, which needs a
+ * full plan.
+ */
 function moveLegsHere(last: PlanState, changes: readonly TaskChange[]): boolean {
   const { legsHere } = last;
   const before = new Map<NetworkId, number>();
@@ -170,7 +172,7 @@ function moveLegsHere(last: PlanState, changes: readonly TaskChange[]): boolean 
   );
 }
 
-/** The whole plan. */
+/** Combines the fixed part and the per-family lists into a complete plan. */
 export function withLists(
   fixed: FixedPlan,
   ipv4: FamilyState,

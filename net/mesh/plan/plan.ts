@@ -1,19 +1,15 @@
 /**
- * Endpoint table → what this node's kernel must hold. Pure: the same table gives the same plan,
- * whatever order the items came in, and whatever was planned before.
+ * Computes the desired kernel state of this node from the endpoint table. Pure: the plan depends neither on the order
+ * of items nor on earlier plans.
  *
- * The design (DESIGN.md): every overlay network is a Docker bridge with the same subnet and gateway
- * on every node; between nodes all is routed over one VXLAN device; service addresses and published
- * ports are translated in the host's namespace. This file decides *what*; `render.ts` and the
- * back-end decide in which tool's words.
+ * Each overlay network is a Docker bridge with the same subnet and gateway on every node. Traffic between nodes is
+ * routed over one VXLAN device, and virtual IPs and published ports use DNAT in the host's namespace (see DESIGN.md).
+ * The backends turn the plan into rules.
  *
- * Entries that contradict each other (two peers with one address, two services with one port,
- * overlapping subnets) must not make the whole kernel transaction fail: one of them is left out and
- * named in `conflicts`.
+ * Conflicting entries, such as two services with one port, must not fail the whole kernel transaction. One of them is
+ * skipped and reported in `conflicts`.
  *
- * Here: the plan's shape, and how all of it is planned. What single tasks and services give to it is in
- * `family-plan.ts`, what peers and the node itself do in `node-plan.ts`, how a change of few of them is
- * planned without all others in `patch.ts`.
+ * Tasks and services are planned in `family-plan.ts`, nodes in `node-plan.ts`, and incremental updates in `patch.ts`.
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -70,21 +66,21 @@ import type { MeshTable } from "../../endpoints/table.ts";
 export type PlanOptions = {
   /** MTU of the device that carries the node's data path address. */
   underlayMtu: number;
-  /** `increment` gives exact turns, for tests. */
+  /** `increment` selects round robin, which gives tests a predictable order. */
   balance: "random" | "increment";
-  /** False when bridged packets cannot pass conntrack: a task on the client's node loses the client's address. */
+  /** False if bridged packets bypass conntrack. A task then does not see the address of a client on the same node. */
   hasBrNetfilter: boolean;
-  /** Service addresses are the host's own (IPVS); else a route that leads nowhere. @default false */
+  /** Makes virtual IPs local addresses, as IPVS requires. Otherwise they get a link-scope route. @default false */
   hasLocalVirtualIps?: boolean;
-  /** What the back-end wants beside. @default none */
+  /** Additional sysctls that the backend needs. @default none */
   sysctls?: readonly MeshSysctl[];
-  /** False where the kernel has no IPv6: then networks have IPv4 only here. @default true */
+  /** False if the kernel has no IPv6. Networks are then IPv4-only on this node. @default true */
   hasIpv6?: boolean;
-  /** Encrypted networks are carried; else this node has nothing to do with them. @default false */
+  /** False if this node cannot encrypt. It then ignores encrypted networks. @default false */
   canEncrypt?: boolean;
-  /** Our bridges on the host, for what can only be told of one that exists. @default all that are asked for */
+  /** Shoal's bridges that exist on the host. Some objects can only be added to an existing bridge. @default all */
   devices?: ReadonlySet<string>;
-  /** Devices with IPv6 addresses that a router gave. @default none */
+  /** The interfaces with IPv6 addresses from router advertisements. @default none */
   advertisedDevices?: readonly string[];
 };
 
@@ -94,10 +90,7 @@ export type MeshRoute = {
   destination: string;
   /** `main` or a number. */
   table: string;
-  /**
-   * Underlay address of the node behind which it lies, in IPv6 its mesh address; absent for service
-   * addresses (scope link).
-   */
+  /** The next hop: the remote node's underlay address, or its mesh address in IPv6. Absent for virtual IPs. */
   via?: string;
   /** Preferred source, the node's own mesh address. */
   source?: string;
@@ -114,18 +107,18 @@ export type MeshRule =
 export type MeshSysctl = {
   key: string;
   value: number;
-  /** Only to be set while this device exists. */
+  /** The sysctl applies only while this device exists. */
   device?: string;
-  /** A higher value is as good. */
+  /** A higher current value is left unchanged. */
   isMinimum?: boolean;
-  /** Only to be set where it has this value. */
+  /** Set the sysctl only if its current value equals this. */
   from?: number;
 };
-/** An IPv6 address that a bridge answers for in place of a container elsewhere. */
+/** A proxy NDP entry: the bridge answers neighbour solicitations for this remote address. */
 export type MeshProxy = { bridge: string; address: string };
 export type MeshAddress6 = { device: string; address: string; prefixLength: number };
 export type MeshNeighbour6 = { device: string; address: string; mac: string };
-/** What the routing needs in IPv6. */
+/** The desired IPv6 routing state. */
 export type Ipv6Plan = {
   addresses: MeshAddress6[];
   rules: MeshRule[];
@@ -137,62 +130,62 @@ export type Ipv6Plan = {
 export type FilterNetwork = {
   bridge: string;
   subnet: string;
-  /** Containers reach each other on it. False for the ingress network. */
+  /** Containers on this network can reach each other. False for the ingress network. */
   isOpen: boolean;
-  /** Nothing of it comes or goes by the mesh device. */
+  /** The network's traffic must never use the plaintext VXLAN device. */
   isEncrypted?: true;
   /** Set for an `--internal` network: its containers reach the host only at this address, for DNS and ping. */
   internal?: { gateway: string };
 };
 export type Family = "ipv4" | "ipv6";
 /**
- * What a back-end (nftables, iptables, IPVS) turns into its own rules; one plan a family, of the same
- * shape: addresses, subnets and gateways are of the plan's family, all but those of `peers`.
+ * The input from which a backend (nftables, iptables or IPVS) renders its rules. There is one per address family. All
+ * addresses are of that family, except the underlay addresses in `peers`.
  */
 export type FilterPlan = {
   family: Family;
   dataPathPort: number;
-  /** Present while the cluster has an encrypted network: what is for this port comes and goes by IPsec only. */
+  /** The encrypted VXLAN port, which must only carry IPsec traffic. Set if the cluster has an encrypted network. */
   encryptedPort?: number;
-  /** Subnets of all encrypted networks, even if this node cannot encrypt: what is for them leaves by no other way. */
+  /** The subnets of all encrypted networks, even if this node cannot encrypt. Plaintext traffic to them is dropped. */
   encryptedSubnets?: string[];
   balance: "random" | "increment";
   hasBrNetfilter: boolean;
   /**
-   * This node is beyond the marks (core/objects/node.ts, `isMarked`): what comes in by its published ports and goes on to
-   * other nodes has its mesh address, as nobody could send answers to clients back here.
+   * This node's index is above 4,095, so it has no return mark (`isMarked`). It masquerades published-port connections
+   * to remote tasks, because their replies could not be routed back otherwise.
    */
   isBeyondMarks?: true;
-  /** Other nodes; `mac` is the source of what they send through the mesh, `address` the underlay's. */
+  /** The other nodes. `address` is the underlay address, and `mac` is the source MAC of their VXLAN frames. */
   peers: {
     address: string;
     mac: string;
-    /** The source of what they send encrypted, while the cluster has such a network. */
+    /** The source MAC of the peer's encrypted frames. Set if the cluster has an encrypted network. */
     encryptedMac?: string;
     index: number;
   }[];
-  /** Mesh addresses of all nodes, the own one included. */
+  /** The mesh addresses of all nodes, including this node. */
   meshAddresses: string[];
   /** Networks that are (or are about to be) on this node. */
   networks: FilterNetwork[];
   /** Subnets and gateways of all networks of the cluster. */
   subnets: string[];
   gateways: string[];
-  /** Addresses of local tasks: they may be sent back to where they came from. */
+  /** The addresses of local tasks. A task may be balanced to itself, which needs hairpin NAT. */
   localAddresses: string[];
-  /** Nodes' and tasks' addresses where the task lives on the node itself. */
+  /** Pairs of a node address and a published task on that node. Connections between them are masqueraded. */
   selfLoops: { node: string; task: string }[];
-  /** Published ports of local tasks, as seen behind the translation. */
+  /** The target ports of local tasks that are behind published ports. */
   publishedTasks: { address: string; protocol: string; port: number }[];
   virtualIps: {
     serviceId: string;
     bridge: string;
     address: string;
-    /** New connections of one client address go to one task, as long as the targets are the same. */
+    /** Connections from one client address go to the same task while the targets are unchanged. */
     hasAffinity: boolean;
     chain: string;
     targets: string[];
-    /** Tasks that get no new connection but may have old ones. */
+    /** Tasks that get no new connections but may have existing ones. */
     unready: string[];
   }[];
   ports: {
@@ -200,7 +193,7 @@ export type FilterPlan = {
     protocol: "tcp" | "udp" | "sctp";
     publishedPort: number;
     targetPort: number;
-    /** The same as for a service address. */
+    /** Connections from one client address go to the same task while the targets are unchanged. */
     hasAffinity: boolean;
     /** Tasks see this node's address and not the client's. */
     isSnat: boolean;
@@ -210,8 +203,8 @@ export type FilterPlan = {
 };
 
 /**
- * Sources of what a peer sends, whichever device it comes by, with its index: for the marks, which those beyond them do
- * not have.
+ * Returns the source MAC addresses of each peer's VXLAN devices with its index. Peers with an index above 4,095 have no
+ * mark and are skipped.
  */
 export function markedMacs(peers: FilterPlan["peers"]): { mac: string; index: number }[] {
   return peers.filter(isMarked).flatMap(({ index, mac, encryptedMac }) => {
@@ -229,35 +222,34 @@ export type MeshPlan = {
   rules: MeshRule[];
   sysctls: MeshSysctl[];
   filter: FilterPlan;
-  /** Present while the cluster has a network with IPv6; both or none. */
+  /** Set, together with `ipv6`, if the cluster has an IPv6 network. */
   filter6?: FilterPlan;
-  /** Present while the cluster has an encrypted network, and this node can carry it. */
+  /** Set if the cluster has an encrypted network and this node can encrypt. */
   encryption?: EncryptionPlan;
   ipv6?: Ipv6Plan;
-  /** Present while there are peers on the other side of an address translation. */
+  /** Set if any peer is reached through the NAT tunnel. */
   passage?: PassagePlan;
-  /** Every leg of every task as `address@nodeId@taskId`; one that goes away leaves dead flows behind. */
+  /** Each task attachment as `address@nodeId@taskId`. When one disappears, its conntrack entries must be deleted. */
   legs: string[];
-  /** Addresses of this node's tasks that are balanced. */
+  /** The addresses of this node's ready tasks. */
   ready: string[];
-  /** What was left out, and why. */
+  /** Descriptions of the entries that were skipped. */
   conflicts: string[];
 };
 
-/** The last plan, and what it takes to patch it; empty before the first one. */
+/** Holds the last plan so that the next can be patched from it. */
 export type PlanMemory = { last?: PlanState };
 
-/** The memory before the first plan. */
 export function createPlanMemory(): PlanMemory {
   return {};
 }
 
 /**
- * The plan for the node that `table.settings` names, or undefined while the table does not hold the
- * node's own peer entry: then the kernel stays as it is.
- * `presentNetworkIds`: overlay networks that the engine has here. `memory`: of the plans before this
- * one; it changes what planning costs and which parts are the same objects, never what is planned.
- * Entries of the table are replaced, never changed in place: a memory knows them by identity.
+ * Plans the kernel state of the node in `table.settings`. Returns undefined if the table lacks that node's peer entry.
+ * `presentNetworkIds` lists the overlay networks in the local Docker Engine.
+ *
+ * `memory` makes planning incremental and never changes the result. It compares table entries by identity, so they must
+ * be replaced rather than mutated.
  */
 export function planMesh(
   table: MeshTable,
@@ -266,7 +258,7 @@ export function planMesh(
   memory: PlanMemory = createPlanMemory(),
 ): MeshPlan | undefined {
   const { last } = memory;
-  // A patch uses it up.
+  // Patching consumes the previous state.
   delete memory.last;
   const next =
     (last && isSameGround(last.ground, table, presentNetworkIds, options)
@@ -276,7 +268,7 @@ export function planMesh(
   return next?.plan;
 }
 
-/** What both families plan from. */
+/** The selected table entries, shared by IPv4 and IPv6 planning. */
 type Choices = {
   self: Peer;
   peers: Peer[];
@@ -303,7 +295,7 @@ function planAll(
   const peers = choosePeers(table, self, conflicts);
   const networks = chooseNetworks(table, conflicts);
   const networkById = new Map(networks.map((network) => [network.id, network]));
-  // Without encryption such a network is none: its packets are never sent in clear.
+  // A node that cannot encrypt ignores encrypted networks, so their packets are never sent in plaintext.
   const isCarried = (network: Network | undefined) =>
     network !== undefined && (options.canEncrypt === true || !isEncrypted(network));
   const services = servicesInOrder(table, conflicts);
@@ -325,7 +317,7 @@ function planAll(
     return (entry && inIpv4(key, entry)) ?? [];
   });
   const legsHere = countLocalAddresses(tasks, self);
-  // A network with an assigned task counts before the engine has it: routes come before packets.
+  // Include networks with an assigned task before Docker creates them, so that routes exist before the first packet.
   const presentIds = new Set([...presentNetworkIds, ...legsHere.keys()]);
   const present = networks.filter((network) => presentIds.has(network.id) && isCarried(network));
 
@@ -369,7 +361,7 @@ function planAll(
       isAddress: isIpv4,
     },
     tasks,
-    // The probe's as well: the encrypted device has them.
+    // Reserve the peers' encrypted probe addresses as well as the mesh addresses.
     [
       ...meshAddresses,
       ...(encryption ? peers.map(({ index }) => encryptedProbeAddress(index)) : []),
@@ -498,14 +490,15 @@ function meshDevice(
   };
 }
 
-/** Services by id, in order; of two entries with one id the later one by key. */
+/** Returns the services sorted by ID. If an ID appears twice, the entry with the greater key wins. */
 function servicesInOrder(table: MeshTable, conflicts: string[]): Map<string, ServiceEntry> {
   const sorted = [...table.services].sort(
     ([key, a], [other, b]) => compareText(a.serviceId, b.serviceId) || compareText(key, other),
   );
   const services = new Map<string, ServiceEntry>();
   for (const [, service] of sorted) {
-    if (services.has(service.serviceId)) conflicts.push(`service ${service.name}: given twice`);
+    if (services.has(service.serviceId))
+      conflicts.push(`service ${service.name}: duplicate service ID`);
     services.set(service.serviceId, service);
   }
   return services;
@@ -525,7 +518,7 @@ type Ipv6Part = {
 /** The smallest MTU that IPv6 allows. Source: RFC 8200, section 5. */
 const IPV6_MTU_MIN = 1_280;
 
-/** The same for IPv6; undefined while the cluster has no network with it. `tasks`: in IPv4. */
+/** Plans IPv6 from the IPv4 form of the tasks. Returns undefined if no network has IPv6 or this node cannot use it. */
 function planIpv6(
   choices: Choices,
   tasks: readonly PlannedTask[],
@@ -537,14 +530,14 @@ function planIpv6(
   const { self, peers, presentIds, hasEncryption, options, conflicts } = choices;
   if (!choices.networks.some((network) => network.subnet6 !== undefined)) return undefined;
   if (options.hasIpv6 === false) {
-    conflicts.push("IPv6 of all networks: this kernel has none");
+    conflicts.push("IPv6 on all networks: this kernel does not support IPv6");
     return undefined;
   }
   const mtu = overlayMtu(options.underlayMtu);
   if (mtu < IPV6_MTU_MIN) {
-    // The kernel refuses its addresses, and IPv4 is not to wait for them.
+    // The kernel would reject the IPv6 addresses, and that error must not block IPv4.
     conflicts.push(
-      `IPv6 of all networks: it needs an MTU of ${IPV6_MTU_MIN}, and ${mtu} is left on the way to the other nodes`,
+      `IPv6 on all networks: IPv6 requires an MTU of ${IPV6_MTU_MIN}, but the overlay MTU is ${mtu}`,
     );
     return undefined;
   }
@@ -646,12 +639,12 @@ function networkParts(
   };
 }
 
-/** The address to which published ports are translated; none for a task with internal legs only. */
+/** Returns the task address that published ports forward to, or undefined if the task has only internal networks. */
 export function publishAddressOf(
   endpoint: Pick<EndpointEntry, "addresses">,
   networkById: ReadonlyMap<NetworkId, Network>,
 ): string | undefined {
-  // The leg with the container's default route: both directions of a published flow use one bridge.
+  // Use the network with the container's default route, so that requests and replies cross the same bridge.
   let best: { network: Network; address: string } | undefined;
   for (const leg of endpoint.addresses) {
     const network = networkById.get(leg.networkId);

@@ -152,9 +152,12 @@ describe("clocks", () => {
   });
 
   test("how long the node took does not count", () => {
-    expect(at(0, 4_900)).toMatchObject({ severity: "ok", seen: "0 ms off the leader's" });
-    expect(at(-60_000, 4_900).seen).toBe("its clock is 60 s behind the leader's");
-    expect(at(700).seen).toBe("its clock is 700 ms ahead of the leader's");
+    expect(at(0, 4_900)).toMatchObject({
+      severity: "ok",
+      seen: "within 0 ms of the leader's clock",
+    });
+    expect(at(-60_000, 4_900).seen).toBe("the clock of h2 is 60 s behind the leader's clock");
+    expect(at(700).seen).toBe("the clock of h2 is 700 ms ahead of the leader's clock");
   });
 });
 
@@ -193,7 +196,7 @@ describe("between nodes", () => {
       description: { ...description, behind: "203.0.113.4" },
     };
     expect(behind && checkDataPath(behind, "h2", 24)).toMatchObject([
-      { severity: "ok", seen: expect.stringContaining("behind address translation") },
+      { severity: "ok", seen: expect.stringContaining("behind NAT") },
     ]);
     const promoted = behind && { ...behind, spec: { ...node.spec, Role: "manager" as const } };
     expect(promoted && checkDataPath(promoted, "h2", 24)).toMatchObject([
@@ -209,9 +212,9 @@ describe("between nodes", () => {
 
   test("a node that does not answer", () => {
     const node = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "h2");
-    expect(unanswered(node, "h2", "nothing came in 5000 ms")).toMatchObject({
+    expect(unanswered(node, "h2", "timed out after 5000 ms")).toMatchObject({
       severity: "error",
-      seen: "h2 does not answer: nothing came in 5000 ms (docker node ls: ready)",
+      seen: "h2 did not respond: timed out after 5000 ms (docker node ls: ready)",
       fix: expect.stringContaining("last seen at 192.168.77.11"),
     });
   });

@@ -121,24 +121,24 @@ describe("mesh", () => {
   test("what was left out, and what was mended", () => {
     const status = { type: "status", backend: "iptables", repairs: { rules: 2, link: 0 } } as const;
     const [conflict] = checkMesh(
-      makeFacts({ mesh: { ...status, lastError: "Left out: port 80 twice", hasConflicts: true } }),
+      makeFacts({ mesh: { ...status, lastError: "Skipped: port 80 twice", hasConflicts: true } }),
     );
     expect(conflict).toMatchObject({
       severity: "error",
-      seen: "iptables: Left out: port 80 twice",
-      fix: expect.stringContaining("remove one of two"),
+      seen: "iptables: Skipped: port 80 twice",
+      fix: expect.stringContaining("remove one of each conflicting pair"),
     });
     const [mended] = checkMesh(makeFacts({ mesh: status }));
     expect(mended).toMatchObject({
       severity: "ok",
-      seen: "iptables, mended since the start: rules 2",
+      seen: "iptables, repairs since the agent started: rules 2",
     });
     const { self } = makeFacts();
     if (!self) throw new Error("no self");
     const [hiding] = checkMesh(makeFacts({ self: { ...self, hidesClients: true } }));
     expect(hiding).toMatchObject({
       severity: "ok",
-      seen: expect.stringContaining("tasks elsewhere see this host's address for clients"),
+      seen: expect.stringContaining("tasks on other nodes see this host's address"),
     });
     const [, lack] = checkMesh(makeFacts({ mesh: { ...status, notes: ["iptables: no hash"] } }));
     expect(lack).toMatchObject({ severity: "warning", seen: "iptables: no hash" });
@@ -147,7 +147,7 @@ describe("mesh", () => {
   test("no device, no data path address, no table", () => {
     const noDevice = checkMesh(makeFacts({ devices: {} }));
     expect(noDevice.map(({ seen }) => seen)).toEqual([
-      "the device shmesh is not there",
+      "the VXLAN device shmesh is missing",
       "no network device of this host has the data path address 192.168.77.1",
     ]);
     const { self: _, ...rest } = makeFacts();
@@ -205,7 +205,7 @@ describe("tunnels", () => {
       }),
     );
     expect(bad).toMatchObject({ severity: "error", about: "h2" });
-    expect(bad?.seen).toContain("the host itself answers at 192.168.77.2, so it is a firewall");
+    expect(bad?.seen).toContain("the host responds to ping at 192.168.77.2, so a firewall");
     expect(bad?.fix).toContain(
       "open UDP 4800 between 192.168.77.1 and 192.168.77.2, in both directions",
     );
@@ -218,8 +218,8 @@ describe("tunnels", () => {
         checkTunnels(makeFacts({ peers: [peer(2, { tcp: SILENT, translation })] }))[0]?.fix,
     );
     expect(fixes).toEqual([
-      expect.stringContaining("open UDP 4792 from 192.168.77.1 to 192.168.77.2:"),
-      expect.stringContaining("open UDP 4792 from anywhere to 192.168.77.1:"),
+      expect.stringContaining("open UDP 4792 from 192.168.77.1 to 192.168.77.2 ("),
+      expect.stringContaining("open UDP 4792 from anywhere to 192.168.77.1 ("),
       expect.stringContaining("--label-add shoal.site="),
     ]);
   });
@@ -230,7 +230,7 @@ describe("tunnels", () => {
     );
     expect(found).toMatchObject({
       severity: "warning",
-      seen: expect.stringContaining("answers ping"),
+      seen: expect.stringContaining("responds to ping"),
       fix: expect.stringMatching(/vmxnet3.*ethtool -K DEVICE tx-checksum-ip-generic off.*eth0/),
     });
   });
@@ -243,8 +243,8 @@ describe("tunnels", () => {
         leftOut: { peers: 7, endpoints: 0, ports: 0, networks: 0 },
       }),
     );
-    expect(bad?.seen).toBe("10.255.0.2 cannot be tried: EHOSTUNREACH");
-    expect(good?.seen).toEndWith("; 7 are left for the next runs");
+    expect(bad?.seen).toBe("failed to probe mesh address 10.255.0.2: EHOSTUNREACH");
+    expect(good?.seen).toEndWith("; 7 more will be checked in later runs");
   });
 });
 
@@ -255,8 +255,8 @@ describe("mtu", () => {
     );
     expect(bad).toMatchObject({
       severity: "error",
-      seen: expect.stringContaining("packets of 1450 bytes do not come through"),
-      fix: expect.stringContaining("an MTU of 1500"),
+      seen: expect.stringContaining("drops packets of 1450 bytes"),
+      fix: expect.stringContaining("192.168.77.2 to 1500"),
     });
     expect(good).toMatchObject({ severity: "ok", count: 1 });
   });
@@ -276,7 +276,7 @@ describe("mtu", () => {
       mesh: { mtu: 1_450, isUp: true },
     };
     const [found] = checkMtu(makeFacts({ devices, peers: [] }));
-    expect(found?.seen).toContain("8950 would fit");
+    expect(found?.seen).toContain("expected 8950");
   });
 });
 
@@ -285,7 +285,7 @@ describe("managers", () => {
     const manager = { nodeId: "n", hostname: "h2", addr: "192.168.77.2:2378" };
     const [bad, none] = checkManagers(makeFacts({ managers: [{ ...manager, tcp: SILENT }] }));
     expect(bad).toMatchObject({
-      seen: "manager h2 at 192.168.77.2:2378: no answer in 1000 ms",
+      seen: "manager h2 at 192.168.77.2:2378: connection timed out after 1000 ms",
       fix: expect.stringContaining("open TCP 2378"),
     });
     expect(none).toBeUndefined();
@@ -322,7 +322,7 @@ describe("ports", () => {
       }),
     );
     expect(bad?.seen).toBe(
-      "192.168.77.1:8080 on this node: the connection is refused, though web has ready tasks",
+      "192.168.77.1:8080 on this node: connection refused, although web has ready tasks",
     );
     expect(bad?.fix).toContain("rules are at fault");
   });
@@ -334,7 +334,7 @@ describe("ports", () => {
         ports: [{ service: "web", address: "192.168.77.1", publishedPort: 8_080, tcp: SILENT }],
       }),
     );
-    expect(bad?.fix).toBe("mend the endpoints of web first (above)");
+    expect(bad?.fix).toBe("fix the endpoints errors of web first (listed above)");
   });
 });
 
@@ -356,12 +356,15 @@ describe("dns", () => {
     )[0];
 
   test.each([
-    [{ unknown: { type: "silent" } as const }, "does not answer"],
-    [{ unknown: answered("NXDOMAIN", false) }, "another DNS server answers"],
-    [{ unknown: answered("NOERROR") }, "another DNS server answers"],
-    [{ own: answered("NXDOMAIN", false) }, "does not know network shop yet"],
-    [{ inside: { type: "silent" } as const }, "this host does (asked in web.1.a)"],
-    [{ inside: answered("NXDOMAIN") }, "service web is not found on network shop (NXDOMAIN"],
+    [{ unknown: { type: "silent" } as const }, "does not respond"],
+    [{ unknown: answered("NXDOMAIN", false) }, "a DNS server other than shoal's"],
+    [{ unknown: answered("NOERROR") }, "a DNS server other than shoal's"],
+    [{ own: answered("NXDOMAIN", false) }, "has no records for network shop yet"],
+    [
+      { inside: { type: "silent" } as const },
+      "not to containers on network shop (queried from web.1.a)",
+    ],
+    [{ inside: answered("NXDOMAIN") }, "service web does not resolve on network shop (NXDOMAIN"],
   ])("%j", (set, words) => {
     expect(at(set)).toMatchObject({ severity: "error", seen: expect.stringContaining(words) });
   });
@@ -403,13 +406,13 @@ describe("firewall", () => {
 
   test("another rule before the jump, no jump, no accept", () => {
     expect(at(["-j ufw-before", "-j DOCKER-USER"], [ACCEPT])).toMatchObject([
-      { severity: "warning", seen: expect.stringContaining("first: -j ufw-before") },
+      { severity: "warning", seen: expect.stringContaining("starting with: -j ufw-before") },
     ]);
     expect(at(["-j OTHER"], [ACCEPT])).toMatchObject([
       { severity: "error", seen: expect.stringContaining("no jump to DOCKER-USER") },
     ]);
     expect(at(["-j DOCKER-USER"], ["-j RETURN"])).toMatchObject([
-      { severity: "error", seen: expect.stringContaining("lacks the accept") },
+      { severity: "error", seen: expect.stringContaining("lacks shoal's ACCEPT rule") },
     ]);
   });
 

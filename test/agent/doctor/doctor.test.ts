@@ -136,16 +136,20 @@ describe("a node", () => {
       doctor: doctorOf([ok("mesh", "data path", "fine")]),
       nodeId: NODE_ID,
       hostname: "h3",
-      note: "this node only: no manager",
+      note: "only this node was checked: no manager",
     });
-    expect(report).toMatchObject({ scope: "node", note: "this node only: no manager", checks: 1 });
+    expect(report).toMatchObject({
+      scope: "node",
+      note: "only this node was checked: no manager",
+      checks: 1,
+    });
   });
 });
 
 describe("reports", () => {
   test("findings are bounded, worst first, and none is lost from the sums", () => {
     const many = Array.from({ length: FINDINGS_MAX + 10 }, (_, i) =>
-      i % 2 === 0 ? ok("a", String(i), "fine") : warning("b", String(i), "bad", "mend it"),
+      i % 2 === 0 ? ok("a", String(i), "fine") : warning("b", String(i), "bad", "fix it"),
     );
     const bounded = inOrder(many);
     expect(bounded).toHaveLength(FINDINGS_MAX);
@@ -169,7 +173,7 @@ describe("reports", () => {
           nodeId: OTHER_ID,
           hostname: "h2",
           findings: [
-            error("tunnel", "h1", "nothing comes back through the tunnel", "open UDP 4789"),
+            error("tunnel", "h1", "no response through the tunnel", "open UDP 4789"),
             ok("mesh", "data path", "nftables"),
           ],
         },
@@ -182,7 +186,7 @@ describe("reports", () => {
   ok     services  2 services: have ready tasks
 
 h2
-  ERROR  tunnel    h1: nothing comes back through the tunnel
+  ERROR  tunnel    h1: no response through the tunnel
                    → open UDP 4789
   ok     mesh      data path: nftables
 

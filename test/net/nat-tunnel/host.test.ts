@@ -11,7 +11,9 @@ test.skipIf(!canTry)(
       stdio: ["ignore", "pipe", "inherit"],
     });
     expect(JSON.parse(await new Response(child.stdout).text())).toEqual([
-      expect.stringContaining("Cannot listen on UDP 4792: another program does"),
+      expect.stringContaining(
+        "Failed to listen on UDP 4792 for the NAT tunnel: check whether another process uses the port",
+      ),
       "to itself",
       "whole: true",
       "whole: false",

@@ -107,11 +107,19 @@ test("addresses are tried in turn until one signs", async () => {
 describe("what is not the certificate asked for is refused:", () => {
   test.each([
     ["another root's", () => sign(foreign, csrPem), "not signed by the root"],
-    ["another key's", async () => sign(root, (await createKeyAndCsr()).csrPem), "its key is not"],
-    ["another node's", () => sign(root, csrPem, { nodeId: "n2" }), "not of CN=n1"],
-    ["a manager's", () => sign(root, csrPem, { role: "manager" }), "not of CN=n1, OU=swarm-worker"],
-    ["another cluster's", () => sign(root, csrPem, { clusterId: "c2" }), "not of CN=n1"],
-    ["no certificate", async () => "certificate", "no certificate in it"],
+    [
+      "another key's",
+      async () => sign(root, (await createKeyAndCsr()).csrPem),
+      "public key does not match",
+    ],
+    ["another node's", () => sign(root, csrPem, { nodeId: "n2" }), "expected CN=n1"],
+    [
+      "a manager's",
+      () => sign(root, csrPem, { role: "manager" }),
+      "expected CN=n1, OU=swarm-worker",
+    ],
+    ["another cluster's", () => sign(root, csrPem, { clusterId: "c2" }), "expected CN=n1"],
+    ["no certificate", async () => "certificate", "contains no certificate"],
   ])("%s", async (_, certificate, why) => {
     const url = serve(async () => success(await certificate()));
     expect(await whyOf([url])).toContain(why);
@@ -120,21 +128,21 @@ describe("what is not the certificate asked for is refused:", () => {
 
 describe("an answer that is none:", () => {
   test.each([
-    ["no JSON", () => new Response("<html>"), "its answer is not CFSSL's: <html>"],
-    ["another JSON", () => Response.json({ certificate: "x" }), "its answer is not CFSSL's"],
+    ["no JSON", () => new Response("<html>"), "not in CFSSL format: <html>"],
+    ["another JSON", () => Response.json({ certificate: "x" }), "not in CFSSL format"],
     ["no result", () => Response.json({ success: true, result: null }), "no reason given"],
     [
       "a refusal",
       () => Response.json({ success: false, errors: [{ code: 1, message: "policy" }] }),
-      "it refused: policy",
+      "the request was rejected: policy",
     ],
     [
       "another code",
       () => Response.json({ success: false, errors: [{ message: "broken" }] }, { status: 500 }),
-      "it answered 500: broken",
+      "HTTP status 500: broken",
     ],
-    ["a redirection", () => Response.redirect("https://127.0.0.1:1/", 302), "it answered 302"],
-    ["too much", () => new Response("x".repeat(1_000_000)), "more than 102400 bytes"],
+    ["a redirection", () => Response.redirect("https://127.0.0.1:1/", 302), "HTTP status 302"],
+    ["too much", () => new Response("x".repeat(1_000_000)), "larger than 102400 bytes"],
   ])("%s", async (_, answer, why) => {
     expect(await whyOf([serve(answer)])).toContain(why);
   });
@@ -151,7 +159,7 @@ describe("an answer that is none:", () => {
           }),
         ),
     );
-    expect(await whyOf([url])).toContain("more than 102400 bytes");
+    expect(await whyOf([url])).toContain("larger than 102400 bytes");
   });
 });
 
@@ -164,8 +172,8 @@ test("a server that does not answer costs the attempt's time, all of them the ca
     callTimeoutMs: 300,
   });
   resolve();
-  expect(why).toContain("no answer within 200 ms");
-  expect(why).toContain("not tried for want of time");
+  expect(why).toContain("timed out after 200 ms");
+  expect(why).toContain("timed out before trying the remaining URLs");
   expect(performance.now() - startMs).toBeLessThan(promised(1_500));
 });
 

@@ -72,12 +72,12 @@ describe("readRootCa()", () => {
     const node = await issue();
     const late = Date.now() + 19.5 * 365 * DAY_MS;
     for (const [certificatePem, keyPem, nowMs, why] of [
-      ["", "", Date.now(), "no certificate in it"],
-      [ca.certificatePem + other.certificatePem, ca.keyPem, Date.now(), "has 2 certificates"],
-      [ca.certificatePem, other.keyPem, Date.now(), "not the certificate's"],
-      [ca.certificatePem, "nothing", Date.now(), "not readable"],
-      [node.certificatePem, node.keyPem, Date.now(), "not a CA's"],
-      [ca.certificatePem, ca.keyPem, late, "a year of life"],
+      ["", "", Date.now(), "contains no certificate"],
+      [ca.certificatePem + other.certificatePem, ca.keyPem, Date.now(), "contains 2 certificates"],
+      [ca.certificatePem, other.keyPem, Date.now(), "does not match the certificate"],
+      [ca.certificatePem, "nothing", Date.now(), "failed to parse its private key"],
+      [node.certificatePem, node.keyPem, Date.now(), "not a CA certificate"],
+      [ca.certificatePem, ca.keyPem, late, "at least another year"],
     ] as const) {
       expect(() => readRootCa({ certificatePem, keyPem, nowMs })).toThrow(why);
     }
@@ -142,10 +142,12 @@ test("checkNewCertificate() refuses what others would not believe", async () => 
   const caCertificatePem = other.certificatePem + ca.certificatePem;
   checkNewCertificate({ ...given, caCertificatePem });
   expect(() => checkNewCertificate({ ...given, caCertificatePem: other.certificatePem })).toThrow(
-    "not valid by the roots that came with it",
+    "not signed by the root CAs that came with it",
   );
   const { keyPem } = await issue();
-  expect(() => checkNewCertificate({ ...given, keyPem, caCertificatePem })).toThrow("another key");
+  expect(() => checkNewCertificate({ ...given, keyPem, caCertificatePem })).toThrow(
+    "does not match this node's private key",
+  );
 });
 
 describe("issueCertificate()", () => {
@@ -222,7 +224,9 @@ describe("issueCertificate()", () => {
   });
 
   test("refuses garbage, an oversized text and a key of another curve", async () => {
-    expect((await failureOf(issue({ csrPem: "hello" }))).message).toContain("not readable");
+    expect((await failureOf(issue({ csrPem: "hello" }))).message).toContain(
+      "not a valid PKCS #10 request",
+    );
     expect((await failureOf(issue({ csrPem: "x".repeat(20_000) }))).message).toContain(
       "20000 characters",
     );
@@ -248,7 +252,7 @@ describe("issueCertificate()", () => {
     ]);
     const text = readFileSync(csrPath, "utf8");
     rmSync(dir, { recursive: true });
-    expect((await failureOf(issue({ csrPem: text }))).message).toContain("must be ECDSA P-256");
+    expect((await failureOf(issue({ csrPem: text }))).message).toContain("expected ECDSA P-256");
   });
 
   test.skipIf(!openssl)("ignores the subject that openssl's request asks for", async () => {
@@ -336,10 +340,12 @@ describe("isIssuedBy()", () => {
 
 describe("readCertificate()", () => {
   test("refuses what is no node's certificate", () => {
-    expect(() => readCertificate(ca.certificatePem)).toThrow('of "CN=swarm-ca"');
+    expect(() => readCertificate(ca.certificatePem)).toThrow(
+      '"CN=swarm-ca" is not a node certificate',
+    );
     expect(() => readCertificate("nothing")).toThrow("no certificate");
     expect(() => readCertificate(encodePem("CERTIFICATE", Uint8Array.of(1, 2, 3)))).toThrow(
-      "Cannot read",
+      "Failed to parse the certificate",
     );
   });
 });

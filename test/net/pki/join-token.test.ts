@@ -53,7 +53,7 @@ describe("parseJoinToken()", () => {
     const token = makeJoinToken(pem, seededRandom(3));
     const cases: [string, string][] = [
       ["", 'does not start with "SWMTKN-"'],
-      ["SWMTKN-2-0-x-y", 'version "2" is not known'],
+      ["SWMTKN-2-0-x-y", 'version "2" is not supported'],
       [token.slice(0, 40), "parts instead of 4"],
       [token.slice(0, -1), "its secret is not 25"],
       [token.replace("SWMTKN-1-", "SWMTKN-1-0"), "its CA digest is not 50"],

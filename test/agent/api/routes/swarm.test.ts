@@ -180,8 +180,8 @@ describe("POST /swarm/update", () => {
     ],
     ["", { Dispatcher: { HeartbeatPeriod: 1 } }, 400, "heartbeat time period is too short"],
     ["", { CAConfig: { SigningCAKey: "x" } }, 400, "the signing CA cert must also be provided"],
-    ["", { CAConfig: { SigningCACert: "x" } }, 400, "no certificate in it"],
-    ["", { CAConfig: { SigningCACert: "x", SigningCAKey: "y" } }, 400, "no certificate in it"],
+    ["", { CAConfig: { SigningCACert: "x" } }, 400, "contains no certificate"],
+    ["", { CAConfig: { SigningCACert: "x", SigningCAKey: "y" } }, 400, "contains no certificate"],
   ])("with %s and %j is rejected", async (query, set, status, message) => {
     const path = query.startsWith("version") ? `/swarm/update?${query}` : updatePath(`&${query}`);
     const answer = await lab.call("POST", path, spec(set));

@@ -42,7 +42,9 @@ test("reports a CA with a missing or damaged key", async () => {
   await makeApiCertificates(dir, { client: "alice", days: "30" });
   writeFileSync(join(dir, "ca-key.pem"), "torn");
   const made = makeApiCertificates(dir, { client: "bob", days: "30" });
-  expect(await made.catch(String)).toMatch(/Cannot use the CA in ".*": .*key is not readable/);
+  expect(await made.catch(String)).toMatch(
+    /Cannot use the CA in ".*": .*failed to parse its private key/,
+  );
 });
 
 test.each([

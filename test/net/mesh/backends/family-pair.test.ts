@@ -69,7 +69,7 @@ describe("familyPair", () => {
     six.isRefused = true;
     await pair.apply(PLAN, PLAN6);
     expect(pair.problem()).toBe(
-      "IPv6 does not work on this node, IPv4 does: Cannot program: no nat",
+      "Failed to configure IPv6 on this node (IPv4 is unaffected): Cannot program: no nat",
     );
     expect(await pair.mend()).toEqual({ "iptables-chains": 1 });
     expect(done()).toBe("4 apply, 6 apply, 4 mend, 6 apply");

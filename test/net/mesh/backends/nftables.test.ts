@@ -147,7 +147,9 @@ describe("nftables back-end", () => {
     state.netlinkAnswer = new ClusterError("unavailable", "error 22");
     await backend.apply(drained());
     expect(state.transactions[1]).toStartWith("delete element ip shoal slots ");
-    expect(backend.notes()).toEqual(["nftables: each change takes a process: error 22"]);
+    expect(backend.notes()).toEqual([
+      "nftables: netlink updates failed, so changes use the slower nft command: error 22",
+    ]);
     state.netlinkAnswer = true;
     await backend.apply(filterOf());
     expect(backend.notes()).toEqual([]);
@@ -164,7 +166,7 @@ describe("nftables back-end", () => {
     await backend.apply(filterOf());
     state.failures = 2;
     expect(await backend.apply(drained()).catch(String)).toContain(
-      "Cannot program nftables: Error: busy",
+      "Failed to update nftables rules: Error: busy",
     );
     await backend.apply(drained());
     expect(isWhole(state.transactions[1])).toBeTrue();
@@ -234,7 +236,7 @@ describe("nftables back-end", () => {
     state.refused = "table ip6";
     await backend.apply(drained(), plan6);
     expect(backend.problem()).toContain(
-      "IPv6 does not work on this node, IPv4 does: Cannot program",
+      "Failed to configure IPv6 on this node (IPv4 is unaffected): Failed to update",
     );
     expect(state.transactions.at(-1)).toStartWith("delete element ip shoal slots ");
     await backend.apply(filterOf(), plan6);

@@ -34,7 +34,7 @@ describe("probeHost", () => {
   test("missing commands are named with their packages", async () => {
     const run = host((line) => (/^(ip |sysctl)/.test(line) ? MISSING : undefined));
     expect(await probe(run).catch(String)).toContain(
-      'Cannot start the mesh: commands not found: "ip" (package iproute2), "sysctl" (package procps)',
+      'Cannot start overlay networking: commands not found: "ip" (package iproute2), "sysctl" (package procps)',
     );
   });
 
@@ -48,14 +48,14 @@ describe("probeHost", () => {
     const kernel = host((line) =>
       line === "nft -c -f -" ? { ...OK, code: 1, stderr: "Error: no zones" } : undefined,
     );
-    expect(await probe(kernel).catch(String)).toContain("the kernel refuses its rules");
+    expect(await probe(kernel).catch(String)).toContain("the kernel rejected its rules");
   });
 
   test("a kernel without VXLAN is refused, one without br_netfilter is not", async () => {
     const noVxlan = host((line) =>
       line.startsWith("ip link") ? { ...OK, code: 2, stderr: "Unknown device type." } : undefined,
     );
-    expect(await probe(noVxlan).catch(String)).toContain("makes no VXLAN device");
+    expect(await probe(noVxlan).catch(String)).toContain("failed to create a VXLAN device");
     const noBridge = host((line) =>
       line.includes("bridge-nf") ? { ...OK, code: 255 } : undefined,
     );

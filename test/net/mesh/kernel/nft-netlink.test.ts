@@ -159,14 +159,14 @@ describe("a batch", () => {
   test("that is refused tells the first error and what it was for", () => {
     const { nft } = fakeKernel((place) => (place >= 2 ? 2 : 0));
     expect(refusalOf(nft, [slots(1), { ...slots(1), kind: "delete", set: "vips" }])).toBe(
-      "Cannot change nftables by netlink: error 2 to delete element of vips",
+      "Failed to update nftables over netlink: delete element of vips returned errno 2",
     );
   });
 
   test("that is refused as a whole waits for no other answer, nor takes them for the next batch's", () => {
     let isRefused = true;
     const { nft } = fakeKernel((place) => (isRefused && place === 0 ? 1 : 0));
-    expect(refusalOf(nft, [slots(1), slots(1)])).toContain("error 1 to all of it");
+    expect(refusalOf(nft, [slots(1), slots(1)])).toContain("the batch returned errno 1");
     isRefused = false;
     expect(nft.change([slots(1)])).toBeTrue();
   });
@@ -182,7 +182,7 @@ describe("a batch", () => {
     const { sent, nft, isOpen } = fakeKernel(() => "none");
     expect(refusalOf(nft, [slots(1)])).toContain("none within");
     expect(isOpen()).toBeFalse();
-    expect(refusalOf(nft, [slots(1)])).toContain("its answers were lost");
+    expect(refusalOf(nft, [slots(1)])).toContain("an earlier response from the kernel was lost");
     expect(nft.readGeneration()).toBeUndefined();
     expect(sent).toHaveLength(1);
   });
@@ -401,9 +401,9 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
       shape: { key: ["address"], value: ["verdict"] },
       elements: [["10.1.1.1", "goto nowhere"]],
     };
-    expect(refusalOf(nft, [slots(3), gone])).toContain("error 2 to delete element of slots");
+    expect(refusalOf(nft, [slots(3), gone])).toContain("delete element of slots returned errno 2");
     expect(refusalOf(nft, [slots(3), nowhere, slots(3)])).toContain(
-      "error 2 to add element of vips",
+      "add element of vips returned errno 2",
     );
     expect(nft.readGeneration()).toBe(generation);
     expect(await listing(CHANGED)).toEqual(before);

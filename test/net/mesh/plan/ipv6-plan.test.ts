@@ -74,7 +74,9 @@ describe("planMesh with IPv6", () => {
         : item,
     );
     const { filter, filter6, conflicts } = planOf(table);
-    expect(conflicts).toEqual(["network netB: bad subnet fd00:101::/64 or gateway fd00:102::1"]);
+    expect(conflicts).toEqual([
+      "network netB: invalid subnet fd00:101::/64 or gateway fd00:102::1",
+    ]);
     expect(filter6?.subnets).not.toContain("fd00:102::/64");
     expect(filter.subnets).toContain("10.102.0.0/24");
     expect(filter6?.localAddresses).not.toContain(six("10.102.0.11"));
@@ -97,7 +99,7 @@ describe("planMesh with IPv6", () => {
   test("a kernel without IPv6 has IPv4, and says so", () => {
     const { filter6, ipv6, conflicts } = planOf(tableOf(labItems6(1)), { hasIpv6: false });
     expect([filter6, ipv6]).toEqual([undefined, undefined]);
-    expect(conflicts).toEqual(["IPv6 of all networks: this kernel has none"]);
+    expect(conflicts).toEqual(["IPv6 on all networks: this kernel does not support IPv6"]);
   });
 
   test("where the way to other nodes is too narrow for IPv6, there is IPv4, and that is said", () => {
@@ -107,7 +109,7 @@ describe("planMesh with IPv6", () => {
     expect([filter6, ipv6]).toEqual([undefined, undefined]);
     expect([filter, routes]).toEqual([plan.filter, plan.routes]);
     expect(conflicts).toEqual([
-      "IPv6 of all networks: it needs an MTU of 1280, and 1230 is left on the way to the other nodes",
+      "IPv6 on all networks: IPv6 requires an MTU of 1280, but the overlay MTU is 1230",
     ]);
   });
 

@@ -27,7 +27,7 @@ test("a bridge name is stable, short and told from other devices", () => {
 
 test("addresses and indexes become MAC addresses and marks", () => {
   expect(meshMac("192.168.77.10")).toBe("02:53:c0:a8:4d:0a");
-  expect(() => meshMac("fe80::1")).toThrow("is IPv4");
+  expect(() => meshMac("fe80::1")).toThrow("must be IPv4");
   expect(nodeMark(4095)).toBe(0x0fff0000);
   expect(returnMark(4095)).toBe(0x8fff0000);
   expect(chainNamePart('a"; flush ruleset')).toBe("a___flush_ruleset");
