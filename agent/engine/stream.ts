@@ -1,9 +1,8 @@
 /**
- * A GET to the local engine whose answer has no end: logs, events. Over a socket of its own and
- * HTTP/1.0, so that the body comes as it is, without chunks, until the engine closes. fetch() would
- * do it too, but an agent may follow hundreds of logs, and fetch has 256 connections for everything.
+ * Streams a long-lived GET response, such as logs or events, from the local engine. Each stream has its own socket,
+ * because an agent may follow hundreds of logs and fetch() shares 256 connections. HTTP/1.0 avoids chunked encoding.
  *
- * Back-pressure: what is not taken stays in the socket, beyond READ_AHEAD_BYTES.
+ * The socket is paused once READ_AHEAD_BYTES are buffered, which applies backpressure to the engine.
  */
 import net from "node:net";
 import type { ClusterError } from "../../core/errors.ts";
@@ -17,8 +16,8 @@ export type EngineStream = {
   status: number;
   contentType: string | undefined;
   /**
-   * The next piece; undefined at the end.
-   * @throws {ClusterError} unavailable when the connection broke; deadline after `idleMs` without any.
+   * Returns the next chunk, or undefined at the end of the stream.
+   * @throws {ClusterError} unavailable when the connection breaks or no data arrives for `idleMs`.
    */
   read(idleMs?: number): Promise<Uint8Array | undefined>;
   close(): void;
@@ -26,16 +25,16 @@ export type EngineStream = {
 
 export type EngineStreamOptions = {
   socketPath: string;
-  /** Path and query. */
+  /** The request's path and query. */
   target: string;
   /** Sends a client's request with the API version that the client chose, instead of the negotiated version. */
   isProxied?: boolean;
   headers?: Record<string, string>;
-  /** For the answer's head. */
+  /** The timeout for the response headers. */
   timeoutMs: number;
 };
 
-/** @throws {ClusterError} unavailable when the engine cannot be reached or does not answer in time. */
+/** @throws {ClusterError} unavailable when the engine cannot be reached or does not respond in time. */
 export async function openEngineStream(options: EngineStreamOptions): Promise<EngineStream> {
   const { socketPath, timeoutMs } = options;
   const target = `${options.isProxied ? "" : await apiPrefix(socketPath)}${options.target}`;

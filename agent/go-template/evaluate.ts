@@ -1,7 +1,7 @@
 /**
- * A template's text over data. Source: Go text/template exec.go, with option missingkey=error, as Docker Swarm has it.
+ * Executes a Go template, with the option missingkey=error as in Docker Swarm. Source: Go text/template exec.go.
  *
- * Whoever may create a config has it carried out on a node: steps, depth and size have a bound.
+ * Any user who can create a config can make a node execute a template, so steps, depth and output size are limited.
  */
 import { unreachable } from "../../core/assert.ts";
 import { showValue } from "./format.ts";
@@ -18,20 +18,22 @@ import {
   type Value,
 } from "./value.ts";
 
-/** Functions beside Go's own, by name. They throw what their caller understands. */
+/** Custom template functions, by name. Errors that they throw reach the caller unchanged. */
 export type OwnFunctions = Readonly<Record<string, (args: readonly string[]) => string>>;
 
-/** How many steps one budget has: commands, their operands, turns of loops, templates in it. */
+/** The number of steps in a budget. Commands, operands, loop iterations and template calls each cost one step. */
 const STEPS_MAX = 1_000_000;
-/** How much text that a function is given, or makes, counts as a further step. */
+/** A function call costs one extra step for each this many characters of input or output. */
 const STEP_LENGTH = 64;
-/** How many variables that are looked through count as a further step. */
+/** A variable lookup costs one extra step for each this many variables in scope. */
 const STEP_VARIABLES = 64;
 const CALL_DEPTH_MAX = 100;
-/** How much text one call may be given, counted as its longest one for each argument. */
+/** Limits the input of one function call, estimated as the longest argument's length times the argument count. */
 const ARGUMENTS_LENGTH_MAX = 4 * TEXT_LENGTH_MAX;
 
-/** What all templates together may take that are run for the same cause: there may be thousands of them. */
+/**
+ * A step limit shared by a group of templates. A limit per template is not enough, because a spec can have thousands.
+ */
 export type Budget = { steps: number };
 
 export function createBudget(): Budget {
@@ -39,7 +41,8 @@ export function createBudget(): Budget {
 }
 
 /**
- * @throws {TemplateError} when the template is wrong, or wrong for this data, or the budget is used up
+ * Executes a template and returns its output.
+ * @throws {TemplateError} when the template is invalid, does not fit the data, or exceeds the budget.
  */
 export function runTemplate(
   text: string,
@@ -54,8 +57,8 @@ export function runTemplate(
 }
 
 /**
- * Finds what is wrong without running anything: what the text names must be there in data of that form, as far as it
- * does not depend on labels.
+ * Parses a template without executing it, and checks that the struct fields it refers to exist in `data`. Map keys,
+ * such as label names, are not checked.
  * @throws {TemplateError}
  */
 export function readTemplate(text: string, data: Struct, own: OwnFunctions = {}): Template {
@@ -75,7 +78,7 @@ function fieldOf(value: Value, name: string, offset: number): Value {
     const entry = value.get(name);
     if (entry !== undefined) return entry;
   } else if (isStruct(value) && Object.hasOwn(value, name)) return value[name] ?? null;
-  throw new TemplateError("there is no such field", offset, name);
+  throw new TemplateError("unknown field", offset, name);
 }
 
 type Variables = { name: string; value: Value }[];
@@ -161,11 +164,14 @@ class Run {
     return flow;
   }
 
-  /** A map's are in the order of their keys; of a number, those below it. All count, also those after a break. */
+  /**
+   * Returns the entries to iterate over: a map's entries in key order, or the integers below a number. Every entry is
+   * charged to the budget, even if the loop breaks early.
+   */
   #entriesOf(value: Value, offset: number): [Value, Value][] {
     if (value === null) return [];
     if (!(value instanceof Map) && typeof value !== "bigint") {
-      throw new TemplateError(`{{range}} cannot go over ${typeName(value)}`, offset);
+      throw new TemplateError(`{{range}} cannot iterate over ${typeName(value)}`, offset);
     }
     const length = value instanceof Map ? value.size : Math.max(0, Number(value));
     this.#step(offset, length);
@@ -179,9 +185,9 @@ class Run {
     variables: Variables,
   ): void {
     const body = this.#template.named.get(name);
-    if (!body) throw new TemplateError("there is no template of that name", offset, name);
+    if (!body) throw new TemplateError("undefined template", offset, name);
     if (this.#depth >= CALL_DEPTH_MAX) {
-      throw new TemplateError(`templates are in each other ${CALL_DEPTH_MAX} times`, offset);
+      throw new TemplateError(`template calls are nested more than ${CALL_DEPTH_MAX} deep`, offset);
     }
     this.#step(offset);
     const data = pipe ? this.#evaluate(pipe, dot, variables) : null;
@@ -190,7 +196,7 @@ class Run {
     this.#depth--;
   }
 
-  /** `isRange`: its variables take the entries, not the whole. */
+  /** Evaluates a pipeline. For a range, the caller assigns the pipeline's variables on each iteration. */
   #evaluate(pipe: Pipe, dot: Value, variables: Variables, isRange = false): Value {
     let value: Value = null;
     pipe.commands.forEach((operands, i) => {
@@ -226,12 +232,12 @@ class Run {
     }
     if (typeof result !== "string") return result;
     if (result.length > TEXT_LENGTH_MAX) throw tooLong(at.offset);
-    // What is made of a map may be longer than all that was given.
+    // Charge for the output too: printing a map can produce far more text than the string arguments contained.
     this.#step(at.offset, Math.floor(result.length / STEP_LENGTH));
     return result;
   }
 
-  /** The first value that decides it, or the last one; those after it are not looked at. */
+  /** Evaluates `and` or `or` with short-circuiting. Returns the deciding operand, or else the last operand. */
   #decide(name: "and" | "or", operands: Operand[], input: readonly Value[], at: Place): Value {
     const isDecided = (value: Value) => isTrue(value) === (name === "or");
     let value: Value | undefined;
@@ -240,7 +246,8 @@ class Run {
       if (isDecided(value)) return value;
     }
     if (input.length > 0) [value] = input;
-    if (value === undefined) throw new TemplateError(`${name} needs an argument`, at.offset);
+    if (value === undefined)
+      throw new TemplateError(`${name} requires at least one argument`, at.offset);
     return value;
   }
 
@@ -292,10 +299,13 @@ class Run {
 type Place = { dot: Value; variables: Variables; offset: number };
 
 function tooLong(offset: number): TemplateError {
-  return new TemplateError("it goes on for too long: there is a loop, or too much text", offset);
+  return new TemplateError(
+    "the template exceeds the execution limit: reduce its loops or its output",
+    offset,
+  );
 }
 
 function mustBeText(value: Value): string {
   if (typeof value === "string") return value;
-  throw new ArgumentError("an argument is no text");
+  throw new ArgumentError("expected a string argument");
 }

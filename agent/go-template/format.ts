@@ -1,15 +1,15 @@
 /**
- * Values as Go's fmt package writes them. What a verb cannot write comes out as Go says it (`%!d(string=a)`), so that
- * a file that was right beside Docker Swarm is the same here.
+ * Formats values as Go's fmt package does, including its output for a mismatched verb (`%!d(string=a)`), so that a
+ * template renders the same as in Docker Swarm.
  *
  * Source: Go fmt, package description and print.go.
  */
 import { ArgumentError, isStruct, TEXT_LENGTH_MAX, typeName, type Value } from "./value.ts";
 
-/** The largest width and precision that Go takes. Source: Go fmt/print.go tooLarge. */
+/** The largest width or precision that Go accepts. Source: Go fmt/print.go tooLarge. */
 const WIDTH_MAX = 1_000_000;
 
-/** As `print` and an action without a function write it. */
+/** Formats a value in Go's default format, as used by `print` and by `{{.Field}}`. */
 export function showValue(value: Value): string {
   if (value === null) return "<nil>";
   if (value instanceof Map) {
@@ -20,7 +20,7 @@ export function showValue(value: Value): string {
   return typeof value === "number" ? showFloat(value, "g") : String(value);
 }
 
-/** Operands next to each other get a space between them unless one is a text. Source: fmt.Sprint. */
+/** Implements fmt.Sprint, which adds a space between two operands when neither is a string. */
 export function print(values: readonly Value[]): string {
   const isText = (value: Value | undefined) => typeof value === "string";
   return values
@@ -33,7 +33,10 @@ export function print(values: readonly Value[]): string {
 
 type Verb = { flags: string; width?: number; precision?: number; letter: string };
 
-/** Source: fmt.Sprintf; explicit indexes (`%[1]d`) too. @throws {ArgumentError} */
+/**
+ * Implements fmt.Sprintf, including explicit argument indexes (`%[1]d`).
+ * @throws {ArgumentError} when the output is too long.
+ */
 export function printf(format: string, values: readonly Value[]): string {
   let next = 0;
   let isReordered = false;
@@ -63,7 +66,7 @@ export function printf(format: string, values: readonly Value[]): string {
     if (value === undefined) return `%!${letter}(${index === undefined ? "MISSING" : "BADINDEX"})`;
     const shown = pad(showBy(verb, value), verb, value);
     length += shown.length;
-    if (length > TEXT_LENGTH_MAX) throw new ArgumentError("printf gives too much text");
+    if (length > TEXT_LENGTH_MAX) throw new ArgumentError("the output of printf is too long");
     return shown;
   });
   const extra = isReordered ? [] : values.slice(next);
@@ -113,9 +116,9 @@ function showText({ flags, precision, letter }: Verb, value: string): string | u
   return letter === "x" ? text : text.toUpperCase();
 }
 
-/** Source: strconv.Quote, for texts without unprintable characters beyond the controls. */
+/** Implements strconv.Quote, except that the only unprintable characters it escapes are ASCII control codes. */
 export function quote(text: string): string {
-  // JSON writes \b and \f as Go does, other controls as \u00xx, where Go has \x.
+  // JSON escapes \b and \f as Go does, but writes other control characters as \u00xx where Go uses \x.
   return JSON.stringify(text).replaceAll(/\\u00([01][\da-f])/g, (_all, hex: string) =>
     hex === "07" ? "\\a" : hex === "0b" ? "\\v" : `\\x${hex}`,
   );
@@ -157,7 +160,7 @@ function showNumber({ flags, precision, letter }: Verb, value: number): string |
   return signOf(value < 0, flags) + (/[EG]/.test(form) ? text.toUpperCase() : text);
 }
 
-/** Exponents have two digits, and `g` without a precision the shortest form that is the number again. */
+/** Formats a float as Go does: exponents have two digits, and `g` without a precision uses the shortest exact form. */
 function showFloat(value: number, form: string, precision?: number): string {
   const digits = Math.min(precision ?? 6, 100);
   const twoDigits = (text: string) => text.replace(/e([+-])(\d)$/, "e$10$2");
@@ -168,7 +171,7 @@ function showFloat(value: number, form: string, precision?: number): string {
   const exponent = shortest === 0 ? 0 : Number(shortest.toExponential().split("e")[1]);
   const isLong = exponent < -4 || exponent >= significant;
   if (isLong) return twoDigits(shortest.toExponential());
-  // Small numbers, which would else be written with an exponent.
+  // JavaScript may print a small number with an exponent where Go uses fixed notation.
   const text = String(shortest);
   return text.includes("e-") ? shortest.toFixed(20).replace(/0+$/, "") : text;
 }

@@ -1,13 +1,13 @@
 /**
- * The functions that every template has, but for `and` and `or`, which look at no more arguments than they need
- * (evaluate.ts). Source: Go text/template/funcs.go.
+ * Go's built-in template functions. `and` and `or` are in evaluate.ts, because they evaluate their arguments lazily.
+ * Source: Go text/template/funcs.go.
  */
 import { print, printf, showValue } from "./format.ts";
 import { ArgumentError, isTrue, typeName, type Value } from "./value.ts";
 
 type TemplateFunction = (args: readonly Value[]) => Value;
 
-/** A function, and how many arguments it takes. `most`: Infinity for any number. */
+/** A function with its minimum and maximum number of arguments. `most` is Infinity for a variadic function. */
 type Entry = { least: number; most: number; call: TemplateFunction };
 
 function takes(least: number, most: number, call: TemplateFunction): Entry {
@@ -28,7 +28,7 @@ const FUNCTIONS: Readonly<Record<string, Entry>> = {
   len: takes(1, 1, ([value = null]) => {
     if (value instanceof Map) return BigInt(value.size);
     if (typeof value === "string") return BigInt(bytesOf(value).length);
-    throw new ArgumentError(`len of ${typeName(value)}`);
+    throw new ArgumentError(`cannot take the len of ${typeName(value)}`);
   }),
   index: takes(1, Infinity, ([value = null, ...keys]) => keys.reduce(indexOne, value)),
   slice: takes(1, 3, sliceText),
@@ -50,14 +50,14 @@ const FUNCTIONS: Readonly<Record<string, Entry>> = {
   ge: takes(2, 2, ([a = null, b = null]) => isLess(b, a) || isEqual(a, b)),
 };
 
-/** Go's functions that templates can call; not `call`, for no data of a cluster has functions in it. */
+/** The built-in functions. Go's `call` is omitted, because template data never contains functions. */
 export const FUNCTION_NAMES: readonly string[] = [...Object.keys(FUNCTIONS), "and", "or"];
 
-/** @throws {ArgumentError} */
+/** @throws {ArgumentError} when the arguments have the wrong number or type. */
 export function callFunction(name: string, args: readonly Value[]): Value {
   const { least, most, call } = FUNCTIONS[name] ?? takes(0, 0, () => null);
   if (args.length < least || args.length > most) {
-    throw new ArgumentError(`${name} has a wrong number of arguments`);
+    throw new ArgumentError(`wrong number of arguments for ${name}`);
   }
   return call(args);
 }
@@ -68,29 +68,29 @@ function bytesOf(text: string): Uint8Array {
 
 function textOf(value: Value | undefined): string {
   if (typeof value === "string") return value;
-  throw new ArgumentError("an argument is no text");
+  throw new ArgumentError("expected a string argument");
 }
 
-/** A map's missing entry is the empty text, unlike in a path of fields. */
+/** Implements one step of `index`. A missing map key yields "", whereas `.Map.key` fails. */
 function indexOne(value: Value, key: Value): Value {
   if (value instanceof Map) {
-    if (typeof key !== "string") throw new ArgumentError("an index must be a text");
+    if (typeof key !== "string") throw new ArgumentError("a map index must be a string");
     return value.get(key) ?? "";
   }
-  if (typeof value !== "string") throw new ArgumentError(`index of ${typeName(value)}`);
+  if (typeof value !== "string") throw new ArgumentError(`cannot index ${typeName(value)}`);
   const byte = typeof key === "bigint" ? bytesOf(value)[Number(key)] : undefined;
-  if (byte === undefined) throw new ArgumentError("an index is out of range");
+  if (byte === undefined) throw new ArgumentError("index out of range");
   return BigInt(byte);
 }
 
-/** By bytes, as in Go. */
+/** Slices a string by byte offsets, as Go does. */
 function sliceText([value, ...bounds]: readonly Value[]): Value {
   const bytes = bytesOf(textOf(value));
   const [from = 0, to = bytes.length] = bounds.map((bound) =>
     typeof bound === "bigint" ? Number(bound) : -1,
   );
   if (from < 0 || to < from || to > bytes.length) {
-    throw new ArgumentError("an index is out of range");
+    throw new ArgumentError("index out of range");
   }
   return new TextDecoder().decode(bytes.slice(from, to));
 }
@@ -100,12 +100,12 @@ function escapeForJs(text: string): string {
   const hex = (c: string) => c.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
   return text.replaceAll(/["'\\]|[\p{Cc}<>&=]/gu, (c) => {
     if (/["'\\]/.test(c)) return `\\${c}`;
-    // Only those below the space.
+    // Go escapes only the control characters below U+0020.
     return c >= "\u007f" ? c : `\\u${hex(c)}`;
   });
 }
 
-/** Whole numbers and fractions are two types, also where they are the same number. */
+/** Rejects operands of different types. As in Go, an integer cannot be compared with a float. */
 function mustCompare(a: Value, b: Value): void {
   if (typeof a !== typeof b && a !== null && b !== null) {
     throw new ArgumentError(`${typeName(a)} and ${typeName(b)} cannot be compared`);
@@ -126,5 +126,5 @@ function isLess(a: Value, b: Value): boolean {
     return Buffer.compare(bytesOf(a), bytesOf(b)) < 0;
   if (typeof a === "bigint" && typeof b === "bigint") return a < b;
   if (typeof a === "number" && typeof b === "number") return a < b;
-  throw new ArgumentError(`${typeName(a)} has no order`);
+  throw new ArgumentError(`values of type ${typeName(a)} cannot be ordered`);
 }

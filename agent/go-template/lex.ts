@@ -1,26 +1,26 @@
 /**
- * A template's text → literal text and actions, each a list of tokens. Source: Go text/template/parse/lex.go and the
- * package's description ("Text and spaces", "Actions").
+ * Splits a template into literal text and tokenized actions. Source: Go text/template/parse/lex.go and the package
+ * description ("Text and spaces", "Actions").
  */
 import { TemplateError } from "./value.ts";
 
 export type Token =
   | { type: "dot" | "space" }
-  /** `.Name`; without a space before it, it belongs to what stands there. */
+  /** `.Name`. Unless a space precedes it, it selects a field of the previous operand. */
   | { type: "field"; name: string }
-  /** With its `$`. */
+  /** The name includes the leading `$`. */
   | { type: "variable"; name: string }
-  /** A keyword, constant or function. */
+  /** A keyword, a named constant such as `true`, or a function name. */
   | { type: "word"; name: string }
   | { type: "constant"; value: string | bigint | number }
   | { type: "sign"; sign: string };
 
 export type Piece =
   | { type: "text"; text: string }
-  /** `offset`: of its `{{`. */
+  /** `offset` is the position of the action's `{{`. */
   | { type: "action"; offset: number; tokens: Token[] };
 
-/** How many tokens one text may have: a manager reads it while others wait. */
+/** Limits the tokens in one template, because parsing blocks the manager's main thread. */
 const TOKENS_MAX = 50_000;
 
 const NAME = "[\\p{L}_][\\p{L}\\p{Nd}_]*";
@@ -37,10 +37,10 @@ const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
   [/:=|[=|(),]/uy, (sign) => ({ type: "sign", sign })],
 ];
 
-/** @throws {TemplateError} */
+/** @throws {TemplateError} when an action is malformed or the template has too many tokens. */
 export function readPieces(text: string): Piece[] {
   const pieces: Piece[] = [];
-  // An empty one would cost a step of a loop and write nothing that counts.
+  // Drop empty text: in a loop it would take time without counting towards the output limit.
   const addText = (piece: string) =>
     void (piece === "" || pieces.push({ type: "text", text: piece }));
   let position = 0;
@@ -62,7 +62,9 @@ export function readPieces(text: string): Piece[] {
   return pieces;
 }
 
-/** `end`: after the action and the space that it trims. A comment has no tokens. */
+/**
+ * Reads one action. `end` is the position after the action and any whitespace that it trims. A comment has no tokens.
+ */
 function readAction(
   text: string,
   offset: number,
@@ -85,7 +87,7 @@ function readAction(
   if (comment.test(text)) {
     const close = text.indexOf("*/", comment.lastIndex);
     const end = close < 0 ? undefined : endAt(close + 2);
-    if (end === undefined) throw new TemplateError("a comment is never closed by */}}", offset);
+    if (end === undefined) throw new TemplateError("unclosed comment: add */}}", offset);
     return { end };
   }
   const tokens: Token[] = [];
@@ -94,12 +96,9 @@ function readAction(
     const end = endAt(position);
     if (end !== undefined) return { end, tokens };
     if (tokens.length >= tokensMax) {
-      throw new TemplateError(
-        `here the text has more than ${TOKENS_MAX} words in templates`,
-        offset,
-      );
+      throw new TemplateError(`the template has more than ${TOKENS_MAX} tokens`, offset);
     }
-    if (position >= text.length) throw new TemplateError("{{ is never closed by }}", offset);
+    if (position >= text.length) throw new TemplateError("unclosed action: add }}", offset);
     position = readToken(text, position, offset, tokens);
   }
 }
@@ -110,7 +109,7 @@ function readToken(text: string, position: number, offset: number, tokens: Token
     const found = pattern.exec(text)?.[0];
     if (found === undefined) continue;
     const token = make(found);
-    if (!token) throw new TemplateError("it has a constant that is not valid", offset, found);
+    if (!token) throw new TemplateError("invalid constant", offset, found);
     tokens.push(token);
     return position + found.length;
   }
@@ -118,7 +117,7 @@ function readToken(text: string, position: number, offset: number, tokens: Token
   word.lastIndex = position;
   const found = word.exec(text)?.[0] ?? "";
   const isOpen = /^["'`]/.test(found) && !text.slice(position).includes("}}");
-  const why = isOpen ? "{{ is never closed by }}" : "it has what is no part of a template";
+  const why = isOpen ? "unclosed action: add }}" : "unexpected text in action";
   throw new TemplateError(why, offset, found.replace(/\}\}[\s\S]*$/, ""));
 }
 
@@ -139,7 +138,7 @@ const ESCAPES: Record<string, string> = {
   '"': '"',
 };
 
-/** Undefined for an escape that Go does not know. Source: strconv.Unquote. */
+/** Decodes Go escape sequences. Returns undefined for an invalid escape. Source: strconv.Unquote. */
 function unquote(text: string): string | undefined {
   let isValid = true;
   const escapes = /\\(?:x([\da-fA-F]{2})|u([\da-fA-F]{4})|U([\da-fA-F]{8})|([0-7]{3})|([\s\S]))/gu;
@@ -154,14 +153,14 @@ function unquote(text: string): string | undefined {
   return isValid ? result : undefined;
 }
 
-/** Of one character. */
+/** Returns the code point of a character constant, or undefined unless the text is exactly one character. */
 function codeOf(text: string | undefined): bigint | undefined {
   const [first, ...more] = text ?? "";
   const code = first?.codePointAt(0);
   return code === undefined || more.length > 0 ? undefined : BigInt(code);
 }
 
-/** Source: Go text/template/parse/node.go newNumber; complex numbers and hexadecimal fractions are left out. */
+/** Parses a number, except complex numbers and hexadecimal floats. Source: Go text/template/parse/node.go newNumber. */
 function readNumber(text: string): Token | undefined {
   const digits = text.replace(/^[+-]/, "").replaceAll("_", "");
   const sign = text.startsWith("-") ? -1 : 1;

@@ -1,6 +1,6 @@
 /**
- * Actions → a tree, with everything refused that needs no data to be known as wrong: structure, variables and
- * functions that are not there. Source: Go text/template/parse/parse.go.
+ * Parses a template into a tree. Reports the errors that do not depend on the data: bad syntax, undefined variables and
+ * unknown functions. Source: Go text/template/parse/parse.go.
  */
 import { type Piece, readPieces, type Token } from "./lex.ts";
 import { TemplateError, type Value } from "./value.ts";
@@ -13,12 +13,14 @@ export type Operand =
   | { type: "pipe"; pipe: Pipe }
   | { type: "fields"; of: Operand; names: string[] };
 
-/** Commands whose results go on as the next one's last argument; each is an operand with its arguments. */
+/**
+ * A pipeline. Each command is an operand with its arguments, and its result becomes the next command's last argument.
+ */
 export type Pipe = {
   offset: number;
-  /** Variables that take the result; two of a range: key and value. */
+  /** The variables that receive the result. A range can have two: the key and the value. */
   variables: string[];
-  /** They are there already. */
+  /** True for `=`, which assigns to existing variables; false for `:=`, which declares them. */
   isAssignment: boolean;
   commands: Operand[][];
 };
@@ -32,17 +34,17 @@ export type Node =
 
 export type Template = {
   body: Node[];
-  /** By `define` and `block`. */
+  /** The templates declared with `define` or `block`. */
   named: Map<string, Node[]>;
-  /** Paths that begin at the data itself, which is known before anything runs. */
+  /** Field paths that start at the root data, and so can be checked without executing the template. */
   rootFields: { names: string[]; offset: number }[];
 };
 
-/** How deep `{{ if }}` and brackets may be nested. */
+/** The maximum nesting of blocks, such as `{{ if }}`, and parentheses. */
 const DEPTH_MAX = 100;
 
 /**
- * @param functions that there are, by name
+ * Parses a template that may call the given functions.
  * @throws {TemplateError}
  */
 export function parseTemplate(text: string, functions: ReadonlySet<string>): Template {
@@ -63,7 +65,7 @@ class Parser {
   #variables = ["$"];
   #depth = 0;
   #rangeDepth = 0;
-  /** Blocks around in which the dot is another; Infinity where `$` is too. */
+  /** The number of enclosing blocks that rebind the dot. Infinity inside a definition, which also rebinds `$`. */
   #otherDot = 0;
 
   constructor(pieces: readonly Piece[], functions: ReadonlySet<string>) {
@@ -73,11 +75,11 @@ class Parser {
 
   readAll(): Node[] {
     const { nodes, end } = this.#readNodes();
-    if (end) throw new TemplateError(`there is nothing that {{${end.word}}} ends`, end.offset);
+    if (end) throw new TemplateError(`unexpected {{${end.word}}}`, end.offset);
     return nodes;
   }
 
-  /** Up to an `end` or `else` that belongs to somebody before. */
+  /** Reads nodes up to the enclosing block's `end` or `else`, or to the end of the template. */
   #readNodes(): { nodes: Node[]; end?: { word: string; offset: number; rest: Tokens } } {
     const nodes: Node[] = [];
     while (this.#next < this.#pieces.length) {
@@ -108,11 +110,11 @@ class Parser {
         return this.#readControl(word, rest);
       case "break":
       case "continue":
-        if (this.#rangeDepth === 0) rest.fail(`{{${word}}} is outside of a {{range}}`);
+        if (this.#rangeDepth === 0) rest.fail(`{{${word}}} is only allowed inside {{range}}`);
         rest.mustEnd();
         return { type: word };
       case "define":
-        if (this.#depth > 0) rest.fail("a {{define}} is inside of another block");
+        if (this.#depth > 0) rest.fail("{{define}} is not allowed inside another block");
         this.#readDefinition(rest.takeName(), rest);
         return undefined;
       case "block": {
@@ -146,16 +148,16 @@ class Parser {
     return { type, pipe, body, otherwise };
   }
 
-  /** After `{{else`: `{{else if …}}` and `{{else with …}}` are ended by the one `{{end}}` of all. */
+  /** Reads an else branch. A chained `{{else if …}}` or `{{else with …}}` shares the outer block's `{{end}}`. */
   #readElse(type: "if" | "with" | "range", rest: Tokens): Node[] {
     const word = rest.takeKeyword();
     if (word !== undefined) {
-      if (word !== type || type === "range") rest.fail(`{{else ${word}}} does not belong here`);
+      if (word !== type || type === "range") rest.fail(`unexpected {{else ${word}}}`);
       return [this.#readControl(word, rest)];
     }
     rest.mustEnd();
     const { nodes, end } = this.#readInner(rest);
-    if (end.word !== "end") end.rest.fail("there is a second {{else}}");
+    if (end.word !== "end") end.rest.fail("duplicate {{else}}");
     end.rest.mustEnd();
     return nodes;
   }
@@ -167,27 +169,27 @@ class Parser {
     this.#rangeDepth = 0;
     this.#otherDot = Number.POSITIVE_INFINITY;
     const { nodes, end } = this.#readInner(rest);
-    if (end.word !== "end") end.rest.fail("a definition has no {{else}}");
+    if (end.word !== "end") end.rest.fail("{{else}} is not allowed in a definition");
     [this.#variables, this.#rangeDepth, this.#otherDot] = around;
     this.named.set(name, nodes);
   }
 
   #readInner(opened: Tokens) {
-    if (++this.#depth > DEPTH_MAX) opened.fail(`more than ${DEPTH_MAX} blocks are in each other`);
+    if (++this.#depth > DEPTH_MAX) opened.fail(`blocks are nested more than ${DEPTH_MAX} deep`);
     const variables = this.#variables.length;
     const { nodes, end } = this.#readNodes();
     this.#variables.length = variables;
     this.#depth--;
-    return { nodes, end: end ?? opened.fail("its {{end}} is missing") };
+    return { nodes, end: end ?? opened.fail("missing {{end}}") };
   }
 
-  /** `isRange`: it may have two variables. */
+  /** Reads a pipeline. Only the pipeline of a range may declare two variables. */
   #readPipe(rest: Tokens, isRange = false): Pipe {
     const { variables, isAssignment } = rest.takeDeclaration(isRange);
     const commands: Operand[][] = [];
     do {
       commands.push(this.#readCommand(rest, commands.length > 0));
-      // Go takes a | that nothing follows.
+      // Go accepts a trailing `|`.
     } while (rest.takeSign("|") && !rest.isAtEnd());
     if (isAssignment) for (const name of variables) this.#mustKnow(name, rest);
     else this.#variables.push(...variables);
@@ -200,17 +202,17 @@ class Parser {
     while (!rest.isAtEnd() && !rest.isAtSign("|") && !rest.isAtSign(")")) {
       operands.push(this.#readOperand(rest));
       if (!rest.skipSpace() && !rest.isAtEnd() && !rest.isAtSign("|") && !rest.isAtSign(")")) {
-        rest.fail("between two operands a space is missing");
+        rest.fail("missing space between operands");
       }
     }
     const [first] = operands;
-    if (!first) return rest.fail("it is empty");
+    if (!first) return rest.fail("empty command");
     const isCalled = operands.length > 1 || hasInput;
     if (isCalled && first.type !== "function") {
       const what = first.type === "constant" ? "a constant" : "a field";
-      rest.fail(`${what} takes no argument`);
+      rest.fail(`${what} cannot take arguments`);
     }
-    if (first.type === "constant" && first.value === null) rest.fail("nil is no command");
+    if (first.type === "constant" && first.value === null) rest.fail("nil is not a command");
     return operands;
   }
 
@@ -228,11 +230,12 @@ class Parser {
       this.#mustKnow(token.name, rest);
       operand = token;
     } else if (token?.type === "sign" && token.sign === "(") {
-      if (++this.#depth > DEPTH_MAX) rest.fail(`more than ${DEPTH_MAX} brackets are in each other`);
+      if (++this.#depth > DEPTH_MAX)
+        rest.fail(`parentheses are nested more than ${DEPTH_MAX} deep`);
       operand = { type: "pipe", pipe: this.#readPipe(rest) };
-      if (!rest.takeSign(")")) rest.fail("a ( is never closed");
+      if (!rest.takeSign(")")) rest.fail("unclosed parenthesis");
       this.#depth--;
-    } else return rest.fail("it has a sign where an operand should be");
+    } else return rest.fail("expected an operand");
     for (let name = rest.takeField(); name !== undefined; name = rest.takeField()) names.push(name);
     if (names.length === 0) return operand;
     if (operand.type === "constant") rest.fail("a constant has no fields");
@@ -246,12 +249,12 @@ class Parser {
   #readWord(name: string, rest: Tokens): Operand {
     if (name === "true" || name === "false") return { type: "constant", value: name === "true" };
     if (name === "nil") return { type: "constant", value: null };
-    if (!this.#functions.has(name)) rest.fail("there is no such function", name);
+    if (!this.#functions.has(name)) rest.fail("unknown function", name);
     return { type: "function", name };
   }
 
   #mustKnow(name: string, rest: Tokens): void {
-    if (!this.#variables.includes(name)) rest.fail("there is no such variable", name);
+    if (!this.#variables.includes(name)) rest.fail("undefined variable", name);
   }
 }
 
@@ -283,13 +286,13 @@ class Tokens {
   }
 
   isAtEnd(): boolean {
-    // Space is one token, however long.
+    // A run of whitespace is a single token, so at most one needs skipping.
     const isSpace = this.#tokens[this.#next]?.type === "space";
     return this.#next + (isSpace ? 1 : 0) >= this.#tokens.length;
   }
 
   mustEnd(): void {
-    if (!this.isAtEnd()) this.fail("it goes on after its end");
+    if (!this.isAtEnd()) this.fail("unexpected text at the end of the action");
   }
 
   isAtSign(sign: string): boolean {
@@ -319,15 +322,15 @@ class Tokens {
     return token.name;
   }
 
-  /** Of a definition. */
+  /** Reads the quoted template name after `define`, `block` or `template`. */
   takeName(): string {
     this.skipSpace();
     const token = this.take();
     const name = token?.type === "constant" ? token.value : undefined;
-    return typeof name === "string" ? name : this.fail("a template's name is missing");
+    return typeof name === "string" ? name : this.fail("missing template name");
   }
 
-  /** `$x :=`, `$x =`, and for a range `$key, $value :=`; nothing is taken when it is none of them. */
+  /** Reads `$x :=`, `$x =` or, for a range, `$key, $value :=`. Consumes nothing if there is no declaration. */
   takeDeclaration(isRange: boolean): { variables: string[]; isAssignment: boolean } {
     const from = this.#next;
     const variables: string[] = [];

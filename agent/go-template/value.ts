@@ -1,23 +1,22 @@
-/** What templates compute with: Go's types as far as templates of a cluster meet them. */
+/** The subset of Go's types that service and config templates can use. */
 
 /**
- * What a template computes with. Texts; integers as `bigint`, other numbers as `number`; truth; `null` for nil. A
- * `Map` is Go's map of texts, where entries may be missing; a plain object is a struct, whose fields are known and in
- * their order.
+ * A template value. Go integers are `bigint`, floats are `number` and nil is `null`. A `Map` is a Go map with string
+ * keys. A plain object is a struct, with fixed and ordered fields.
  */
 export type Value = string | bigint | number | boolean | null | Map<string, Value> | Struct;
 export type Struct = { readonly [field: string]: Value };
 
-/** How long a template's result may be, and any text in between. A config's data is smaller. */
+/** The maximum length of a template's output and of intermediate strings. It exceeds the size limit of a config. */
 export const TEXT_LENGTH_MAX = 4 * 1024 * 1024;
 
-/** Of a call with wrong arguments; the place is added by whoever calls. */
+/** A function was called with invalid arguments. The evaluator adds the position in the template. */
 export class ArgumentError extends Error {}
 
-/** A template that cannot be read or carried out. `word`: the part that is wrong, which may be anybody's secret. */
+/** A template failed to parse or execute. `word` is the offending text, kept out of the message as it may be secret. */
 export class TemplateError extends Error {
   readonly why: string;
-  /** Of the `{{` in the text. */
+  /** The position of the failing action's `{{`. */
   readonly offset: number;
   readonly word: string | undefined;
 
@@ -33,7 +32,7 @@ export function isStruct(value: Value): value is Struct {
   return typeof value === "object" && value !== null && !(value instanceof Map);
 }
 
-/** What `if`, `with`, `and`, `or` and `not` go by. Source: text/template exec.go, IsTrue. */
+/** Implements Go's truthiness, used by `if`, `with`, `and`, `or` and `not`. Source: text/template exec.go, IsTrue. */
 export function isTrue(value: Value): boolean {
   if (value instanceof Map) return value.size > 0;
   return isStruct(value) || Boolean(value);

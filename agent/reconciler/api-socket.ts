@@ -1,17 +1,18 @@
 /**
- * Services that mount the host's Docker socket get the cluster's in its place, as on a stock manager, whose
- * engine is the cluster. Only the container's mounts are changed, never the spec: what users wrote is what they
- * see, and no task is replaced for it.
+ * Gives the cluster API socket to services that mount the Docker socket, so that they see the cluster as they would on
+ * a Swarm manager. Only the container's mounts are rewritten. The spec is unchanged, so no task is replaced.
  */
 import { basename, dirname, join, normalize } from "node:path";
 import type { HostConfig } from "./container-spec.ts";
 
 export type ApiSockets = {
-  /** The local engine's. */
+  /** The path of the local Docker Engine's socket. */
   engine: string;
-  /** Where clients on the host reach the agent. */
+  /** The path of the agent's API socket for clients on the host. */
   agent: string;
-  /** What containers get: a name of the agent's socket that is there as long as containers are made. */
+  /**
+   * The path that is mounted into containers: another name for the agent's socket, kept available for new containers.
+   */
   shared: string;
 };
 
@@ -19,19 +20,19 @@ export function apiSocketsOf(engine: string, agent: string): ApiSockets {
   return { engine, agent, shared: sharedSocketOf(agent) };
 }
 
-/** Of the agent's socket: the name by which containers get it. */
+/** Returns the path under which the agent's socket is shared with containers. */
 export function sharedSocketOf(agent: string): string {
   return join(dirname(agent), "cluster.sock");
 }
 
-/** The socket where people expect the engine, wherever it is. */
+/** The conventional path of the Docker socket, recognized even if the engine is configured to use another. */
 const USUAL = "/run/docker.sock";
-/** Propagations that would show a mount inside of such a folder on the host as well. */
+/** With these propagation modes, a socket mounted inside the container's directory would also appear on the host. */
 const TO_HOST = new Set(["shared", "rshared"]);
 
 /**
- * Changes binds of a socket, and adds one to binds of the folder that it is in: people mount `/var/run` so that
- * an engine's restart does not cut them off.
+ * Redirects bind mounts of the Docker socket to the cluster socket. If the socket's directory is mounted instead, which
+ * users do to survive engine restarts, mounts the cluster socket over the file inside it.
  */
 export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
   const files = new Set([USUAL, sockets.engine, sockets.agent].map(canonical));
@@ -52,7 +53,7 @@ export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
       addTo(Source, Target, mount["ReadOnly"] === true, String(options["Propagation"]));
       return mount;
     }
-    // Were the socket ever missing, a directory in its place would be worse than a refusal.
+    // If the socket is missing, fail instead of creating a directory at its path.
     delete options["CreateMountpoint"];
     return { ...mount, Source: sockets.shared, ...(BindOptions ? { BindOptions: options } : {}) };
   });
@@ -74,7 +75,7 @@ export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
   host.Mounts.push(...extra.filter(({ Target }) => !taken.has(Target)));
 }
 
-/** `/var/run` is a link to `/run` on every distribution with a current engine. */
+/** Normalizes a path. `/var/run` is a symlink to `/run` on every supported distribution. */
 function canonical(path: string): string {
   return normalize(path)
     .replace(/(.)\/$/, "$1")

@@ -1,20 +1,18 @@
 /**
- * What the engine is asked to create for a task: a pure function from the task, its networks, secrets
- * and configs to the create call's body, the legs to connect before the start, the files to lay out and
- * the volumes to make first.
+ * Builds everything needed to create a task's container: the create request, the networks to connect before the start,
+ * the secret and config files, and the volumes to create first. A "leg" is one of the container's network attachments.
  *
- * Rules that are easily broken:
- * 1. Every overlay leg has a static address: the engine's own address management knows neither VIPs nor
- *    remote tasks.
- * 2. Overlay legs get no aliases: the engine's embedded DNS would answer a service's name with one
- *    local container. The container's name is the task's name, never a service's.
- *    Legs on networks of local drivers have nothing else: there the names of services are aliases.
- * 3. The only DNS server is the gateway of the default leg, where the mesh answers; a second one would be
- *    asked while ours is away and turn service names into NXDOMAIN.
- * 4. The default leg is the one by which libnetwork leads the container out (compareWaysOut).
- * 5. The engine never restarts a task's container: a task is one attempt.
+ * Rules that are easy to break:
+ * 1. Every overlay attachment has a static address, because the engine's IPAM knows nothing of VIPs or remote tasks.
+ * 2. Overlay attachments have no aliases, and a container is never named after its service. Otherwise the engine's
+ *    embedded DNS would resolve the service name to one local container. Local-driver networks do use aliases, because
+ *    they have no other service discovery.
+ * 3. The only DNS server is the gateway of the default network, where shoal's DNS server listens. A second server would
+ *    be queried while the agent is down, and would return NXDOMAIN for service names.
+ * 4. The default network is the one that libnetwork chooses for the default route (compareWaysOut).
+ * 5. The engine never restarts a task's container, because a task is a single attempt.
  *
- * Source of the mapping: SwarmKit/moby daemon/cluster/executor/container/container.go.
+ * Source of the mapping: moby daemon/cluster/executor/container/container.go.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeSettings } from "../../core/dispatcher/assignment.ts";
@@ -43,11 +41,11 @@ import {
   type TemplateContext,
 } from "../specs/template.ts";
 
-/** Source: moby, container stop timeout. */
+/** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;
 const NANOSECONDS_PER_SECOND = 1_000_000_000;
 
-/** Body of POST /containers/create, as far as it is used. Source: Docker Engine API. */
+/** The fields that shoal sets in the body of POST /containers/create. */
 export type ContainerBody = {
   Image: string;
   Labels: Record<string, string>;
@@ -69,7 +67,7 @@ export type ContainerBody = {
 export type EndpointConfig = {
   IPAMConfig?: { IPv4Address: string; IPv6Address?: string };
   Aliases?: string[];
-  /** Of the container's end of it, such as sysctls of its interface. */
+  /** Options for the container's interface, such as its sysctls. */
   DriverOpts?: Record<string, string>;
   GwPriority?: number;
 };
@@ -101,9 +99,9 @@ export type HostConfig = {
   LogConfig?: { Type: string; Config: Record<string, string> };
 };
 
-/** A file that is laid out in the task's directory and bind-mounted read-only. */
+/** A file that is written to the task's directory and bind-mounted read-only into the container. */
 export type TaskFile = {
-  /** Name inside the task's directory. */
+  /** The file name within the task's directory. */
   name: string;
   content: Uint8Array;
   mode: number;
@@ -120,17 +118,21 @@ export type VolumeBody = {
 export type ContainerPlan = {
   name: string;
   body: ContainerBody;
-  /** Every leg on a network of the cluster, the first one being in the body; an engine before 25 takes one at create. */
+  /**
+   * The container's cluster networks. Only the first is in `body`, as engines before 25 accept only one at creation.
+   */
   legs: { networkId: string; dockerNetwork: string; endpoint: EndpointConfig }[];
   files: TaskFile[];
-  /** Named volumes that need a driver or labels; made before, since the engine ignores these at create. */
+  /**
+   * Named volumes with a driver or labels. They are created first, because container creation ignores those settings.
+   */
   volumes: VolumeBody[];
 };
 
 export type ContainerInput = {
   task: Task;
   settings: Pick<NodeSettings, "nodeId" | "clusterId" | "hostname">;
-  /** `engineVersion`: unknown counts as new enough. */
+  /** An unknown `engineVersion` is assumed to support every option. */
   platform: {
     architecture: string;
     os: string;
@@ -141,20 +143,20 @@ export type ContainerInput = {
   networks: ReadonlyMap<string, Network>;
   secrets: ReadonlyMap<string, Secret>;
   configs: ReadonlyMap<string, Config>;
-  /** The engine's name of an overlay network's bridge network. */
+  /** Returns the name of the engine network that implements a cluster network on this node. */
   dockerNetworkName(network: Network): string;
-  /** Directory of this task's files. */
+  /** The directory that holds this task's files. */
   filesDir: string;
-  /** Absent: binds of Docker's socket are as any others. */
+  /** If absent, bind mounts of the Docker socket are not redirected. */
   sockets?: ApiSockets;
-  /** Absent: the container inherits no search domains or options. */
+  /** If absent, the container inherits no DNS search domains or options. */
   engineDns?: EngineDns;
 };
 
 /**
- * The container to create for a task.
- * @throws {ClusterError} failed-precondition when a network, address, secret or config has not arrived yet
- *   (worth another try); invalid-argument when the spec cannot be carried out on this node.
+ * Returns the plan for creating a task's container.
+ * @throws {ClusterError} failed-precondition, which is retryable, when a network, address, secret or config has not
+ * arrived yet; invalid-argument when this node cannot run the spec.
  */
 export function containerPlan(input: ContainerInput): ContainerPlan {
   const { task, settings } = input;
@@ -231,10 +233,10 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
   };
   const options = expandAll(spec.EngineOptions, context);
   if (options?.StorageOpt !== undefined && input.platform.hasContainerdStore === true) {
-    // It would run without them, and without a word.
+    // The containerd image store would silently ignore the options.
     throw new ClusterError(
       "invalid-argument",
-      "Cannot carry out option StorageOpt (shoal.storage-opt): this node's engine keeps its images with containerd, which knows none; leave it out, or keep the service off this node by a constraint",
+      "Cannot apply option StorageOpt (shoal.storage-opt): this node's engine uses the containerd image store, which does not support it; remove the option, or exclude the node with a constraint",
     );
   }
   applyContainerOptions(body, options, input.platform.engineVersion);
@@ -266,24 +268,24 @@ function entrypointOf({ Command }: ContainerSpec): string[] | undefined {
   return Command?.length === 1 && Command[0] === "" ? [] : nonEmpty(Command);
 }
 
-/** A stateful service's task is named after its slot, but where the name is the node's. */
+/** Returns the slot name as the hostname of a stateful task, unless the container shares the host's UTS namespace. */
 function ownHostname(task: Task): string | undefined {
   return task.spec.ContainerSpec.EngineOptions?.UTSMode === "host" ? undefined : slotNameOf(task);
 }
 
-/** Seconds between the stop signal and the kill; the engine counts whole seconds. */
+/** Returns the time between the stop signal and SIGKILL, rounded up because the engine takes whole seconds. */
 export function stopGraceSeconds(spec: Pick<ContainerSpec, "StopGracePeriod">): number {
   if (spec.StopGracePeriod === undefined) return STOP_GRACE_SECONDS_DEFAULT;
   return Math.ceil(spec.StopGracePeriod / NANOSECONDS_PER_SECOND);
 }
 
-/** The reference with `:latest` added when it has neither tag nor digest; image ids stay as they are. */
+/** Adds `:latest` to a reference without a tag or digest. Image IDs are returned unchanged. */
 export function imageReference(image: string): string {
   if (image.includes("@") || /^(sha256:)?[0-9a-f]{64}$/.test(image)) return image;
   return /:[^/]+$/.test(image) ? image : `${image}:latest`;
 }
 
-/** Ids of the task's networks that this node makes for it; those that every engine has are left out. */
+/** Returns the IDs of the task's networks that this node must create, which excludes the predefined networks. */
 export function madeNetworkIds(task: Task, networks: ReadonlyMap<string, Network>): string[] {
   return (task.networks ?? [])
     .map((attachment) => attachment.networkId)
@@ -310,7 +312,7 @@ function networkLegs(input: ContainerInput): Leg[] {
       continue;
     }
     if (!attachment.address) {
-      // Source: SwarmKit's text, known to users.
+      // Use SwarmKit's message, which users already know.
       throw new ClusterError(
         "failed-precondition",
         "node is missing network attachments, ip addresses may be exhausted",
@@ -326,17 +328,17 @@ function networkLegs(input: ContainerInput): Leg[] {
       },
     });
   }
-  // The default leg first (rule 4), so that the plan does not depend on arrival.
+  // Put the default network first (rule 4), so that the plan does not depend on the order of the attachments.
   legs.sort((a, b) => compareWaysOut(a.network, b.network));
   return withWayOut(input, legs);
 }
 
-/** The first engine that can be told a container's way out, which networks with more families cannot take from it. */
+/** The first engine version with GwPriority, which stops a dual-stack network from taking over the default route. */
 const GW_PRIORITY_ENGINE = 28;
 
 /**
- * A task with ingress ports answers by the way that the mesh knows, so its default route is by an overlay leg: where
- * the engine would take a local driver's, told so, or refused when it cannot be told.
+ * Chooses the network for the default route. A task with ingress ports must reply through an overlay network. Engines
+ * without GwPriority choose by name, so the task is rejected if a local-driver network would win.
  */
 function withWayOut({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
   const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");
@@ -349,7 +351,7 @@ function withWayOut({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
     if (wanted === first) return legs;
     throw new ClusterError(
       "invalid-argument",
-      `Cannot publish ports in ingress mode from network "${first.network.spec.Name}": Docker Engine ${platform.engineVersion} routes by the first name, and "${first.network.spec.Name}" comes before "${wanted.network.spec.Name}"; give the network a later name, publish with mode=host, or use Docker Engine ${GW_PRIORITY_ENGINE}`,
+      `Cannot publish ports in ingress mode from network "${first.network.spec.Name}": Docker Engine ${platform.engineVersion} takes the default route from the first network in name order, and "${first.network.spec.Name}" sorts before "${wanted.network.spec.Name}"; rename the network, publish with mode=host, or upgrade to Docker Engine ${GW_PRIORITY_ENGINE}`,
     );
   }
   return legs.map((leg) =>
@@ -417,13 +419,13 @@ function exposedPorts(task: Task): Record<string, Record<string, never>> | undef
 function groupBindings(pairs: [string, number][]): Record<string, { HostPort: string }[]> {
   const bindings: Record<string, { HostPort: string }[]> = {};
   for (const [key, published] of pairs) {
-    // No published port: the engine chooses one, and the task's status tells which.
+    // Without a published port the engine assigns one, which is then reported in the task's status.
     (bindings[key] ??= []).push({ HostPort: published ? String(published) : "" });
   }
   return bindings;
 }
 
-/** `IP name [alias…]` → `name:IP`. Stock Swarm drops the aliases; here they are kept. */
+/** Converts `IP name [alias…]` to `name:IP` entries. Unlike Swarm, it keeps the aliases. */
 function extraHosts(line: string): string[] {
   const [address, ...names] = line.trim().split(/\s+/);
   return address ? names.map((name) => `${name}:${address}`) : [];
@@ -454,7 +456,7 @@ function expandMount(
 
 const CREATE_MOUNTPOINT_ENGINE = 23;
 /**
- * Options of mounts that older engines drop without a word, or with a worse one. Source: Docker Engine API, history.
+ * Mount options that older engines ignore or reject with an unclear error. Source: Docker Engine API version history.
  */
 const MOUNT_OPTIONS_SINCE: readonly [part: string, option: string, sinceEngine: number][] = [
   ["BindOptions", "ReadOnlyForceRecursive", 25],
@@ -463,8 +465,8 @@ const MOUNT_OPTIONS_SINCE: readonly [part: string, option: string, sinceEngine: 
 ];
 
 /**
- * Mounts as this engine takes them. A bind that makes its source is, in engines before 23, one in the
- * old form, which always did.
+ * Checks the mounts against the engine's version. Engines before 23 lack CreateMountpoint, so such a mount becomes an
+ * entry in Binds, which always creates a missing source.
  */
 function splitMounts(given: Record<string, unknown>[], engineVersion: string | undefined) {
   const binds: string[] = [];
@@ -488,7 +490,9 @@ function splitMounts(given: Record<string, unknown>[], engineVersion: string | u
   return { binds, mounts };
 }
 
-/** Source: moby daemon/cluster/executor/container/container.go resources: swap is on top of memory. */
+/**
+ * The engine's MemorySwap is memory plus swap. Source: moby daemon/cluster/executor/container/container.go, resources.
+ */
 function swapLimits(resources: TaskSpec["Resources"]): Partial<HostConfig> {
   const swapBytes = resources?.SwapBytes;
   const swappiness = resources?.MemorySwappiness;
@@ -501,7 +505,7 @@ function swapLimits(resources: TaskSpec["Resources"]): Partial<HostConfig> {
   };
 }
 
-/** The value with the templates in all its texts expanded: keys and values of maps, items of lists. */
+/** Expands the templates in every string of a value, including map keys and list items. */
 function expandAll<T>(value: T, context: TemplateContext): T {
   const expand = (one: unknown): unknown => {
     if (typeof one === "string") return expandTemplate(one, context);
@@ -511,7 +515,7 @@ function expandAll<T>(value: T, context: TemplateContext): T {
       Object.entries(one).map(([key, field]) => [expandTemplate(key, context), expand(field)]),
     );
   };
-  // The same tree with other texts.
+  // The cast is safe because only the contents of strings change.
   return expand(value) as T;
 }
 
@@ -545,7 +549,7 @@ function taskFiles(
     ...(spec.Configs ?? []).map((reference) => fileReference(reference, "Config", input.configs)),
   ].filter((reference) => reference !== undefined);
   return references.map((reference, index) => ({
-    // A name of our own: targets may hold slashes or be equal but for their directory.
+    // Generate the name, because targets can contain slashes or share a base name.
     name: `${reference.kind.toLowerCase()}-${index}`,
     target: reference.target,
     content: reference.isTemplate
@@ -564,7 +568,7 @@ function taskFiles(
 
 type FileReference = NonNullable<ReturnType<typeof fileReference>>;
 
-/** What a payload may name beside the task's fields: the task's other secrets and configs, and its variables. */
+/** Returns the template context for a secret or config, which adds the functions `secret`, `config` and `env`. */
 function payloadContext(
   self: FileReference,
   task: { context: TemplateContext; references: readonly FileReference[]; env: readonly string[] },
@@ -573,10 +577,10 @@ function payloadContext(
   const other = (kind: FileReference["kind"], target: string): string => {
     const found = task.references.find((one) => one.kind === kind && one.fileName === target);
     if (found) return new TextDecoder().decode(found.data);
-    // Its target is not told: it stands in the payload.
+    // Do not name the target in the error, because it is part of the payload.
     throw new ClusterError(
       "invalid-argument",
-      `Cannot expand template in ${payloadOf}: it asks for a ${kind.toLowerCase()} that this task does not have`,
+      `Cannot expand template in ${payloadOf}: it refers to a ${kind.toLowerCase()} that this task does not have`,
     );
   };
   return {
@@ -599,7 +603,7 @@ function fileReference(
   known: ReadonlyMap<string, Secret>,
 ) {
   const file = recordOf(reference["File"]);
-  // Without a file it is a config used at run time only (a credential spec on Windows).
+  // A reference without a file is a runtime config, used only for Windows credential specs.
   if (!file) return undefined;
   const id = textOf(reference[`${kind}ID`]) ?? "";
   const object = known.get(id);
@@ -661,7 +665,7 @@ function expandTexts(value: unknown, context: TemplateContext | undefined): Reco
 }
 
 function recordOf(value: unknown): Record<string, unknown> | undefined {
-  // Spec parts that the API border passes through unparsed: any JSON object is a record.
+  // The API stores these parts of a spec untyped, so treat any JSON object as a record.
   return typeof value === "object" && value !== null && !Array.isArray(value)
     ? (value as Record<string, unknown>)
     : undefined;
@@ -677,9 +681,9 @@ function nonEmpty<T>(list: T[] | undefined): T[] | undefined {
 
 type Defined<T> = { [K in keyof T]?: Exclude<T[K], undefined> };
 
-/** The object without its undefined fields: the engine reads a JSON null as "set to nothing". */
+/** Removes the undefined fields, so that none can reach the engine as a JSON null. */
 function definedOnly<T extends object>(object: T): Defined<T> {
-  // Removing the undefined entries is exactly what the result type says.
+  // Object.fromEntries() loses the field types.
   return Object.fromEntries(
     Object.entries(object).filter(([, value]) => value !== undefined),
   ) as Defined<T>;

@@ -1,4 +1,4 @@
-/** What the engine and the machine are, in the Docker API's words. */
+/** Builds the node's description, in the Docker API's format, from the engine's info. */
 import { hostname } from "node:os";
 import { readGenericResources } from "../../core/objects/generic-resource.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";

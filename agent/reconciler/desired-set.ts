@@ -1,4 +1,4 @@
-/** What the leader wants of this node, in memory as in the journal. */
+/** The tasks, networks, secrets and configs assigned to this node, held in memory and persisted in node.db. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../core/ids.ts";
 import { TASK_STATE_ORDER } from "../../core/objects/task.ts";
@@ -9,11 +9,11 @@ export type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; rem
 
 export type WantedSet = {
   now(): Wanted;
-  /** Attachment → network on which users' containers here have that address (core/objects/attachment.ts). */
+  /** Maps the attachment IDs of this node's standalone containers to their networks (core/objects/attachment.ts). */
   attachedNetworks(): ReadonlyMap<string, NetworkId>;
-  /** False when nothing of it concerns this node: most of what changes in a cluster, and a write is synced. */
+  /** Applies a change. Returns false, skipping the synced write, if the change does not affect this node. */
   take(change: AssignmentChange): boolean;
-  /** Nothing is to run here any more; false on a node that was told nothing yet. */
+  /** Drops every assignment except the node's settings. Returns false if the node has never received settings. */
   wantNothing(): boolean;
   forget(): void;
 };
@@ -53,8 +53,8 @@ export function createWantedSet(journal: Journal): WantedSet {
 }
 
 /**
- * A task that was told to stop is being stopped. A new leader may hold it still, as one that serves
- * (core/dispatcher/withdrawal.ts): that is not obeyed.
+ * Keeps a task's desired state from moving backwards. A new leader may ask to keep serving a task that is already being
+ * stopped (core/dispatcher/withdrawal.ts).
  */
 function neverBack(known: AssignmentItem | undefined, item: AssignmentItem): AssignmentItem {
   if (known?.kind !== "task" || item.kind !== "task") return item;

@@ -1,9 +1,6 @@
 /**
- * The narrow port to the engine, and its implementation over dockerode on the engine's socket. Every
- * call has a deadline, so that an engine that hangs delays but never stops the reconciler.
- *
- * Errors: ClusterError `unavailable` when the engine could not be asked or did not answer (nothing is
- * known then: look again later); `docker` with the engine's own text and `details.status` when it refused.
+ * The reconciler's interface to the Docker Engine, implemented with dockerode. Calls have timeouts, so a hung engine
+ * delays the reconciler but cannot block it forever. Error codes are described in ../engine/errors.ts.
  */
 import type Dockerode from "dockerode";
 import { ClusterError } from "../../core/errors.ts";
@@ -18,7 +15,7 @@ import { decodeRegistryAuth } from "./registry-auth.ts";
 import { createPullProgress, type FailedLine, failureIn, type PullLine } from "./pull-progress.ts";
 
 export type ContainerDetails = Dockerode.ContainerInspectInfo & {
-  // In the Engine API, not in dockerode's type.
+  // The Engine API has this field, but dockerode's type lacks it.
   Config: { StopTimeout?: number };
 };
 export type NetworkSummary = {
@@ -34,24 +31,24 @@ export type EngineInfo = {
   os: string;
   cpuCount: number;
   memoryBytes: number;
-  /** Where images and containers are. */
+  /** The engine's data directory, which holds images and containers. */
   dataDir?: string;
-  /** Images and containers lie with containerd, not with a storage driver of the engine's own. */
+  /** True if the engine uses the containerd image store instead of a classic storage driver. */
   hasContainerdStore?: boolean;
-  /** Containers keep running while the engine is down. */
+  /** True if containers keep running while the engine is down. */
   hasLiveRestore?: boolean;
   isolation?: EngineIsolation;
-  /** Why it drops what the mesh brings, and what to set (engine/firewall.ts). */
+  /** Set if the engine's firewall blocks overlay traffic: the problem and its remedy (../engine/firewall.ts). */
   firewall?: string;
-  /** `k=v` lines. */
+  /** The engine's labels, as `key=value`. */
   labels: string[];
   plugins: { Volume?: string[]; Network?: string[]; Log?: string[] };
-  /** As the engine tells them; read by readGenericResources. */
+  /** The engine's raw value, parsed later by readGenericResources(). */
   genericResources?: unknown[];
 };
-/** Body of POST /networks/create; made in networks.ts. */
+/** The body of POST /networks/create, built in networks.ts. */
 export type NetworkBody = { Name: string; Labels: Record<string, string> };
-/** A network of the engine, as far as networks of local drivers are made from it. */
+/** The fields of a config-only network that are needed to create a local-driver network from it. */
 export type NetworkDetails = {
   ConfigOnly?: boolean;
   EnableIPv6?: boolean;
@@ -61,52 +58,52 @@ export type NetworkDetails = {
 };
 export type ContainerSummary = { id: string; labels: Record<string, string> };
 export type ContainerEnd = { exitCode: number; finishedAtMs: UnixMs };
-/** An event of the engine. Without a container it is of a network, a plugin or the engine itself. */
+/** An engine event. An event without `containerId` concerns a network, a plugin or the engine itself. */
 export type EngineEvent = {
   containerId?: string;
-  /** The container's program has ended. */
+  /** Set when the container has exited. */
   end?: ContainerEnd;
-  /** Removed, or no more on a network. */
+  /** True when an object was destroyed, or a container was disconnected from a network. */
   isGone?: boolean;
-  /** A plugin, or the engine's own settings: what the engine is may be told anew. */
+  /** True for plugin and daemon events, after which the node's description may have changed. */
   isOfEngine?: boolean;
 };
 
 export type Docker = {
   info(): Promise<EngineInfo>;
-  /** Running or not, with this label. */
+  /** Lists the containers that have this label, including stopped containers. */
   listContainers(label: string): Promise<ContainerSummary[]>;
-  /** By id or name; `undefined` when there is none. */
+  /** Inspects a container by ID or name. Returns `undefined` if it does not exist. */
   inspectContainer(id: string): Promise<ContainerDetails | undefined>;
-  /** Gives the id. */
+  /** Returns the new container's ID. */
   createContainer(name: string, body: ContainerBody): Promise<string>;
-  /** Also when it runs already. */
+  /** Succeeds if the container is already running. */
   startContainer(id: string): Promise<void>;
-  /** With the container's own signal and grace time; also when it is gone or stopped already. */
+  /** Uses the container's own stop signal and timeout. Succeeds if the container is already stopped or removed. */
   stopContainer(id: string, graceSeconds: number): Promise<void>;
-  /** With its anonymous volumes; also when it is gone already. */
+  /** Also removes the container's anonymous volumes. Succeeds if the container is already removed. */
   removeContainer(id: string): Promise<void>;
   hasImage(reference: string): Promise<boolean>;
   /**
-   * `registryAuth`: base64 JSON as in X-Registry-Auth. Ends when the image is there; `onAnswer` is
-   * called when the registry has named it.
+   * Resolves when the pull has finished. `registryAuth` is an X-Registry-Auth value. `onAnswer` is called once the
+   * registry has resolved the reference.
    */
   pullImage(
     reference: string,
     registryAuth: string | undefined,
     onAnswer?: () => void,
   ): Promise<void>;
-  /** Gives the options that the volume has; those of one that was there stay as they are. */
+  /** Returns the volume's actual driver options. An existing volume keeps its old options. */
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
   listNetworks(label: string): Promise<NetworkSummary[]>;
-  /** By name or id; `undefined` when there is none. */
+  /** Inspects a network by ID or name. Returns `undefined` if it does not exist. */
   inspectNetwork(ref: string): Promise<NetworkDetails | undefined>;
   createNetwork(body: NetworkBody): Promise<void>;
   removeNetwork(id: string): Promise<void>;
   connectNetwork(networkId: string, containerId: string, endpoint: EndpointConfig): Promise<void>;
   /**
-   * Container and network events from now on, until `close`; resolves when the stream is open.
-   * `onEnd` is called once when it ends otherwise.
+   * Subscribes to engine events and resolves once the stream is open. `onEnd` is called once if the stream ends for any
+   * reason other than `close`.
    */
   watchEvents(handlers: {
     onEvent(event: EngineEvent): void;
@@ -114,12 +111,12 @@ export type Docker = {
   }): Promise<{ close(): void }>;
 };
 
-/** How long a stop may take beyond its grace time: the engine gives up on an unkillable process after 10 s. */
+/** Added to the grace period for a stop's timeout. The engine waits another 10 s for an unkillable process. */
 const STOP_MARGIN_MS = 30_000;
-/** How long a pull's registry may be silent before the pull is given up. */
+/** A pull fails if it makes no progress for this long. */
 const PULL_SILENCE_MS_MAX = 300_000;
 
-/** @param socketPath of the engine, such as /var/run/docker.sock. */
+/** @param socketPath the engine's socket, such as /var/run/docker.sock. */
 export function createDocker(
   socketPath: string,
   { pullSilenceMsMax = PULL_SILENCE_MS_MAX } = {},
@@ -168,7 +165,7 @@ export function createDocker(
       );
     },
     removeContainer: async (id) => {
-      // 409: its removal is under way already.
+      // Status 409 means that the removal is already in progress.
       await unlessStatus([404, 409], () =>
         call("remove container", () => engine.getContainer(id).remove({ v: true, force: true })),
       );
@@ -185,7 +182,7 @@ export function createDocker(
       await call("create volume", () =>
         engine.createVolume(asBody<Dockerode.VolumeCreateOptions>(body)),
       );
-      // dockerode keeps the answer to itself.
+      // dockerode discards the create response, so inspect the volume.
       const volume = await call("inspect volume", () => engine.getVolume(body.Name).inspect());
       checkVolumeOwner(body, volume.Labels);
       return volume.Options ?? {};
@@ -240,7 +237,7 @@ async function pullImage(
   const authconfig = registryAuth ? decodeRegistryAuth(registryAuth) : undefined;
   let stream: NodeJS.ReadableStream;
   try {
-    // No deadline: the answer's head comes only when the registry has been reached.
+    // No timeout here: the engine sends the response headers only after it has reached the registry.
     stream = await engine.pull(reference, authconfig ? { authconfig } : {});
   } catch (error) {
     throw pullError(error);
@@ -260,7 +257,7 @@ async function pullImage(
             `Cannot pull image "${reference}": no progress for ${silenceMsMax / 1_000} s`,
           ),
         );
-        // A ReadableStream of node:http can be destroyed, which its narrow type does not tell.
+        // This is a node:http stream, which has destroy() although the declared type does not.
         (stream as NodeJS.ReadableStream & { destroy(): void }).destroy();
       }, silenceMsMax);
     };
@@ -278,7 +275,7 @@ async function pullImage(
   });
 }
 
-/** SystemInfo of the Engine API, as far as it is used. */
+/** The fields of GET /info that shoal uses. */
 type RawInfo = {
   Name?: string;
   ServerVersion?: string;
@@ -316,24 +313,24 @@ function engineInfo(info: RawInfo): EngineInfo {
   };
 }
 
-/** A plugin in the answer to GET /plugins, as far as it is used. */
+/** The fields of GET /plugins that shoal uses. */
 type RawPlugin = {
   Name: string;
   Enabled: boolean;
   Config: { Interface: { Types: unknown } };
 };
-/** Kinds of drivers that plugins have. Source: moby daemon/cluster/executor/container/executor.go Describe. */
+/** Maps plugin capabilities to driver types. Source: moby daemon/cluster/executor/container/executor.go Describe. */
 const DRIVER_KINDS = {
   volumedriver: "Volume",
   networkdriver: "Network",
   logdriver: "Log",
 } as const;
 
-/** The engine lists drivers of its managed plugins apart from its own. */
+/** Adds the drivers of enabled managed plugins, which GET /info does not list. */
 function withManagedPlugins(info: EngineInfo, plugins: readonly RawPlugin[]): EngineInfo {
   const drivers = { ...info.plugins };
   for (const { Name, Enabled, Config } of plugins) {
-    // Texts as `docker.volumedriver/1.0`, which dockerode's type takes for objects.
+    // The items are strings such as `docker.volumedriver/1.0`, although dockerode types them as objects.
     const types = Array.isArray(Config.Interface.Types) ? Config.Interface.Types : [];
     for (const type of Enabled ? types : []) {
       const capability = /^docker\.(\w+)\//.exec(String(type))?.[1];
@@ -345,7 +342,7 @@ function withManagedPlugins(info: EngineInfo, plugins: readonly RawPlugin[]): En
   return { ...info, plugins: drivers };
 }
 
-/** The longest line of events: a line that grows beyond is dropped with what is buffered. */
+/** A buffered event line that grows beyond this length is discarded. */
 const EVENT_LINE_MAX = 1_000_000;
 
 async function watchEvents(
@@ -378,7 +375,7 @@ async function watchEvents(
   return {
     close: () => {
       hasEnded = true;
-      // As above: the stream is node:http's and has destroy().
+      // This is a node:http stream, which has destroy() although the declared type does not.
       (stream as NodeJS.ReadableStream & { destroy(): void }).destroy();
     },
   };
@@ -394,9 +391,9 @@ function parseEvent(line: string): EngineEvent | undefined {
       timeNano?: number;
       Actor?: { ID?: string; Attributes?: { container?: string; exitCode?: string } };
     };
-    // Every healthcheck raises three exec events; none of them changes what is observed.
+    // Ignore exec events: every health check causes three, and they do not change the container's state.
     if (event.Action?.startsWith("exec_")) return undefined;
-    // Also of a network that it joins or leaves; without one it is a network's own event.
+    // Connect and disconnect events name the container in an attribute. Other network events have no container.
     const { container, exitCode } = event.Actor?.Attributes ?? {};
     const containerId = event.Type === "container" ? event.Actor?.ID : container;
     const hasEnded = event.Action === "die" && exitCode !== undefined;
@@ -409,7 +406,7 @@ function parseEvent(line: string): EngineEvent | undefined {
       ...(isGone ? { isGone } : {}),
     };
   } catch (error) {
-    // A line cut off by a dying engine; events are only wake-ups, the resync sees what it told.
+    // A dying engine can cut off a line. Events only wake the loop, so the next resync finds the change.
     if (error instanceof SyntaxError) return undefined;
     throw error;
   }

@@ -23,7 +23,7 @@ export type EngineHealth = {
 export function startEngineHealth(options: {
   probes: Pick<LivenessProbes, "pingEngine">;
   onChange(outage: EngineOutage | undefined): void;
-  /** The engine responds to pings again, so an observation can end the outage. */
+  /** Called when the engine responds to pings again, so that an observation can end the outage. */
   onReachable(): void;
 }): EngineHealth {
   const { probes, onChange, onReachable } = options;
@@ -34,7 +34,7 @@ export function startEngineHealth(options: {
   let timer: Timer | undefined;
   let isStopped = false;
 
-  // Each change opens a new session, so an outage keeps its first reason.
+  // Keep an outage's first reason, because every change of the description opens a new manager session.
   const begin = ({ reason, detail }: EngineOutage) => {
     if (outage || isStopped) return;
     outage = { reason, detail: detail.slice(0, DETAIL_LENGTH_MAX) };
@@ -42,7 +42,7 @@ export function startEngineHealth(options: {
   };
   const ping = async () => {
     clearTimeout(timer);
-    // The first ping also times out when this process, not the engine, was suspended.
+    // Ping twice, because the first ping also times out when this process, not the engine, was suspended.
     const failure = (await probes.pingEngine()) && (await probes.pingEngine());
     inFlight = undefined;
     if (isStopped) return;

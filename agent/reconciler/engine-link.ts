@@ -1,4 +1,4 @@
-/** The engine's coming and going: its events, and what it is. */
+/** Tracks the connection to the Docker Engine: its event stream, its outages and the node description built from it. */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -13,7 +13,7 @@ import type { LivenessProbes } from "./liveness-probes.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
-/** How often the engine is described anew: no event tells that the host has another name, or more memory. */
+/** How often the description is refreshed. No event reports a change of the hostname or the memory size. */
 const DESCRIBE_PERIOD_MS = 60_000;
 /** A session must not wait for a hung engine: the leader would mark the node down and replace its running tasks. */
 const DESCRIBE_WAIT_MS = 500;
@@ -22,17 +22,17 @@ const RETRY_MS_MAX = 5_000;
 
 export type EngineLink = {
   /**
-   * Its events are heard, and what it is was told to the managers, when this resolves. True when it was away before:
-   * all that is known of it may be old.
+   * Makes sure that the event stream is open and the description is current. Returns true after a reconnect, when all
+   * cached engine state may be stale.
    * @throws {ClusterError} unavailable, docker.
    */
   ready(): Promise<boolean>;
   platform(): ExecuteInput["platform"];
-  /** Where the engine's data are; absent until it has told. */
+  /** Returns the engine's data directory, or undefined until the engine has responded. */
   dataDir(): string | undefined;
   /**
-   * Describes this node, from the last known values if the engine does not respond in time.
-   * @throws {ClusterError} as ready, if no values are known.
+   * Describes this node, using the last known values if the engine does not respond in time.
+   * @throws {ClusterError} unavailable or docker, if no values are known.
    */
   describe(): Promise<NodeDescription>;
   /** Records a failed observation, and returns the delay before the next attempt. */
@@ -44,7 +44,7 @@ export type EngineLink = {
   probe(): Promise<void>;
   /** Returns true if the engine has exited or is about to, and is not back yet. A hung engine has not exited. */
   hasStopped(): boolean;
-  /** Returns the engine's last known setting, or true if it is unknown. */
+  /** Returns the engine's last known live-restore setting, or true if it is unknown. */
   hasLiveRestore(): boolean;
   close(): void;
 };
@@ -56,14 +56,14 @@ export function createEngineLink(options: {
   observer: Observer;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
-  /** Something has happened to a container, a network or the engine. */
+  /** Called when a container, a network or the engine has changed. */
   onEvent(): void;
 }): EngineLink {
   const { docker, probes, journal, observer, nowMs, output, onEvent } = options;
   let events: { close(): void } | undefined;
   let hasStreamEnded = false;
   let isClosed = false;
-  /** In a row. */
+  /** The number of consecutive failed observations. */
   let failures = 0;
   let platform: ExecuteInput["platform"] = { architecture: "", os: "" };
   let dataDir: string | undefined;
@@ -86,7 +86,7 @@ export function createEngineLink(options: {
     described = text;
     return isChanged;
   };
-  /** Tells the managers when the engine is another, has other drivers, labels or resources, or its host another name. */
+  /** Refreshes the node's description, and reports it if the engine version, drivers, labels or host have changed. */
   const describeAnew = async () => {
     isDescriptionDue = false;
     describedAtMs = nowMs();
@@ -104,7 +104,7 @@ export function createEngineLink(options: {
     if (note(description)) output({ type: "description-changed", description });
   };
   const open = async () => {
-    // Events first: what happens between them and the observation is seen by one of the two.
+    // Subscribe before listing, so that no change can fall between the two.
     const opened = await docker.watchEvents({
       onEvent: ({ containerId, end, isGone, isOfEngine }) => {
         if (containerId && end) observer.noteEnd(containerId, end);
@@ -138,7 +138,7 @@ export function createEngineLink(options: {
   const health = startEngineHealth({
     probes,
     onChange: (outage) => {
-      // The observation that ends the outage must then ask the engine for everything.
+      // Disconnect, so that the observation that ends the outage reloads everything from the engine.
       if (outage) disconnect();
       output({ type: "engine-outage", outage });
     },

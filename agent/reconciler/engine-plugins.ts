@@ -1,4 +1,4 @@
-/** The engine's calls for plugins (plugins.ts), over its socket. Source: Docker Engine API, tag Plugin. */
+/** Implements the Plugins interface (plugins.ts) with the Docker Engine API. */
 import { ClusterError } from "../../core/errors.ts";
 import { createEngine } from "../engine/client.ts";
 import { engineRejected, engineUnreachable, unlessStatus } from "../engine/errors.ts";
@@ -7,12 +7,12 @@ import type { EnginePlugin, Plugins, Privilege } from "./plugins.ts";
 import { canonicalRegistryAuth } from "../specs/request/registry-auth.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
-/** How long a pull may take; the registry may be slow, and there is no progress to follow without reading it all. */
+/** The timeout for a whole plugin pull. Progress is not tracked, so it must allow for a slow registry. */
 const PULL_TIMEOUT_MS = 300_000;
-/** How many seconds the engine waits for a plugin to answer. */
+/** How many seconds the engine waits for a plugin to start responding. */
 const ENABLE_WAIT_S = 20;
 
-/** A plugin as the engine lists it, as far as it is read. */
+/** The fields of GET /plugins that shoal uses. */
 type Listed = {
   Id: string;
   Name: string;
@@ -48,7 +48,6 @@ export function createPlugins(socketPath: string): Plugins {
   const at = (name: string) => `/plugins/${name}`;
   return {
     list: async () => {
-      // The engine's own answer.
       const listed = JSON.parse(await call("GET", "/plugins")) as Listed[];
       return listed.map(
         ({ Id, Name, Enabled, PluginReference, Settings }): EnginePlugin => ({
@@ -62,7 +61,7 @@ export function createPlugins(socketPath: string): Plugins {
     },
     privilegesOf: async (remote, registryAuth) => {
       const path = `/plugins/privileges?remote=${encodeURIComponent(remote)}`;
-      // As above; none is null.
+      // The engine returns null if the plugin needs no privileges.
       return (JSON.parse(await call("GET", path, { registryAuth })) as Privilege[] | null) ?? [];
     },
     install: async ({ name, remote, isUpgrade, privileges }, registryAuth) => {
@@ -72,7 +71,7 @@ export function createPlugins(socketPath: string): Plugins {
         : `/plugins/pull?${query}&name=${encodeURIComponent(name)}`;
       const options = { body: privileges, registryAuth, timeoutMs: PULL_TIMEOUT_MS };
       const progress = await call("POST", path, options);
-      // The answer begins before the pull does: what goes wrong is one of its lines.
+      // The response status is sent before the pull starts, so a failure appears as a line of the body.
       const failure = progress.split("\n").find((line) => /"error(?:Detail)?"/.test(line));
       if (failure !== undefined) throw new ClusterError("docker", messageIn(failure));
     },
@@ -90,7 +89,7 @@ export function createPlugins(socketPath: string): Plugins {
 
 function messageIn(text: string): string {
   try {
-    // The API's error, or a line of progress.
+    // The text is either an API error or a line of pull progress.
     const line = JSON.parse(text) as FailedLine & { message?: string };
     return line.message ?? failureIn(line) ?? text;
   } catch (error) {

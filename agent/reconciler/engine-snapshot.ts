@@ -1,6 +1,6 @@
 /**
- * One look at the engine: its containers and networks, plugins as what stands for their tasks' containers, and what the
- * steps that have ended meanwhile have done.
+ * Takes a snapshot of the engine's containers, networks and plugins for one reconciler pass, and records the results of
+ * the steps that finished since the previous snapshot.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { taskName } from "../../core/objects/task.ts";
@@ -23,20 +23,21 @@ import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { WantedSet } from "./desired-set.ts";
 
-/** How often everything is inspected anew: an event may have been missed. */
+/** How often everything is inspected again, in case an event was missed. */
 export const RESYNC_PERIOD_MS = 10_000;
 
 export type Look = {
   /**
-   * Looks anew; the steps that have ended are over then. Gives whose containers the engine does not tell of, and when to
-   * look at the latest. @throws {ClusterError} when it cannot be observed: nothing has changed then.
+   * Takes a new snapshot and releases the tasks whose steps have finished. Returns the tasks whose containers could not
+   * be inspected, and the time at which the next snapshot is due.
+   * @throws {ClusterError} when the engine cannot be observed. The previous snapshot then stays in place.
    */
   anew(
     clusterId: string,
   ): Promise<{ unansweredTaskIds: ReadonlySet<string>; wakeAtMs: UnixMs | undefined }>;
-  /** What was seen last. */
+  /** Returns the latest snapshot. */
   seen(): Observed;
-  /** The plugin that the step is about; before one is installed it is written down as ours. */
+  /** Returns the step's plugin, if any. Before a prepare step, records the plugin as owned by the task. */
   pluginOf(step: EngineStep): { name: string; isOwn: boolean } | undefined;
 };
 
@@ -63,7 +64,7 @@ export function createLook(options: {
       observer.markStale(step.containerId, step.taskId);
       return;
     }
-    // A preparation: it may have made the container, under the task's name, and networks.
+    // A prepare step may have created networks, and a container with the task's name.
     const task = set.now().tasks.get(step.taskId);
     const made = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
     if (made) observer.markStale(made, step.taskId);
@@ -112,7 +113,7 @@ export function createLook(options: {
       }
       for (const one of ended) noteEnded(one);
       networks.observed(found, last);
-      // One may have been in the way of another's name or subnet.
+      // A removed network may have been blocking a new network's name or subnet, so retry at once.
       const isGone = (id: string) => !found.networks.has(id);
       if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
       const containers = withPlugins(found.containers);

@@ -1,6 +1,6 @@
 /**
- * One engine step → calls. Every step may be repeated at any point: it first looks what is there.
- * What came of it is found by the next observation; the outcome only tells why it was not done.
+ * Executes a step with Docker Engine calls. Every step is idempotent, so it can be repeated after an interruption. The
+ * next observation determines the step's effect; the returned outcome only explains a failure.
  */
 import { unreachable } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -25,7 +25,7 @@ import { type Plugins, preparePlugin } from "./plugins.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
 
-/** What is wanted of this node, by id. */
+/** This node's desired state. Each map is keyed by object ID. */
 export type Wanted = {
   settings?: NodeSettings | undefined;
   tasks: Map<string, AssignedTask>;
@@ -35,12 +35,12 @@ export type Wanted = {
 };
 
 export type StepOutcome =
-  /** `warning`: the task is not quite as its service asks, and runs all the same. */
+  /** `warning` describes how the task differs from its spec, in a way that does not stop it from running. */
   | { type: "done"; warning?: string }
-  /** Nothing is known but that the engine could not be asked; not the task's fault. */
+  /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
   | { type: "engine-away"; message: string }
   | { type: "failed"; message: string; isFatal: boolean }
-  /** Somebody has removed it before it was started. */
+  /** The container was removed before it could be started. */
   | { type: "container-gone"; message: string };
 
 export type ExecutePorts = {
@@ -48,11 +48,11 @@ export type ExecutePorts = {
   images: Images;
   networks: DockerNetworks;
   files: TaskFiles;
-  /** See ContainerInput. */
+  /** The sockets used to redirect bind mounts of the Docker socket (api-socket.ts). */
   sockets?: ApiSockets;
-  /** Absent: services of runtime plugin are refused. */
+  /** If absent, plugin tasks are rejected. */
   plugins?: Plugins;
-  /** See tcp-drain.ts. Absent: tasks stop without waiting for their connections. */
+  /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
 };
 
@@ -61,15 +61,15 @@ export type ExecuteInput = {
   wanted: Wanted;
   platform: ContainerInput["platform"];
   container: ObservedContainer | undefined;
-  /** Of a plugin's task: the plugin, and whether what there is of it is ours. */
+  /** For a plugin task: the plugin's name, and whether shoal may modify a plugin that is installed under that name. */
   plugin?: { name: string; isOwn: boolean } | undefined;
-  /** Aborted when the task is to stop: a pull is not waited for any longer. */
+  /** Aborted when the task should stop, which ends the wait for an image pull. */
   signal: AbortSignal;
-  /** The task's image has to come first, which may take long. */
+  /** Called when the task's image must be pulled first, which can take a long time. */
   onFetch?: () => void;
 };
 
-/** Carries out the step. Never rejects but for a bug. */
+/** Executes a step and returns its outcome. Rejects only on a bug. */
 export async function executeStep(ports: ExecutePorts, input: ExecuteInput): Promise<StepOutcome> {
   try {
     const warning = await runStep(ports, input);
@@ -77,7 +77,7 @@ export async function executeStep(ports: ExecutePorts, input: ExecuteInput): Pro
   } catch (thrown) {
     const error = isOfSystem(thrown) ? new ClusterError("docker", thrown.message) : thrown;
     if (!(error instanceof ClusterError)) throw error;
-    // Something of the assignment has not arrived yet; the task waits a bounded time for it.
+    // A network, secret or config has not arrived yet. The task retries for a limited time.
     if (error.code === "failed-precondition") {
       return { type: "failed", message: error.message, isFatal: false };
     }
@@ -87,19 +87,19 @@ export async function executeStep(ports: ExecutePorts, input: ExecuteInput): Pro
   }
 }
 
-/** Such as a full disk when secrets are laid out: the task's misfortune, no bug. */
+/** Matches system call errors, such as a full disk while writing secrets. They fail the task instead of the agent. */
 function isOfSystem(error: unknown): error is NodeJS.ErrnoException {
   return error instanceof Error && "syscall" in error;
 }
 
-/** Whether the task fails by it; otherwise it is tried again after the next look. */
+/** Returns true if the error fails the task. Otherwise the step is retried after the next observation. */
 function isVerdict({ type }: EngineStep, { details, message }: ClusterError): boolean {
   switch (type) {
     case "prepare":
-      // An earlier call that was given up has made the container, or connected it, all the same.
+      // A conflict means that an earlier call that timed out did create or connect the container.
       return details["status"] !== 409 && !/already exists in network/i.test(message);
     case "start":
-      // Pruned since: it is made again.
+      // A missing network was pruned after the prepare step, and will be created again.
       return !/^network .* not found/i.test(message);
     case "stop":
     case "remove":
@@ -113,7 +113,7 @@ function isContainerGone({ details, message }: ClusterError): boolean {
   return details["status"] === 404 && /no such container/i.test(message);
 }
 
-/** Gives a warning, if there is one. */
+/** Runs the step and returns its warning, if any. */
 async function runStep(ports: ExecutePorts, input: ExecuteInput): Promise<string | undefined> {
   const { step, plugin } = input;
   if (plugin) {
@@ -154,7 +154,11 @@ async function runPluginStep(
   { step, wanted }: ExecuteInput,
   { name, isOwn }: NonNullable<ExecuteInput["plugin"]>,
 ): Promise<void> {
-  if (!plugins) throw new ClusterError("invalid-argument", `Cannot have plugin ${name} here`);
+  if (!plugins)
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot install plugin ${name}: this node does not support plugins`,
+    );
   const { PluginSpec, ContainerSpec } = wanted.tasks.get(step.taskId)?.spec ?? {};
   switch (step.type) {
     case "prepare": {
@@ -200,17 +204,17 @@ async function prepare(ports: ExecutePorts, input: ExecuteInput): Promise<string
 }
 
 /**
- * The engine makes none where there is one, whatever was asked, and data must not go for that. So what differs is a
- * warning; options are named without their values, among which passwords are.
+ * Creates a volume. The engine reuses an existing volume even if its options differ, and shoal never deletes data to
+ * fix that, so a difference is a warning. The warning omits the options' values, which may contain passwords.
  */
 async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
   const { Name, DriverOpts: asked = {} } = volume;
-  const cure = `another name gives a new volume, "docker volume rm ${Name}" on this node too`;
+  const cure = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
   let there: Record<string, string>;
   try {
     there = await docker.createVolume(volume);
   } catch (error) {
-    // Of another driver. It stays so, unlike a container's name that an earlier try has taken.
+    // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
     if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
     throw new ClusterError("docker", `${error.message}: ${cure}`);
   }
@@ -218,10 +222,10 @@ async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | 
   const keys = new Set([...Object.keys(asked), ...Object.keys(there)]);
   const others = [...keys].filter((key) => asked[key] !== there[key]).sort();
   if (others.length === 0) return undefined;
-  return `volume ${Name} is used as it is: its driver options (${others.join(", ")}) are not those of the service; ${cure}`;
+  return `existing volume ${Name} is used unchanged, although its driver options (${others.join(", ")}) differ from the service's; ${cure}`;
 }
 
-/** `connected`: the first leg came with the creation, others by an earlier try. */
+/** Connects the container to its remaining networks. `connected` lists the networks that it is already on. */
 async function connectLegs(
   docker: Docker,
   plan: ContainerPlan,
@@ -229,7 +233,7 @@ async function connectLegs(
 ): Promise<void> {
   for (const leg of plan.legs) {
     if (connected.includes(leg.dockerNetwork)) continue;
-    // The network's name is unique in an engine, and known without asking.
+    // Connect by name, which is unique within an engine and needs no lookup.
     await docker.connectNetwork(leg.dockerNetwork, containerId, leg.endpoint);
   }
 }
@@ -243,7 +247,7 @@ function planOf(ports: ExecutePorts, input: ExecuteInput) {
   const task = wanted.tasks.get(step.taskId);
   const { settings } = wanted;
   if (!task || !settings) {
-    // Unassigned since the step was planned; the next plan knows.
+    // The task was unassigned after the step was planned. The next pass handles that.
     throw new ClusterError(
       "failed-precondition",
       `task ${step.taskId} is not assigned to this node`,
@@ -279,7 +283,7 @@ async function untilAborted(work: Promise<void>, signal: AbortSignal): Promise<v
     await Promise.race([work, aborted]);
   } finally {
     signal.removeEventListener("abort", onAbort);
-    // Left alone after an abort: its failure is nobody's any more.
+    // After an abort nothing awaits the work, so avoid an unhandled rejection.
     work.catch(() => {});
   }
 }

@@ -1,11 +1,11 @@
-/** Says of a task whose image takes long to come what it waits for, as its error, until its state changes. */
+/** Shows a slow image pull in the task's error field, until the task's state changes. */
 import type { TaskRecords } from "./task-records.ts";
 
-/** An image that comes within this time is nobody's concern. */
+/** Pulls that finish within this time are not reported. */
 const SILENT_WAIT_MS = 5_000;
-const FETCHING = "its image is being fetched";
+const FETCHING = "pulling image";
 
-/** `begin`: the image is being fetched from now on. */
+/** Call `begin` when the pull starts and `end` when the step has finished. */
 export function createFetchNotice(
   records: Pick<TaskRecords, "all" | "report">,
   taskId: string,
@@ -14,7 +14,7 @@ export function createFetchNotice(
   let timer: Timer | undefined;
   const say = () => {
     const record = records.all.get(taskId);
-    // A warning is worth more.
+    // Do not overwrite an existing warning.
     if (record?.status.state !== "preparing" || record.status.err !== undefined) return;
     records.report(taskId, { ...record, status: { ...record.status, err: FETCHING } });
   };

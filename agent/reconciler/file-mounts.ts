@@ -1,13 +1,13 @@
 /**
- * Mounts a task's secrets and configs so that its container can read them, also on engines with `userns-remap` or
- * `selinux-enabled`. Pure.
+ * Mounts a task's secrets and configs so that its container can read them, including on engines with `userns-remap` or
+ * `selinux-enabled`.
  *
  * Source: moby daemon/container_operations_unix.go, setupSecretDir.
  */
 
-/** The engine's settings that decide who may read a mounted file. */
+/** The engine settings that affect whether a container can read a mounted file. */
 export type EngineIsolation = {
-  /** The host's IDs of a container's root user, with `userns-remap`. */
+  /** With `userns-remap`, the host UID and GID of a container's root user. */
   remappedRoot?: { uid: number; gid: number };
   hasSelinux?: boolean;
 };
@@ -47,7 +47,7 @@ export function fileMounts(
   const binds: string[] = [];
   for (const { name, target } of files) {
     const source = `${dir}/${name}`;
-    // Only Binds can make the engine apply the container's private label, and their syntax allows no colon in a path.
+    // Only Binds can request a private SELinux label, but their syntax allows no colon in a path.
     if (hasSelinux && !target.includes(":")) binds.push(`${source}:${target}:ro,Z`);
     else mounts.push({ Type: "bind", Source: source, Target: target, ReadOnly: true });
   }

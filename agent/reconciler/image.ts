@@ -1,23 +1,17 @@
 /**
- * The image of a task: present before its container is made, and the one that is meant.
+ * Makes sure that a task's image is present before its container is created.
  *
- *   reference            present      absent
- *   with a digest, id    taken        pulled; a failure is the task's
- *   tag alone            pulled, and  pulled; a failure is the task's
- *                        a failure ignored
+ * - An image that is missing is pulled, and a failed pull fails the task.
+ * - An image that is present and pinned by digest or ID is used without contacting the registry.
+ * - A tag that is present is pulled again, and a failed pull falls back to the local image.
  *
- * `PullPolicy` (label shoal.pull) changes that: missing leaves a present tag alone, never pulls nothing, always
- * fails the task when the tag cannot be pulled.
+ * `PullPolicy` (label shoal.pull) overrides this: `missing` skips the pull of a present tag, `never` never pulls, and
+ * `always` fails the task if the tag cannot be pulled. The site cache may supply the layers first (site-seeds.ts).
  *
- * So a digest (which the CLI pins) is exact and costs nothing, and a tag is what the registry says it is when
- * a task is prepared, or what the node has while its registry is away. Source: moby
- * daemon/cluster/executor/container/adapter.go pullImage, controller.go Prepare.
+ * Unlike in Swarm, concurrent tasks share one pull, and tasks whose image is present wait for an unresponsive registry
+ * only until that pull is 15 s old.
  *
- * Before a pull the image may come by way of the node's site (site-seeds.ts); the pull is the same in any case.
- *
- * Unlike stock Swarm: tasks that need one image at the same time share one pull; and a task whose image is
- * present waits for a silent registry 15 s at most (stock: as long as the engine tries), not at all while
- * others have waited that long already.
+ * Source: moby daemon/cluster/executor/container/adapter.go pullImage, controller.go Prepare.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { ContainerSpec } from "../../core/objects/task.ts";
@@ -30,9 +24,9 @@ import type { Seed } from "./site-seeds.ts";
 export type Images = {
   /**
    * Resolves when the image is present.
-   * @throws {ClusterError} docker with the engine's text, such as `No such image: x:latest`, when it is
-   *   not present and cannot be pulled; unavailable when the engine is away.
-   * @param onFetch is called when the image has to come first.
+   * @param onFetch called when the task has to wait for a pull.
+   * @throws {ClusterError} docker, with a message such as `No such image: x:latest`, when the image cannot be pulled;
+   * unavailable when the engine is down.
    */
   ensure(
     spec: Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">,
@@ -41,19 +35,19 @@ export type Images = {
 };
 
 export type ImageOptions = {
-  /** How long a task whose image is present waits for the first word of the registry. */
+  /** How long a task whose image is present waits for the registry's first response. */
   silenceMaxMs?: number;
-  /** For so long after a failure a present image is taken without asking again. */
+  /** For this long after a failed pull, a present image is used without contacting the registry. */
   failureMemoryMs?: number;
   nowMs?: () => number;
-  /** What comes before the engine's own pull. @default nothing */
+  /** Fetches the image through the site cache before the engine pulls it. */
   seed?: Seed;
 };
 
-/** How long a registry may be silent: about as long as the engine itself waits for a connection. */
+/** The default registry timeout, about equal to the engine's own connection timeout. */
 const SILENCE_MAX_MS = 15_000;
 /**
- * How long a failure is remembered: a burst of tasks asks once, and a user who mends the registry gets no old answer.
+ * Long enough that a burst of tasks tries the registry once, and short enough that a repaired registry is used soon.
  */
 const FAILURE_MEMORY_MS = 2_000;
 const FAILURES_MAX = 256;
@@ -61,7 +55,7 @@ const FAILURES_MAX = 256;
 type Pull = {
   /** Never rejects. */
   outcome: Promise<{ error?: unknown }>;
-  /** `hasAnswered`: the registry; from here on it is a matter of bytes. */
+  /** `hasAnswered` is set once the registry has responded and only the download remains. */
   progress: { hasAnswered: boolean; startedAtMs: number };
 };
 
@@ -113,12 +107,12 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       if (nowMs() - atMs < failureMemoryMs && failedAtMs.size < FAILURES_MAX) break;
       failedAtMs.delete(other);
     }
-    // Behind the others, so that the oldest come first.
+    // Delete before setting, so that the map stays ordered from oldest to newest.
     failedAtMs.delete(key);
     failedAtMs.set(key, nowMs());
   };
 
-  /** Asks the registry whether the tag has moved; whatever comes of it, the image is there. */
+  /** Pulls a tag that is already present, in case it has moved. Registry failures are ignored. */
   const refresh = async (key: string, reference: string, auth: string | undefined) => {
     const failed = failedAtMs.get(key);
     if (failed !== undefined && nowMs() - failed < failureMemoryMs) return;
@@ -131,7 +125,7 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
     ensure: async ({ Image, PullOptions, EngineOptions }, onFetch) => {
       const reference = imageReference(Image);
       const registryAuth = PullOptions?.RegistryAuth;
-      // Credentials are part of the key: nobody gets an image by somebody else's.
+      // The key includes the credentials, so that a task never shares a pull made with another service's credentials.
       const key = `${reference} ${registryAuth ?? ""}`;
       const policy = EngineOptions?.PullPolicy;
       const mustPull = policy === "always" && !isExact(reference);
@@ -143,7 +137,7 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       if (policy === "never") {
         throw new ClusterError(
           "docker",
-          `No such image: ${reference} (this node does not have it, and ${OPTION_LABEL_PREFIX}pull is never)`,
+          `No such image: ${reference} (the image is not on this node, and ${OPTION_LABEL_PREFIX}pull is never)`,
         );
       }
       onFetch?.();
@@ -153,13 +147,13 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       if (mustPull) {
         throw new ClusterError(
           "docker",
-          `Cannot pull ${reference}, as ${OPTION_LABEL_PREFIX}pull=always asks: ${error.message}`,
+          `Cannot pull ${reference} (required by ${OPTION_LABEL_PREFIX}pull=always): ${error.message}`,
           { details: error.details, cause: error },
         );
       }
-      // Loaded by hand meanwhile: then the pull's failure does not matter (as in stock Swarm).
+      // As in Swarm, ignore the failed pull if the image was loaded manually in the meantime.
       if (await docker.hasImage(reference)) return;
-      // Stock Swarm's text, and the reason, which it only logs.
+      // Use Swarm's message, and add the pull error that Swarm only logs.
       throw new ClusterError("docker", `No such image: ${reference} (pull: ${error.message})`, {
         details: error.details,
         cause: error,
@@ -168,12 +162,12 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
   };
 }
 
-/** True for a reference that means one image for ever: with a digest, or an image's id. */
+/** Returns true for an immutable reference: a digest or an image ID. */
 function isExact(reference: string): boolean {
   return reference.includes("@") || /^(sha256:)?[0-9a-f]{64}$/.test(reference);
 }
 
-/** The pull's outcome, or `undefined` when the registry has not answered in time. */
+/** Waits for the pull's outcome. Returns `undefined` if the registry does not respond within `silenceMaxMs`. */
 async function untilSilentFor(
   pull: Pull,
   silenceMaxMs: number,

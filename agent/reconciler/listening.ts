@@ -1,17 +1,16 @@
 /**
- * When a task without a healthcheck is ready: once it listens. Until then it stays `starting`, and with it waits
- * whatever waits for a task to run: traffic, start-first updates, services that depend on it.
+ * Port readiness: a task without a health check stays `starting` until it listens. This holds back traffic, start-first
+ * updates and dependent services.
  *
- * It should listen on the ports that are published, or on any at all when other containers can call it. Not every
- * program does, so the waiting has an end, and what the tasks before it did says when:
+ * A task is expected to listen on its published ports or, if it has none but other containers can reach it, on any
+ * port. Not every program listens, so the wait has a timeout that depends on the slot's previous task:
  *
- *   the task before               published TCP port    published UDP port    none published
- *   listened                      60 s                  5 s                   60 s
- *   is not known                  5 s                   5 s                   1 s
- *   never listened                0                     0                     0
+ * - It listened: 60 s, or 5 s for a UDP port, since UDP ports are often opened only on demand.
+ * - Its behavior is unknown: 5 s, or 1 s if no port is published.
+ * - It never listened: no wait.
  *
- * (UDP ports are often opened only when they are used.) After it the task runs, as in stock Swarm. The label
- * `shoal.listen` of the service replaces the table by one time, or by none.
+ * After the timeout the task is reported as running, as in Swarm. The service label `shoal.listen` sets a fixed timeout
+ * or disables the wait.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { listenMsOf } from "../../core/objects/listen.ts";
@@ -21,20 +20,20 @@ import type { ObservedContainer } from "./observed.ts";
 const EXPECTED_MS = 60_000;
 const UNKNOWN_MS = 5_000;
 const UNKNOWN_ANY_MS = 1_000;
-/** A port that is closed for so long after the start counts as one that the program does not open. */
+/** A port that is still closed this long after the start is recorded as never opened. */
 const CLOSED_AFTER_MS = 30_000;
-/** How many ports are looked at of a service that publishes a whole range (calls, file transfers). */
+/** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
 const PORTS_MAX = 16;
-/** The word in place of a port when any will do. */
+/** A placeholder that matches any listening TCP port. */
 export const ANY_PORT = "any";
-/** Networks on which nobody calls a container by an address of its own. */
+/** Networks without service discovery. A task that is only on these networks is not expected to listen. */
 const PLAIN_NETWORKS = ["bridge", "none"];
 
-/** The ports on which the task should listen; none of a task with a healthcheck, of a job, of a plugin. */
+/** Returns the ports that the task should listen on. Jobs, plugins and tasks with a health check have none. */
 export function awaitedPorts(task: Task, container: ObservedContainer): string[] {
   const isJob = task.jobIteration !== undefined;
   if (isJob || container.health !== undefined || container.pid === 0) return [];
-  // Its sockets are among those of all the host's programs.
+  // With host networking, the task's sockets cannot be told apart from those of other processes.
   if (container.dockerNetworks.includes("host")) return [];
   const published = task.ports ?? [];
   if (published.length === 0) {
@@ -50,7 +49,7 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
   return [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
 }
 
-/** What the task is still waited for, and until when; `undefined` once it is ready. */
+/** Returns the ports that are still awaited and the deadline, or `undefined` once the task is ready. */
 export function listenWait(
   task: Task,
   container: ObservedContainer,
@@ -64,7 +63,7 @@ export function listenWait(
   return restMs > 0 ? { ports, untilMs: nowMs + restMs } : undefined;
 }
 
-/** A clock that was put back counts as one put forward, so that nothing waits for hours. */
+/** Returns the time since the container started. The absolute value avoids a long wait if the clock was set back. */
 export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: UnixMs): number {
   return Math.abs(nowMs - startedAtMs);
 }
@@ -84,8 +83,8 @@ function isOpen(port: string, openPorts: readonly string[]): boolean {
 }
 
 /**
- * What is known of the task's ports, for the tasks after it: `before`, and what was seen now. A port that was open
- * once stays so. `undefined` as long as nothing is known.
+ * Merges the current observation into `before`, the port history that is passed to the slot's next task. A port that
+ * was ever open stays open. Returns `undefined` while nothing is known.
  */
 export function portsSeen(
   task: Task,

@@ -1,4 +1,4 @@
-/** Probes that work without the engine's help: a ping of its socket, and the state of container processes in /proc. */
+/** Liveness probes that work while the engine is down: a ping of its socket, and container process state from /proc. */
 import { readFileSync } from "node:fs";
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import { pingEngine } from "../engine/probes.ts";
@@ -9,9 +9,11 @@ export type ContainerProcess = { pid: number; startedAt: string };
 export type LivenessProbes = {
   /** Resolves with the failure, or `undefined` if the engine responds. Never rejects. */
   pingEngine(): Promise<EngineOutage | undefined>;
-  /** Returns `undefined` if the PID is not visibly a process of this container. */
+  /**
+   * Identifies a container's process. Returns `undefined` unless /proc shows that the PID belongs to this container.
+   */
   findProcess(container: { id: string; pid: number }): ContainerProcess | undefined;
-  /** A single system call that misses zombies and reused PIDs. */
+  /** A cheap check with one system call. It also returns true for zombies and reused PIDs. */
   hasPid(pid: number): boolean;
   /** Returns true only if the process has certainly exited. */
   hasExited(process: ContainerProcess): boolean;
@@ -27,7 +29,7 @@ export function createLivenessProbes(engineSocket: string): LivenessProbes {
     pingEngine: () => pingEngine(engineSocket),
     findProcess: ({ id, pid }) => {
       const stat = readOrUndefined(`/proc/${pid}/stat`);
-      // Read second, so that it also proves whose start time was read.
+      // Read the cgroup second, so that it also confirms that the start time belongs to this container's process.
       const isOwn = readOrUndefined(`/proc/${pid}/cgroup`)?.includes(id);
       return stat && isOwn ? { pid, startedAt: startOf(statFields(stat)) } : undefined;
     },

@@ -1,15 +1,13 @@
 /**
- * What becomes of a task that has ended while no manager is in reach. Managers would make another one in its place;
- * until they are heard its node starts the same one again, in the same container, by the rules of its service:
- * condition, delay, and how many attempts within which time. What has ended because the host went down needs no delay.
+ * Restarts exited tasks while no manager is reachable. A manager would replace the task; the node instead restarts the
+ * same container, following the service's restart policy. Tasks stopped by a host reboot restart without delay.
  *
- * So is a job that runs at times when its time has come, on the nodes of its last run: no others have tasks of it. Its
- * times are those of the cluster, as far as this node knows them (certificates/clock.ts); all others are by the host's
- * clock, as containers' are.
+ * Cron jobs also keep running on schedule, on the nodes of their last run. Schedules use this node's estimate of the
+ * cluster's time (certificates/clock.ts). All other times use the host's clock, like container timestamps.
  *
- * One whose end the managers know stays as it is: they have made another one in its place. Between their doing so and
- * this node's hearing of it the line may break; two of one task may run then until it is heard again. What must never
- * run twice has restart condition `none`.
+ * A task whose exit the managers already know is not restarted, because they have replaced it. If the connection breaks
+ * before the node learns of that, both tasks may run until it reconnects. A service that must never run twice needs
+ * restart condition `none`.
  */
 import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -25,27 +23,27 @@ import { restartDelayMs } from "../../core/placement/slot.ts";
 import type { ObservedContainer } from "./observed.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** Starts by this node itself, since a manager made the task. */
+/** The history of a task's local restarts. */
 export type StartsAgain = {
-  /** When the container had ended that is being started again; 0 where there was none. */
+  /** The exit time of the container that is being restarted, or 0 if the task had no container. */
   endedAtMs: UnixMs;
-  /** The newest last; older ones than count for the service's limit are dropped. */
+  /** The times of the latest restarts, oldest first, used to enforce the restart policy's attempt limit. */
   startsMs: UnixMs[];
   /**
-   * Of a job that runs at times: when this node began the last run, by the cluster's time. To managers the run before it
-   * is the last.
+   * For a cron job, the cluster time at which this node started the latest run. The managers do not know of that run.
    */
   runAtMs?: UnixMs;
 };
 
-/** How many starts are remembered where the service has no limit, or a larger one. */
+/** The maximum number of restart times kept per task. */
 const STARTS_MAX = 100;
 
 export type Again = { record: TaskRecord } | { atMs: UnixMs } | undefined;
 
 /**
- * The record by which the task is on its way again, the time at which it may be, or nothing if it stays as it is.
- * `fromMs`: not before. `aheadMs`: of the cluster's time, by the host's clock.
+ * Decides whether to restart a dead task. Returns the new record if it restarts now, the time at which it may restart,
+ * or `undefined` if it stays dead. `fromMs` is the earliest restart time, and `aheadMs` is how far the host's clock is
+ * ahead of the cluster's.
  */
 export function startAgain(
   task: AssignedTask,
@@ -62,12 +60,12 @@ export function startAgain(
   const isWanted =
     !task.isLeaving && (task.desiredState === "running" || task.desiredState === "complete");
   if (!isWanted || !diedByItself({ ...task, status })) return undefined;
-  // Others run in its place as soon as it must have stopped.
+  // With `shoal.when-silent=stop`, the managers start a replacement once this task must have stopped.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;
   const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record) : undefined;
-  // By a clock that has been set back since: it counts as now.
+  // The last run is in the future, so the clock was set back. Treat the run as having just finished.
   if (lastRunMs !== undefined && lastRunMs > clusterMs + CLOCKS_APART_MS_MAX) {
     return { record: { ...record, overAtMs: clusterMs } };
   }
@@ -92,40 +90,40 @@ export function startAgain(
       },
       status: {
         ...facts,
-        // What is missing of one that has never run is made anew.
+        // A task that never ran must be prepared again, as its container or networks may be missing.
         state: hasRun ? "starting" : "preparing",
-        message: "started again by its node, as no manager is in reach",
+        message: "restarted locally because no manager is reachable",
         atMs: nowMs,
         startedAgain: {
           count: (status.startedAgain?.count ?? 0) + 1,
           atMs: clusterMs,
           why: isRun
-            ? "its time had come"
+            ? "the scheduled run was due"
             : hasEndedWithHost
-              ? "its host had gone down"
-              : `it had ended by ${err ?? "itself"}`,
+              ? "the host rebooted"
+              : `the task exited (${err ?? "no error"})`,
         },
       },
     },
   };
 }
 
-/** When the service's policy has the task tried again; undefined when it is over. */
+/** Returns when the restart policy allows the next attempt, or undefined if it allows none. */
 function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
-  // Of a run that this node has begun the managers know nothing; of all else they know the end, and have acted.
+  // The managers already know of this exit and have handled it. They never know of a cron run that this node started.
   if (isTaskDead(task.status.state) && again?.runAtMs === undefined) return undefined;
-  // To managers it would be lost, not ended, whatever its exit code; but for a job, which may have been done.
+  // After a reboot, restart the task whatever its exit code, as the managers would. A job may have finished, though.
   const isLost = record.hasEndedWithHost && task.jobIteration === undefined;
   if (!mayRestart(policy, isLost ? task : { ...task, status }, [])) return undefined;
   if (record.hasEndedWithHost) return nowMs;
   if (!hasAttemptLeft(policy, status.atMs, again?.startsMs ?? [])) return undefined;
-  // An end that is still to come was written by a clock that has been put back.
+  // An exit time in the future means that the clock was set back, so do not wait for it.
   return status.atMs > nowMs ? nowMs : status.atMs + restartDelayMs(policy);
 }
 
-/** What is written down of a job when its run has ended; `clusterMs`: the time, as far as it is known by now. */
+/** Returns the fields to record when a job's run ends. `clusterMs` is the current estimate of the cluster's time. */
 export function runOver(
   task: Task,
   { again }: TaskRecord,
@@ -135,22 +133,22 @@ export function runOver(
   return { overAtMs: Math.max(clusterMs, again?.runAtMs ?? task.createdAtMs) };
 }
 
-/** When the last run of a job that runs at times was heard of last; undefined also where two of it must not run. */
+/** Returns when a cron job last ran. Returns undefined for other tasks and for jobs that must never run twice. */
 function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixMs | undefined {
   const isScheduled = task.serviceLabels[SCHEDULE_LABEL] !== undefined;
   if (!isScheduled || task.jobIteration === undefined) return undefined;
   if (task.spec.RestartPolicy?.Condition === "none") return undefined;
-  // The end of a run that an older shoal has seen is known by the host's clock alone.
+  // Records from older versions lack `overAtMs`, so fall back to the status time, which uses the host's clock.
   return overAtMs ?? Math.max(again?.runAtMs ?? task.createdAtMs, status.atMs);
 }
 
-/** What managers are told: to them a job whose next run its node has begun by itself is complete until then. */
+/** Returns the status to report. While a locally started cron run is active, the managers see the task as complete. */
 export function toldStatus({ status, again }: TaskRecord): TaskStatus {
   if (again?.runAtMs === undefined || isTaskDead(status.state)) return status;
-  return { ...status, state: "complete", message: "finished, and runs again" };
+  return { ...status, state: "complete", message: "finished; the next run has started" };
 }
 
-/** Whether the container has not run since the task was started again. */
+/** Returns true if a local restart is pending: the container has not run since the restart was recorded. */
 export function isToStart({ again }: TaskRecord, container: ObservedContainer): boolean {
   return container.state === "exited" && again?.endedAtMs === (container.finishedAtMs ?? 0);
 }

@@ -1,13 +1,10 @@
 /**
- * node.db: the node's last assignments and the last status of each of its tasks, so that a restarted
- * agent goes on before it reaches any manager, and can say again what it said.
+ * node.db stores the node's latest assignments and task statuses. A restarted agent uses it to resume before it reaches
+ * a manager, and to resend statuses. Secrets are encrypted (sealed-items.ts), and the files have mode 0600.
  *
- * Secrets are sealed (sealed-items.ts); the file and its companions have mode 0600. Losing the file is
- * safe: running containers are adopted by their labels, and nothing is removed before a complete set
- * has arrived. A file that lags behind is not: by old
- * assignments a container could be started anew whose address belongs to another task by now. So a
- * file that cannot be written for want of room on disk is removed; all is in memory, and a new file is
- * made of it as soon as there is room.
+ * Losing the file is safe: running containers are adopted by their labels, and nothing is removed until a complete
+ * assignment set arrives. A stale file is not safe, because it could start a container whose address now belongs to
+ * another task. So if the disk is full, the file is deleted, and is rewritten from memory when space is available.
  */
 import { Database } from "bun:sqlite";
 import { chmodSync, closeSync, mkdirSync, openSync, renameSync, rmSync, statfsSync } from "node:fs";
@@ -24,7 +21,7 @@ import type { TaskRecord } from "./task-step.ts";
 export type KnownEngine = { description: NodeDescription; hasLiveRestore: boolean };
 
 export type Journal = {
-  /** True once a complete set was stored: only then is a container without a task unwanted. */
+  /** True once a complete assignment set was stored. Until then, a container without a task must not be removed. */
   hasCompleteSet(): boolean;
   assignments(): AssignmentItem[];
   putAssignments(change: AssignmentChange): void;
@@ -41,14 +38,14 @@ type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; removed: s
 
 const FILE_NAME = "node.db";
 const FILE_SUFFIXES = ["", "-wal", "-shm"] as const;
-/** Where a file that SQLite cannot read is moved to. */
+/** The suffix added to a corrupt database when it is moved aside. */
 const BROKEN_SUFFIX = ".broken";
-/** How long a write waits for another program that has the file locked; then it counts as one on a full disk. */
+/** How long a write waits for another process's lock. A timeout is handled like a full disk. */
 const BUSY_TIMEOUT_MS = 1_000;
-/** How often a journal without a file tries for one again. */
+/** How often to try to recreate the file after it was deleted. */
 const RENEW_MS = 1_000;
 
-/** The number of the file's format. 1 is the first with a number; files before it have the same tables and 0. */
+/** The schema version. Files from before versioning have version 0 and the same tables. */
 const FORMAT_VERSION = 1;
 const STEPS: readonly MigrationStep[] = [
   {
@@ -66,9 +63,9 @@ const STEPS: readonly MigrationStep[] = [
 ];
 
 /**
- * Opens or makes `node.db` in `dir`. A broken file is moved aside and begun anew.
- * @param keyPath of the key for secrets; the agent has it beside the node's TLS key.
- * @throws {ClusterError} failed-precondition when a newer version of the program wrote it.
+ * Opens or creates `node.db` in `dir`. A corrupt file is moved aside and replaced with an empty database.
+ * @param keyPath the key file that encrypts secrets. The agent keeps it next to the node's TLS key.
+ * @throws {ClusterError} failed-precondition when the file was written by a newer version of shoal.
  */
 export function openJournal(dir: string, keyPath = join(dir, "node.key")): Journal {
   mkdirSync(dir, { recursive: true });
@@ -91,12 +88,12 @@ export function openJournal(dir: string, keyPath = join(dir, "node.key")): Journ
     try {
       file = openFile(path, keyPath);
     } catch (error) {
-      // Somebody has locked the new one, too.
+      // If the new file is locked too, write() schedules another attempt.
       if (codeOf(error) !== "SQLITE_BUSY") throw error;
     }
     write((into) => into.replace(memory));
   };
-  /** What `store` writes is in memory already. */
+  /** Persists a change that has already been applied in memory. */
   const write = (store: (into: JournalFile) => void) => {
     try {
       if (file) store(file);
@@ -165,13 +162,13 @@ type JournalFile = {
   close(): void;
 };
 
-/** Undefined when the disk is full. */
+/** Returns undefined if the disk is full. */
 function openFile(path: string, keyPath: string): JournalFile | undefined {
   try {
     return openOrReplace(path, openItemSealer(keyPath));
   } catch (error) {
     const isFull = isDiskFull(error) || isOutOfRoom(error);
-    // All that SQLite says where the file system has room, and no inodes for the files beside this one.
+    // SQLite reports only CANTOPEN when there are no inodes left for the -wal and -shm files.
     const mayLackInodes = codeOf(error) === "SQLITE_CANTOPEN";
     if (isFull || (mayLackInodes && isOutOfInodes(dirname(path)))) return undefined;
     throw error;
@@ -182,7 +179,7 @@ function codeOf(error: unknown): unknown {
   return (error as { code?: unknown }).code;
 }
 
-/** Not where they are made as they are needed, and none are counted. */
+/** File systems that allocate inodes dynamically report a total of zero, and never run out. */
 function isOutOfInodes(dir: string): boolean {
   const { files, ffree } = statfsSync(dir);
   return files > 0 && ffree < FILE_SUFFIXES.length;
@@ -206,7 +203,7 @@ function openOrReplace(path: string, sealer: ItemSealer): JournalFile {
   }
 }
 
-/** Before SQLite opens it, so that its -wal and -shm files take over the mode. */
+/** Creates the file before SQLite opens it, so that the -wal and -shm files inherit its mode. */
 function makeFile(path: string): void {
   closeSync(openSync(path, "a", 0o600));
   chmodSync(path, 0o600);
@@ -218,7 +215,7 @@ function isBroken(error: unknown): boolean {
     code === "SQLITE_NOTADB" ||
     code === "SQLITE_CORRUPT" ||
     error instanceof SyntaxError ||
-    // The key is another one now: what the old one sealed is as good as lost.
+    // The encryption key has changed, so the stored secrets cannot be read.
     (error instanceof ClusterError && error.code === "internal")
   );
 }
@@ -227,15 +224,15 @@ function openDatabase(path: string, sealer: ItemSealer): JournalFile {
   const db = new Database(path, { strict: true });
   try {
     db.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
-    // NORMAL: a power cut may lose the last statuses, which are found again by observing. Assignments
-    // are synced (putAssignments): see above what old ones may do.
+    // With NORMAL, a power failure can lose the latest statuses, which are recovered by observing the engine.
+    // Assignment writes are fully synced (putAssignments), because stale assignments are unsafe.
     db.run("PRAGMA journal_mode = WAL");
     db.run("PRAGMA synchronous = NORMAL");
-    // What an older version stored in clear is overwritten when it goes, not left in a free page.
+    // Overwrite deleted rows, so that secrets that an older version stored unencrypted do not remain in free pages.
     db.run("PRAGMA secure_delete = ON");
     migrate(db, { path, version: FORMAT_VERSION, steps: STEPS });
     const file = fileOf(db, sealer);
-    // Reads everything once, so that a broken file shows now.
+    // Read everything once, to detect corruption at startup.
     file.read();
     return file;
   } catch (error) {
@@ -255,7 +252,6 @@ function fileOf(db: Database, sealer: ItemSealer): JournalFile {
     const row = db
       .query<{ value: string }, []>("SELECT value FROM meta WHERE key = 'engine'")
       .get();
-    // Written by putEngine.
     return row ? (JSON.parse(row.value) as KnownEngine) : undefined;
   };
   const store = db.transaction((change: AssignmentChange) => {
@@ -296,7 +292,7 @@ function fileOf(db: Database, sealer: ItemSealer): JournalFile {
             "SELECT task, record FROM record ORDER BY task",
           )
           .all()
-          // Written by putRecord of this or an earlier version of ours.
+          // The record may have been written by an older version.
           .map(({ task, record }) => [task, JSON.parse(record) as TaskRecord]),
       ),
       engine: readEngine(),

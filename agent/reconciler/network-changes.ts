@@ -1,4 +1,4 @@
-/** Bridge networks that are being made or removed in the engine, and the word to the mesh of those that are there. */
+/** Runs network creations and removals with backoff, and reports the networks that exist to the mesh. */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NetworkId, UnixMs } from "../../core/ids.ts";
@@ -7,22 +7,24 @@ import { isEngineAway } from "../engine/errors.ts";
 import type { Observed } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
-/** The pause before another try, doubled each time: the engine lets go of a container's legs a moment after its end. */
+/** The initial retry delay, doubled each time. The engine releases a container's endpoints shortly after it exits. */
 const RETRY_MS = 250;
 const RETRY_MS_MAX = 5_000;
 
 export type NetworkChanges = {
-  /** Begins the change, unless one of that network is under way; gives the time to try again when it is too early. */
+  /**
+   * Starts a change unless one is in progress for this network. During backoff, returns the time of the next attempt.
+   */
   begin(id: NetworkId, change: () => Promise<void>): UnixMs | undefined;
-  /** Whether a change of that network is under way. */
+  /** Returns true if a change to this network is in progress. */
   isBusy(id: NetworkId): boolean;
-  /** Networks that have come or gone since `before`: what was tried for them is over. */
+  /** Resets the backoff of the networks that appeared or disappeared since `before`. */
   observed(seen: Observed, before: Observed): void;
-  /** Tells the mesh when others are there than it was told. */
+  /** Notifies the mesh if the set of networks has changed since the last notification. */
   tell(seen: Observed): void;
-  /** A restarted engine may have made the bridges anew: the mesh is to look again. */
+  /** Forces the next notification, because a restarted engine may have recreated the bridges. */
   tellAgain(): void;
-  /** Whatever failed is tried at once. */
+  /** Resets every backoff, so that failed changes are retried immediately. */
   forgetTries(): void;
 };
 
@@ -33,7 +35,7 @@ export function createNetworkChanges(options: {
 }): NetworkChanges {
   const { nowMs, output, onEnd } = options;
   const busy = new Set<NetworkId>();
-  /** Tries to make or drop it, without effect so far. */
+  /** For each network, the attempts that have had no visible effect yet. */
   const tries = new Map<NetworkId, { count: number; atMs: UnixMs }>();
   let told: string | undefined;
   return {
@@ -47,7 +49,7 @@ export function createNetworkChanges(options: {
       change()
         .catch((error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
-          // A task that needs it tells the reason; a user's container cannot.
+          // Log other failures here, because a standalone container has no task status that could show them.
           if (isEngineAway(error)) return;
           output({ type: "network-failed", networkId: id, message: error.message });
         })

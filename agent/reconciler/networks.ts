@@ -1,9 +1,9 @@
 /**
- * The engine's networks that stand for the cluster's on this node: a bridge for an overlay network, and
- * for one of a local driver a network of that driver, with what this node's config-only network says.
+ * Creates the engine networks that implement cluster networks on this node. An overlay network becomes a bridge. A
+ * local-driver network uses that driver, with the settings of this node's config-only network.
  *
- * The engine itself is not told of the configuration (`ConfigFrom`): it would let such a network have no
- * labels, and by their labels the cluster's networks are known.
+ * The settings are copied instead of using `ConfigFrom`, because the engine allows no labels on such a network, and
+ * shoal identifies its networks by label.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { isNodeLocal, type Network } from "../../core/objects/network.ts";
@@ -17,26 +17,26 @@ import { CLUSTER_ID_LABEL, LOCAL_CONFIG_LABEL } from "../host/engine-labels.ts";
 import type { Docker, NetworkBody, NetworkDetails } from "./docker.ts";
 
 export type DockerNetworks = {
-  /** Makes the network unless it is there; one creation at a time a network. */
+  /** Creates the network unless it exists. Concurrent calls for one network share a single creation. */
   ensure(network: Network, clusterId: string): Promise<void>;
-  /** Nothing happens when a container (of somebody else) still uses it: it is tried again later. */
+  /** Removes a network. Does nothing if a container still uses it; the caller retries later. */
   remove(dockerId: string): Promise<void>;
 };
 
 /**
- * The engine's words for a name or a subnet that another network has; the last for one that is going: its subnet is
- * free again, its bridge still there. Source: moby libnetwork, ipamapi and drivers/bridge.
+ * The engine's errors for a name or subnet conflict. The last occurs while a network is being removed: its subnet is
+ * free, but its bridge still exists. Source: moby libnetwork, ipamapi and drivers/bridge.
  */
 const PLACE_TAKEN = /already exists|Pool overlaps|conflicts with network/;
 
-/** The engine's name of it: the network's own, for libnetwork orders a container's legs by name. */
+/** Returns the engine network's name. It equals the cluster name, because libnetwork orders attachments by name. */
 export function dockerNetworkName(network: Network): string {
   return network.spec.Name;
 }
 
 /**
- * Networks without the MTU option are sized for `engineMtu()`, the default in the engine's configuration, or else for
- * `underlayMtu`.
+ * The MTU of a network without the MTU option is derived from `engineMtu()`, the engine's configured default, or else
+ * from `underlayMtu`.
  */
 export function createDockerNetworks(
   docker: Docker,
@@ -52,7 +52,7 @@ export function createDockerNetworks(
     if (network.subnet === undefined || network.gateway === undefined) {
       throw new ClusterError(
         "failed-precondition",
-        `network ${network.spec.Name} has no subnet yet, the allocator has to give it one`,
+        `network ${network.spec.Name} has not been allocated a subnet yet`,
       );
     }
     if (await isPresent(docker, network, clusterId)) return;
@@ -63,8 +63,8 @@ export function createDockerNetworks(
         Labels: { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId },
       });
     } catch (error) {
-      // Not the end of the task: a removed network goes as soon as its last container has stopped (plan.ts),
-      // perhaps before one could look for it. A network of the user's is waited for in vain, for 30 s.
+      // Make the error retryable: a removed cluster network disappears once its last container stops (plan.ts). A
+      // conflict with a user's own network fails the task after 30 s.
       if (!(error instanceof ClusterError) || !PLACE_TAKEN.test(error.message)) throw error;
       throw new ClusterError("failed-precondition", error.message);
     }
@@ -81,7 +81,7 @@ export function createDockerNetworks(
       try {
         await docker.removeNetwork(dockerId);
       } catch (error) {
-        // 403: it has active endpoints.
+        // Status 403 means that the network still has active endpoints.
         if (error instanceof ClusterError && error.details["status"] === 403) return;
         throw error;
       }
@@ -94,7 +94,7 @@ async function isPresent(docker: Docker, network: Network, clusterId: string): P
   return present.some((item) => item.labels[CLUSTER_ID_LABEL] === clusterId);
 }
 
-/** True when the engine cannot have both. */
+/** Returns true if an existing engine network has the same name as `network` or an overlapping subnet. */
 export function holdsPlaceOf(
   there: { name: string; subnets?: string[] },
   network: Network,
@@ -106,20 +106,20 @@ export function holdsPlaceOf(
   );
 }
 
-/** @throws {ClusterError} docker: no such configuration here, or the engine refuses the network. */
+/** @throws {ClusterError} docker when the config-only network is missing or the engine rejects the network. */
 async function createLocal(docker: Docker, network: Network, clusterId: string): Promise<void> {
   if (await isPresent(docker, network, clusterId)) return;
   const { spec } = network;
   const { ConfigFrom = "" } = spec;
   const config = ConfigFrom === "" ? undefined : await docker.inspectNetwork(ConfigFrom);
   if (ConfigFrom !== "" && !config?.ConfigOnly) {
-    // The engine's words, and what to do.
+    // Use the engine's own message, followed by the remedy.
     const problem = config
       ? `"${ConfigFrom}" is not a configuration network`
       : `configuration network "${ConfigFrom}" does not exist`;
     throw new ClusterError(
       "docker",
-      `${problem} on this node: create it here with docker network create --config-only, or keep the service off this node by a constraint`,
+      `${problem} on this node: create it with docker network create --config-only, or exclude the node with a constraint`,
     );
   }
   const IPAM = config ? await addressesOf(docker, network, config) : spec.IPAM;
@@ -144,8 +144,8 @@ async function createLocal(docker: Docker, network: Network, clusterId: string):
 }
 
 /**
- * The addresses that the configuration gives. Engines from 29 on do not tell them of a configuration itself, only of a
- * network that is made from it: one is made, read and removed again.
+ * Returns the IPAM settings of a config-only network. Engines from 29 on show them only for a network created from it,
+ * so a temporary network is created, inspected and removed.
  */
 async function addressesOf(
   docker: Docker,
@@ -156,7 +156,7 @@ async function addressesOf(
   if (IPAM === undefined || isTold(IPAM)) return IPAM;
   const Name = `${spec.Name}-shoal-config`;
   const { ConfigFrom = "", Driver, Internal } = spec;
-  // Left over, when this was cut off before.
+  // Remove any temporary network left by an interrupted attempt.
   await docker.removeNetwork(Name);
   const probe = {
     Name,

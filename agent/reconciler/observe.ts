@@ -1,11 +1,10 @@
 /**
- * The engine → what is observed. Everything is listed at the beginning, and every resync anew; between,
- * only what an event or an own step touched is inspected, for a list of all costs the engine more the
- * more containers it has. Events never say what to do, only what to look at.
+ * Maintains a cache of the engine's containers and networks. Everything is listed at startup and at each resync. In
+ * between, only the objects touched by an event or a step are inspected, because a full listing gets slower as the
+ * number of containers grows. Events only mark objects as stale; they never trigger actions directly.
  *
- * A container is ours when its label names our cluster and its name is the task's: an image that somebody
- * committed from a task's container has our labels too, and what runs from it must not be touched. One
- * that is known stays ours, whatever name somebody gives it.
+ * A container belongs to shoal if it has this cluster's label and its task's name. The label alone is not enough,
+ * because an image committed from a task's container carries it too. A known container stays owned after a rename.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -23,50 +22,50 @@ import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts
 
 /** How many containers are inspected at once. */
 const INSPECT_CONCURRENCY = 8;
-/** How long inspections may all stay unanswered; then the rest is not waited for. */
+/** If no inspection completes for this long, the observation continues without the remaining results. */
 const PATIENCE_MS = 1_000;
 
 export type Observation = Observed & {
-  /** Whose containers the engine does not tell of now: what was seen of them may be old, so nothing follows from it. */
+  /** The tasks whose containers could not be inspected. Their cached state may be stale and must not be acted on. */
   unansweredTaskIds: ReadonlySet<string>;
 };
 
 export type Observer = {
   /**
-   * `busyTaskIds`: their containers are left for later, as they were. The engine answers an inspection
-   * only when a start or stop of that container is over.
-   * @throws {ClusterError} unavailable, docker: nothing is known of the engine's state then.
+   * Refreshes the stale objects and returns the current state. The containers of `busyTaskIds` are skipped, because the
+   * engine blocks an inspection until that container's start or stop has finished.
+   * @throws {ClusterError} unavailable or docker when the engine's state cannot be read.
    */
   observe(clusterId: string, busyTaskIds?: ReadonlySet<string>): Promise<Observation>;
-  /** The container of this id or name is inspected at the next observation. `taskId`: whose it is, if known. */
+  /** Marks a container, by ID or name, for inspection in the next observation. `taskId` is its task, if known. */
   markStale(container: string, taskId?: string): void;
-  /** How it ended by the engine's event: all that is left of one that is removed before it is inspected. */
+  /** Records an exit event, which preserves the exit code if the container is removed before it is inspected. */
   noteEnd(containerId: string, end: ContainerEnd): void;
-  /** The networks are listed again. */
+  /** Makes the next observation list the networks again. */
   markNetworksStale(): void;
-  /** Everything is looked at anew. */
+  /** Makes the next observation list and inspect everything again. */
   markAllStale(): void;
 };
 
 export type ObserverPorts = {
   docker: Docker;
-  /** The container was the task's when it was reported last. */
+  /** Returns true if the task's last reported status names this container. */
   isKnown(taskId: string, containerId: string): boolean;
-  /** An inspection is over that was not waited for. */
+  /** Called when an inspection completes after the observation stopped waiting for it. */
   onLateAnswer(): void;
 };
 
-/** Containers by id or name, with their tasks as far as they are known. */
+/** Maps a container's ID or name to its task ID, if known. */
 type References = Map<string, string | undefined>;
 
 export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts): Observer {
-  /** By container id. */
+  /** Keyed by container ID. */
   const seen = new Map<string, ObservedContainer>();
   const ends = new Map<string, ContainerEnd>();
   let networks = new Map<string, ObservedNetwork>();
-  /** To be inspected. */
+  /** The containers to inspect in the next observation. */
   const stale: References = new Map();
-  /** Taken from there and not answered: not asked for yet, being asked for, or refused until the next list. */
+  /** The containers taken from `stale` that have no result yet: queued, in flight, or failed until the next listing. */
   const open: References = new Map();
   const asked = new Set<string>();
   let isListDue = true;
@@ -76,7 +75,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
     seen.delete(id);
     ends.delete(id);
   };
-  /** Only the answer for its id says that a container is gone: a name may be another's by now. */
+  /** Handles a container that no longer exists. Only a lookup by ID counts, because a name can be reused. */
   const noteGone = (id: string) => {
     const container = seen.get(id);
     const end = ends.get(id);
@@ -99,7 +98,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
     const container = observedContainer(details, taskId);
     seen.set(id, container);
     const end = ends.get(id);
-    // Started again since.
+    // Discard the exit event if the container has been started again since.
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) ends.delete(id);
   };
   const containersByTask = () => {
@@ -111,7 +110,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
     return containers;
   };
 
-  /** Takes what is stale, but for containers of busy tasks and those that are being inspected. */
+  /** Takes the stale containers, except those of busy tasks and those with an inspection in flight. */
   const takeStale = (busyTaskIds: ReadonlySet<string>) => {
     const refs: string[] = [];
     for (const [ref, known] of stale) {
@@ -123,7 +122,10 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
     }
     return refs;
   };
-  /** As far as the engine answers. @throws {ClusterError} when it is away. */
+  /**
+   * Inspects the containers concurrently, until all are done or the engine stops responding.
+   * @throws {ClusterError} when the engine is unreachable.
+   */
   const inspectAll = async (refs: readonly string[], clusterId: string) => {
     let failure: unknown;
     let isLeft = false;
@@ -135,7 +137,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
         else noteGone(ref);
         open.delete(ref);
       } catch (error) {
-        // Of this container alone: the others are not to wait for it.
+        // This error affects a single container, so continue with the others.
         if (error instanceof ClusterError && (!isEngineAway(error) || isEngineSlow(error))) return;
         stale.set(ref, open.get(ref));
         failure ??= error;
@@ -172,7 +174,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
       isListDue = true;
     },
     observe: async (clusterId, busyTaskIds = new Set()) => {
-      // Taken before asking: what becomes stale meanwhile is for the next time.
+      // Clear the flags before querying, so that a change during the query triggers another observation.
       const wasListDue = isListDue;
       const wereNetworksStale = areNetworksStale || isListDue;
       isListDue = false;
@@ -185,7 +187,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
         ]);
         if (listedNetworks) networks = observedNetworks(listedNetworks);
         if (listed) {
-          // What is not listed any more is inspected too: only that tells that it is gone.
+          // Also inspect the containers that are no longer listed, because only an inspection confirms a removal.
           for (const { id, taskId } of seen.values()) stale.set(id, taskId);
           for (const [ref, taskId] of open) stale.set(ref, taskId);
           for (const { id, labels } of listed) stale.set(id, labels[TASK_ID_LABEL]);
@@ -199,7 +201,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
       return {
         containers: containersByTask(),
         networks,
-        // An inspection may have been asked for before it was known whose container that is.
+        // An inspection may have started before its container's task was known.
         unansweredTaskIds: new Set(
           [...open].flatMap(([ref, taskId]) => taskId ?? seen.get(ref)?.taskId ?? []),
         ),
@@ -208,7 +210,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
   };
 }
 
-/** `reached` resolves after so long without an interruption. */
+/** An idle timer: `reached` resolves once `interrupt` has not been called for `durationMs`. */
 function createSilence(durationMs: number) {
   let timer: Timer | undefined;
   let reach = () => {};
@@ -241,7 +243,7 @@ function observedNetworks(listed: NetworkSummary[]): Map<string, ObservedNetwork
   return networks;
 }
 
-/** An inspection's answer in the words of the task state machine. */
+/** Converts a container inspection to the form used by the task state machine. */
 export function observedContainer(details: ContainerDetails, taskId: string): ObservedContainer {
   const { State: state, Config: config } = details;
   const startedAtMs = timeMs(state.StartedAt);
@@ -270,12 +272,12 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   };
 }
 
-/** How many checks must fail where the container does not say. Source: moby daemon/health.go, defaultProbeRetries. */
+/** The default number of failed health checks that make a container unhealthy. Source: moby daemon/health.go. */
 const HEALTH_RETRIES_DEFAULT = 3;
 
 /**
- * The verdict of the checks. The engine also writes "unhealthy" when it ends or interrupts them, as for `docker pause`
- * and `docker commit`, and leaves it there until the next one: so it counts only after as many failures as it takes.
+ * Returns the container's health. The engine also reports "unhealthy" when it suspends the checks, as for `docker
+ * pause` and `docker commit`, so that status only counts after enough consecutive failures.
  */
 function healthOf({ State, Config }: ContainerDetails): ObservedContainer["health"] {
   const { Status: status, FailingStreak: failures = 0 } = State.Health ?? {};
@@ -285,7 +287,7 @@ function healthOf({ State, Config }: ContainerDetails): ObservedContainer["healt
     const isVerdict = !State.Paused && failures >= (Retries || HEALTH_RETRIES_DEFAULT);
     return isVerdict ? "unhealthy" : "starting";
   }
-  // Not started yet: the image's or the spec's check is known, no verdict is.
+  // The container has not started, so it has a health check but no result yet.
   return test && test.length > 0 && test[0] !== "NONE" ? "starting" : undefined;
 }
 
@@ -297,7 +299,7 @@ function hostPorts(
   const ports: ObservedContainer["hostPorts"] = [];
   for (const [key, bindings] of Object.entries(details.NetworkSettings.Ports ?? {})) {
     const [target, protocol] = key.split("/");
-    // An engine with IPv6 lists a port once an address family.
+    // An engine with IPv6 lists each port once per address family.
     const published = new Set((bindings ?? []).map((binding) => Number(binding.HostPort)));
     for (const port of published) {
       ports.push({
@@ -311,7 +313,7 @@ function hostPorts(
   return ports.sort((a, b) => a.PublishedPort - b.PublishedPort);
 }
 
-/** The engine writes year 1 for "never". */
+/** Parses an engine timestamp. The engine uses year 1 for "never". */
 function timeMs(text: string | undefined): UnixMs | undefined {
   const ms = Date.parse(text ?? "");
   return Number.isNaN(ms) || ms <= 0 ? undefined : ms;

@@ -1,4 +1,4 @@
-/** What the engine was seen to have for a task, in the words of the task state machine. */
+/** The observed state of the engine's containers and networks, in the form used by the task state machine. */
 import type { UnixMs } from "../../core/ids.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
 
@@ -7,41 +7,41 @@ export type ObservedContainer = {
   taskId: string;
   name: string;
   hostname?: string;
-  /** `created`: never started. `running` includes paused. `exited`: was started and has ended. */
+  /** `created` means never started. `running` includes paused containers. */
   state: "created" | "running" | "exited";
   pid: number;
   exitCode: number;
   /** Present if the kernel killed one of its processes for lack of memory. `limitBytes` is 0 without a limit. */
   oomKill?: { limitBytes: number };
-  /** Absent when it was never started. */
+  /** Absent if the container was never started. */
   startedAtMs?: UnixMs;
   finishedAtMs?: UnixMs;
-  /** Between the stop signal and the kill, as it was created with. */
+  /** The stop timeout that the container was created with. */
   stopGraceSeconds: number;
-  /** The engine's health verdict; absent when it has no healthcheck. */
+  /** Absent if the container has no health check. */
   health?: "starting" | "healthy" | "unhealthy";
-  /** Names of the engine's networks that it is attached to. */
+  /** The names of the engine networks that the container is attached to. */
   dockerNetworks: string[];
-  /** Host-mode ports as bound now. */
+  /** The host-mode ports that are currently bound. */
   hostPorts: NonNullable<TaskStatus["ports"]>;
-  /** Where its programs listen, as seen last (open-ports.ts). Absent: not looked at, or not to be known. */
+  /** The ports that the container listens on (open-ports.ts). Absent if they were not or could not be read. */
   openPorts?: readonly string[];
 };
 
-/** The engine's network that stands for one of the cluster here. */
+/** An engine network that implements a cluster network on this node. */
 export type ObservedNetwork = {
   dockerId: string;
   name: string;
   networkId: string;
-  /** What no other network of this engine can have meanwhile. */
+  /** No other network of this engine can use these subnets while the network exists. */
   subnets?: string[];
-  /** Of a local driver (core/objects/network.ts, isNodeLocal); else the bridge of an overlay network. */
+  /** Set for a local-driver network (isNodeLocal in core/objects/network.ts). Otherwise this is an overlay's bridge. */
   isLocal?: true;
 };
 
 export type Observed = {
-  /** By task id. */
+  /** Keyed by task ID. */
   containers: ReadonlyMap<string, ObservedContainer>;
-  /** By network id. */
+  /** Keyed by cluster network ID. */
   networks: ReadonlyMap<string, ObservedNetwork>;
 };

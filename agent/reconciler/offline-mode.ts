@@ -1,27 +1,26 @@
 /**
- * Whether managers are in reach, and from when on this node does without them: it starts its tasks again by itself
- * then (local-restart.ts). A change of leader is over by that time, and so is a session's beginning after a boot; a
- * manager that is heard replaces what has ended.
+ * Tracks whether a manager is reachable, and when offline mode starts. In offline mode the node restarts its own tasks
+ * (local-restart.ts). The delay allows for a leader election, or for the first session after a boot.
  */
 import type { UnixMs } from "../../core/ids.ts";
 
 const ALONE_AFTER_MS = 5_000;
 
 export type Alone = {
-  /** From when on this node does without managers; undefined while they are in reach. */
+  /** Returns when offline mode starts or started, or undefined while a manager is reachable. */
   fromMs(): UnixMs | undefined;
-  /** Since when none is in reach. */
+  /** Returns when contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
   managerHeard(): void;
-  /** True when one was in reach until now. */
+  /** Records the loss of contact. Returns true if a manager was reachable until now. */
   managersLost(): boolean;
 };
 
-/** Of a node that has just begun to look, and has heard nobody yet. */
+/** Starts in the disconnected state, because a new agent has not reached a manager yet. */
 export function createAlone(nowMs: () => UnixMs): Alone {
   let lostAtMs: UnixMs | undefined = nowMs();
   const since = () => {
-    // A clock that was put back since must not make it wait for years.
+    // If the clock was set back, count from now instead of waiting for the old time.
     if (lostAtMs !== undefined) lostAtMs = Math.min(lostAtMs, nowMs());
     return lostAtMs;
   };

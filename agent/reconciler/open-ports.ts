@@ -1,8 +1,7 @@
 /**
- * The ports on which a container's programs listen, asked of the kernel from outside: one question to
- * sock_diag in the network namespace of its first process. No connection is made, and a server that listens
- * by a child process is found as well. About half a millisecond, however many connections the host has, for only
- * listening sockets are looked through; /proc/PID/net/tcp walks the table of all connections each time.
+ * Reads the ports that a container listens on, with a sock_diag query in its network namespace. This opens no
+ * connection and also finds the sockets of child processes. It takes about 0.5 ms regardless of the host's connection
+ * count, because it scans only listening sockets, whereas /proc/PID/net/tcp scans every connection.
  *
  * Source: the kernel's linux/sock_diag.h, linux/inet_diag.h, linux/tcp.h.
  */
@@ -35,17 +34,17 @@ const CONNECTIONS: Query = {
   states: (1 << 1) | (1 << 3) | (1 << 4) | (1 << 8) | (1 << 9),
   extensions: 1 << (INET_DIAG_INFO - 1),
 };
-/** Sockets that count as open ports: TCP ones that listen, and UDP ones that are bound but connected to nobody. */
+/** The sockets that count as open ports: listening TCP sockets, and bound but unconnected UDP sockets. */
 const KINDS = [
   { name: "tcp", protocol: 6, states: 1 << 10 },
   { name: "udp", protocol: 17, states: 1 << 7 },
 ] as const;
-/** How many datagrams one answer may have: some hundred sockets each. */
+/** The maximum number of datagrams in one dump. Each datagram holds a few hundred sockets. */
 const DATAGRAMS_MAX = 1_000;
 
 /**
- * `80/tcp`, `53/udp`, sorted; those that answer on loopback only are left out, and with them the engine's own
- * name server. `undefined` when it cannot be known: the process is gone, or the kernel has no sock_diag.
+ * Returns the sorted open ports, such as `80/tcp` and `53/udp`. Loopback sockets, including the engine's embedded DNS
+ * server, are excluded. Returns `undefined` if the process is gone or the kernel lacks sock_diag.
  */
 export function readOpenPorts(pid: number): string[] | undefined {
   return withSockDiag(pid, (socket) => {
@@ -112,9 +111,9 @@ function dumpFamily(
   for (let count = 0; count < DATAGRAMS_MAX; count++) {
     for (const { type, payload } of socket.receive()) {
       if (type === NLMSG_ERROR) return undefined;
-      // Ends with an error number where the kernel lacks the protocol's part.
+      // The dump ends with an errno if the kernel lacks the diag module for this protocol.
       if (type === NLMSG_DONE) return payload.readInt32LE(0) < 0 ? undefined : messages;
-      // inet_diag_msg: address of the socket's own side.
+      // Bytes 8 to 23 of inet_diag_msg hold the local address.
       if (!isLoopback(family, payload.subarray(8, 24))) messages.push(Buffer.from(payload));
     }
   }

@@ -1,7 +1,4 @@
-/**
- * One pass of the reconciler: observe the engine, report status changes and start the planned steps. R1 to R5 are in
- * reconciler.ts.
- */
+/** One pass of the reconciler: observe the engine, report status changes and start the planned steps. */
 import { assert } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { WantedSet } from "./desired-set.ts";
@@ -23,7 +20,7 @@ import type { StepRunner } from "./step-runner.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskStep } from "./task-step.ts";
 
-/** How many states a task may report in one pass: from assigned to rejected or complete there are eight. */
+/** Limits the status changes of one task in one pass. A task passes through at most eight states. */
 const REPORT_ROUNDS_MAX = 10;
 
 /** Values that the reconciler updates between passes. */
@@ -58,10 +55,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const noteHostEnds = ports.isFirstSinceBoot ? createHostEnds(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
 
-  /** One look at the engine, and what follows from it. @throws {ClusterError} when it cannot be observed. */
+  /** @throws {ClusterError} when the engine cannot be observed. */
   const pass = async (): Promise<UnixMs | undefined> => {
     const clusterId = set.now().settings?.clusterId;
-    if (clusterId === undefined) return undefined; // R4
+    if (clusterId === undefined) return undefined; // The node has not received its settings yet.
     steps.abortUnwanted(set.now());
     const { unansweredTaskIds, wakeAtMs = Infinity } = await look.anew(clusterId);
     if (isStopped()) return undefined;
@@ -78,7 +75,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   ): UnixMs | undefined => {
     const untouchable = () => steps.busyTaskIds().union(unansweredTaskIds);
     const wanted = set.now();
-    // R4: without a set, a container whose task is not known may well be wanted.
+    // Until a complete assignment set has arrived, a container of an unknown task may still be needed.
     const containers = journal.hasCompleteSet()
       ? seen.containers
       : new Map([...seen.containers].filter(([taskId]) => wanted.tasks.has(taskId)));
@@ -111,7 +108,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     return times.length > 0 ? Math.min(...times) : undefined;
   };
 
-  /** Reports and forgets until nothing is left but steps of the engine; gives the plan of these. */
+  /** Applies report and forget steps until only engine steps remain, and returns that final plan. */
   const reportAll = (input: PlanInput) => {
     let plan = planTasks(input);
     for (let round = 0; plan.steps.some(isRecordStep); round++) {
@@ -120,7 +117,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         if (!isRecordStep(step)) continue;
         const { taskId } = step;
         const before = records.all.get(taskId)?.status.state;
-        // What the last step was to do has been observed, or does not matter any more.
+        // The task has moved on, so its last attempt is no longer relevant.
         if (step.type === "forget" || step.record.status.state !== before) {
           steps.attempts.delete(taskId);
         }
@@ -135,7 +132,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     return plan;
   };
 
-  /** Gives when to look again. */
+  /** Starts the needed network creations and removals. Returns the times at which to check again. */
   const changeNetworks = (input: PlanInput, clusterId: string): (UnixMs | undefined)[] => {
     const { observed } = input;
     const unused = () => new Map([...observed.networks.keys()].map((id) => [id, 0]));

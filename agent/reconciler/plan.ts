@@ -1,7 +1,6 @@
 /**
- * The node's plan: wanted tasks × observed containers × time → at most one step a task, and which
- * networks to make and drop. Pure; whatever has a step under way is left alone until it was observed
- * again.
+ * Compares the desired tasks with the observed containers, and plans at most one step per task plus the networks to
+ * create and remove. A task with a step in progress is skipped until its container has been observed again.
  */
 import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -22,31 +21,31 @@ import {
 } from "./task-step.ts";
 
 export type PlanInput = {
-  /** Wanted tasks by id. */
+  /** The assigned tasks, by ID. */
   tasks: ReadonlyMap<string, AssignedTask>;
   networks: ReadonlyMap<string, Network>;
   records: ReadonlyMap<string, TaskRecord>;
   attempts: ReadonlyMap<string, Attempt>;
-  /** Tasks with an engine step under way. */
+  /** The tasks that have an engine step in progress. */
   busyTaskIds: ReadonlySet<string>;
   observed: Observed;
   dockerNetworkName(network: Network): string;
-  /** Networks that users' containers here are on, or about to be. */
+  /** The networks that standalone containers on this node use or are about to use. */
   attachedNetworkIds: ReadonlySet<string>;
   nowMs: UnixMs;
-  /** By how much that is ahead of the cluster's time. */
+  /** How far `nowMs` is ahead of the cluster's time. */
   aheadMs?: number | undefined;
-  /** From when on this node does without managers (offline-mode.ts); absent while they are in reach. */
+  /** When offline mode starts (offline-mode.ts). Absent while a manager is reachable. */
   aloneFromMs?: UnixMs | undefined;
-  /** Since when none is in reach. */
+  /** When contact with the managers was lost. */
   lostAtMs?: UnixMs | undefined;
-  /** Tasks on other hosts after which some here are to start; absent until they are known. */
+  /** The tasks on other nodes that local tasks depend on. Absent until they are known. */
   elsewhere?: readonly TaskElsewhere[] | undefined;
 };
 
 export type ReconcilerPlan = { steps: TaskStep[]; wakeAtMs?: UnixMs };
 
-/** Steps for all tasks, ordered by task id. */
+/** Returns the next step of each task, ordered by task ID. */
 export function planTasks(input: PlanInput): ReconcilerPlan {
   const { tasks, records, observed, busyTaskIds } = input;
   const ids = new Set([...tasks.keys(), ...records.keys(), ...observed.containers.keys()]);
@@ -70,7 +69,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       stopAtMs,
       heldUntilMs: task && heldAfterBoot(task, input),
     });
-    // The end of the other one's stop brings the next pass.
+    // A held start needs no timer: the other container's stop triggers the next pass.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
     if (step && !isHeld) plan.steps.push(step);
     const nextMs = Math.min(wakeAtMs ?? Infinity, later(stopAtMs, input.nowMs));
@@ -80,18 +79,18 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
 }
 
 /**
- * Whether another container of a stateful task's slot runs here: both would write to one volume. Managers wait for the
- * one before it to end, but this node may have started that one again while it was alone.
+ * Returns true if another container of the same stateful slot is running here, since both would write to one volume.
+ * The managers wait for the old task to stop, but this node may have restarted it while offline.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true") return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
   return [...observed.containers.values()].some(({ taskId, name, state }) => {
-    // One with a step under way may be starting at this moment.
+    // A container with a step in progress may be starting right now.
     const mayRun = state === "running" || busyTaskIds.has(taskId);
     if (taskId === task.id || !mayRun) return false;
     const other = tasks.get(taskId);
-    // Of one that is not wanted any more only the name tells.
+    // The task is no longer assigned, so only the container's name identifies its slot.
     if (!other) return name.startsWith(prefix);
     return other.serviceId === task.serviceId && other.slot === task.slot;
   });
@@ -108,11 +107,11 @@ function later(atMs: UnixMs | undefined, nowMs: UnixMs): UnixMs {
 }
 
 function silentStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs | undefined {
-  // Asked first: with managers there, which is nearly always, no label needs to be read.
+  // Check this first, to avoid parsing the label in the common case of a reachable manager.
   if (lostAtMs === undefined) return undefined;
   const afterMs = stopsAfterMs(task.serviceLabels);
   if (afterMs === undefined) return undefined;
-  // What the agent before this one wrote down, when it was alone already.
+  // Prefer the time stored by a previous agent process, if contact was lost before the restart.
   return Math.min(records.get(task.id)?.lostAtMs ?? lostAtMs, lostAtMs) + afterMs;
 }
 
@@ -124,14 +123,14 @@ function dockerNetworksOf(task: Task, input: PlanInput): string[] {
 }
 
 /**
- * An overlay network that no local task uses is kept this long: a replacement task mostly comes soon. One
- * of a local driver is not, since it may hold what another wants (the parent device of a macvlan).
+ * How long an unused overlay network is kept, because a replacement task usually follows soon. A local-driver network
+ * is removed at once, because it may hold a resource that another needs, such as a macvlan's parent device.
  */
 export const NETWORK_LINGER_MS = 30_000;
 
 export type NetworkPlan = {
   create: Network[];
-  /** Ids of networks whose bridge is dropped. */
+  /** The IDs of the networks to remove from the engine. */
   remove: string[];
   /** When each network was last used, for the next plan. */
   lastUsedMs: Map<string, UnixMs>;
@@ -139,8 +138,8 @@ export type NetworkPlan = {
 };
 
 /**
- * Bridges that live tasks need and that are missing (also: removed by hand), and those that none has
- * needed for NETWORK_LINGER_MS (overlays only). A bridge found unused for the first time starts its time now.
+ * Plans to create the networks that live tasks need and the engine lacks, and to remove unused networks. An overlay
+ * network is removed NETWORK_LINGER_MS after it was first seen unused.
  */
 export function planNetworks(
   input: PlanInput & { lastUsedMs: ReadonlyMap<string, UnixMs> },
@@ -154,8 +153,8 @@ export function planNetworks(
       for (const id of madeNetworkIds(task, input.networks)) used.add(id);
     }
   }
-  // Also of tasks that are not wanted any more. The engine lets go of a container's legs only at the end
-  // of the stop, after the container was seen to have exited.
+  // Also keep the networks of containers that are being stopped. The engine releases their endpoints only at the end of
+  // the stop, after the container is already shown as exited.
   const attached = new Set<string>();
   for (const container of observed.containers.values()) {
     if (container.state !== "running" && !input.busyTaskIds.has(container.taskId)) continue;
@@ -165,7 +164,7 @@ export function planNetworks(
     if (attached.has(name)) used.add(networkId);
   }
   const plan: NetworkPlan = { create: [], remove: [], lastUsedMs: new Map() };
-  /** A removed network's bridge has the name or the subnet of one that is to be made here: it goes first, at once. */
+  /** Old networks whose name or subnet a new network needs. They are removed without the usual delay. */
   const awaitedIds = new Set<string>();
   for (const id of used) {
     const network = input.networks.get(id);

@@ -1,14 +1,12 @@
 /**
- * Plugins of the engine that services of runtime `plugin` want on this node: installed, set, enabled;
- * disabled and removed again. The task state machine (task-step.ts) is that of containers: an installed
- * plugin is shown to it as one, so that preparing is to install, starting to enable, stopping to disable.
+ * Manages the engine plugins of services with the `plugin` runtime. An installed plugin is presented to the task state
+ * machine (task-step.ts) as a container: prepare installs it, start enables it and stop disables it.
  *
  * Invariants:
- * P1. A plugin has one task at a time: of those that name it the one that is wanted, else the newest.
- * P2. Only what a task of ours has installed is changed or removed: which, is in the tasks' records
- *     (`plugin`), written before the installation. A plugin of the user's own rejects the task.
- *     Whose it is by P1 has it in its record before the record of the task before it can go.
- * P3. Privileges are granted that the spec names, no others.
+ * P1. A plugin belongs to one task at a time: the live task that names it, or else the newest.
+ * P2. Only plugins that a task installed are changed or removed. The task's record names the plugin before the
+ * installation, and before a previous owner's record is deleted. A plugin that a user installed rejects the task.
+ * P3. A plugin is installed only if the spec lists every privilege that it requests.
  *
  * Source: moby daemon/cluster/controllers/plugin/controller.go.
  */
@@ -24,20 +22,20 @@ import { currentRecord, type TaskRecord } from "./task-step.ts";
 
 export type EnginePlugin = {
   id: string;
-  /** With its tag. */
+  /** The name including its tag. */
   name: string;
   isEnabled: boolean;
-  /** What it was installed from. */
+  /** The registry reference that the plugin was installed from. */
   reference: string;
   env: readonly string[];
 };
 export type Privilege = { Name: string; Description: string; Value: string[] };
 
-/** The engine's calls for plugins; errors as docker.ts. */
+/** The engine's plugin operations. Error codes are described in ../engine/errors.ts. */
 export type Plugins = {
   list(): Promise<EnginePlugin[]>;
   privilegesOf(remote: string, registryAuth: string | undefined): Promise<Privilege[]>;
-  /** Pulls it under this name, or another version of one that is disabled. Ends when it is there. */
+  /** Pulls a plugin under `name`, or upgrades a disabled plugin. Resolves when the pull has finished. */
   install(
     what: { name: string; remote: string; isUpgrade: boolean; privileges: Privilege[] },
     registryAuth: string | undefined,
@@ -45,11 +43,11 @@ export type Plugins = {
   set(name: string, env: readonly string[]): Promise<void>;
   enable(name: string): Promise<void>;
   disable(name: string): Promise<void>;
-  /** Also when it is gone already. */
+  /** Succeeds if the plugin is already removed. */
   remove(name: string): Promise<void>;
 };
 
-/** The plugin's name on the node, with its tag. */
+/** Returns the plugin's local name, including its tag. */
 export function pluginName(spec: PluginSpec): string {
   return withTag(spec.name || spec.remote);
 }
@@ -58,12 +56,12 @@ function withTag(name: string): string {
   return /:[^/]+$/.test(name) || name.includes("@") ? name : `${name}:latest`;
 }
 
-/** Names of plugins that a task here has, or had, installed. */
+/** Returns the names of the plugins that were installed by tasks on this node. */
 export function ownPlugins(records: ReadonlyMap<string, TaskRecord>): Set<string> {
   return new Set([...records.values()].flatMap(({ plugin }) => plugin ?? []));
 }
 
-/** True when the engine need not be asked: no task here is or was a plugin. */
+/** Returns true if no current or recorded task uses a plugin, so the engine's plugins need not be listed. */
 export function hasNoPlugins(
   tasks: ReadonlyMap<string, Task>,
   records: ReadonlyMap<string, TaskRecord>,
@@ -73,7 +71,7 @@ export function hasNoPlugins(
   return true;
 }
 
-/** P2: the tasks that take a plugin over from another one, with the record to write down for each. */
+/** Returns updated records for the tasks that take over a plugin from a previous task (invariant P2). */
 export function takenOverPlugins(
   plugins: readonly EnginePlugin[],
   tasks: ReadonlyMap<string, Task>,
@@ -90,7 +88,7 @@ export function takenOverPlugins(
   return taken;
 }
 
-/** What the tasks' plugins look like as containers, by task id. */
+/** Presents each task's plugin as a container, keyed by task ID. */
 export function pluginContainers(
   plugins: readonly EnginePlugin[],
   tasks: ReadonlyMap<string, Task>,
@@ -119,7 +117,7 @@ export function pluginContainers(
   return found;
 }
 
-/** P1. */
+/** Returns the task that owns a plugin: a live task before any other assigned task, then the newest. */
 function ownerOf(
   name: string,
   tasks: ReadonlyMap<string, Task>,
@@ -142,7 +140,7 @@ function isLive(task: Task, record: TaskRecord | undefined): boolean {
   return isWanted && !isTaskDead(currentRecord(task, record).status.state);
 }
 
-/** `undefined`: not (yet) what the task wants, so that it is prepared. */
+/** Maps a plugin to a container state. `undefined` means that it does not match the spec yet and must be prepared. */
 function stateOf(
   plugin: EnginePlugin,
   task: Task | undefined,
@@ -155,7 +153,7 @@ function stateOf(
     return !plugin.isEnabled && isAsWanted(plugin, spec) ? "created" : undefined;
   }
   if (plugin.isEnabled) return "running";
-  // One that shall be there and disabled runs as soon as it was started.
+  // A plugin that the spec wants disabled counts as running once its task is starting.
   if (spec.disabled) return taskStateAtLeast(state, "starting") ? "running" : "created";
   return taskStateAtLeast(state, "running") ? "exited" : "created";
 }
@@ -164,14 +162,15 @@ function isAsWanted(plugin: EnginePlugin, spec: PluginSpec): boolean {
   return isFrom(plugin, spec) && (spec.env ?? []).every((line) => plugin.env.includes(line));
 }
 
-/** The engine tells references in full. */
+/** Compares by suffix too, because the engine returns fully qualified references. */
 function isFrom({ reference }: EnginePlugin, { remote }: PluginSpec): boolean {
   return reference === withTag(remote) || reference.endsWith(`/${withTag(remote)}`);
 }
 
 /**
- * Has the plugin there as the spec wants it, disabled. `isOwn`: what is there, a task of ours installed.
- * @throws {ClusterError} docker: the engine refuses; or privileges are missing, or the name is taken.
+ * Installs or updates the plugin to match the spec, leaving it disabled. `isOwn` is true if shoal may modify an
+ * existing plugin of that name.
+ * @throws {ClusterError} docker when the engine rejects a call, privileges are missing or the name is taken.
  */
 export async function preparePlugin(
   plugins: Plugins,
@@ -184,7 +183,7 @@ export async function preparePlugin(
   if (present && !isOwn) {
     throw new ClusterError(
       "docker",
-      `plugin already exists: ${name}: it was not installed by a service; remove it from this node, or give the service's plugin another name`,
+      `plugin already exists: ${name}: it was not installed by a service; remove it from this node, or use another plugin name in the service`,
     );
   }
   if (present?.isEnabled) await plugins.disable(name);
@@ -199,7 +198,7 @@ export async function preparePlugin(
   if (spec.env?.length) await plugins.set(name, spec.env);
 }
 
-/** P3. The engine itself only says that they are not the same. */
+/** Rejects a plugin that requests privileges the spec does not grant. The engine's own error would not name them. */
 function refuseMissingPrivileges(remote: string, spec: PluginSpec, wanted: Privilege[]): void {
   const missing = wanted.flatMap(({ Name, Value }) => {
     const given = spec.privileges?.find(({ name }) => name === Name)?.value ?? [];
@@ -209,6 +208,6 @@ function refuseMissingPrivileges(remote: string, spec: PluginSpec, wanted: Privi
   if (missing.length === 0) return;
   throw new ClusterError(
     "docker",
-    `incorrect privileges: plugin ${remote} also wants ${missing.join(", ")}: name them in the privileges of the service's PluginSpec, if it may have them`,
+    `incorrect privileges: plugin ${remote} also requires ${missing.join(", ")}: to grant them, add them to the privileges in the service's PluginSpec`,
   );
 }

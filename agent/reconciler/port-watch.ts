@@ -1,7 +1,7 @@
 /**
- * Looks where the containers of young tasks listen: at first often, then ever less, since what has not happened
- * for long will hardly happen now. So a task is found ready within a fifth of the time that it took, and one that
- * never listens costs some forty looks in half a minute and as many more in a day. One that listens costs none.
+ * Polls the listening ports of starting containers, with an interval that grows with the container's age. Readiness is
+ * therefore detected within a fifth of the startup time. A container that never listens costs about 40 polls in the
+ * first 30 s and as many again over a day. Polling stops once the container listens.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";
@@ -9,15 +9,15 @@ import { awaitedPorts, listenWait, sinceStartMs } from "./listening.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { currentRecord, type TaskRecord } from "./task-step.ts";
 
-/** The least time between two looks at one container. */
+/** The minimum time between two polls of a container. */
 const PERIOD_MS_MIN = 50;
-/** The time between two looks, as a share of the time since the start. */
+/** The poll interval, as a fraction of the time since the container started. */
 const PERIOD_SHARE = 0.15;
-/** How long after its start a new service's task wakes the loop to find its ports: its next version may come soon. */
+/** For this long, a task without port history keeps waking the loop, so that an early update can use its history. */
 const YOUNG_MS = 30_000;
 
 export type PortWatch = {
-  /** The containers, with `openPorts` where that matters, and when to look again. */
+  /** Returns the containers with `openPorts` filled in where needed, and the time of the next poll. */
   look(
     containers: ReadonlyMap<string, ObservedContainer>,
     tasks: ReadonlyMap<string, Task>,
@@ -29,12 +29,12 @@ export type PortWatch = {
 type Look = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string[] | undefined };
 
 export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
-  /** By container id. */
+  /** The latest poll of each container, by container ID. */
   let looks = new Map<string, Look>();
   const lookAt = (container: ObservedContainer, nowMs: UnixMs): Look => {
     const last = looks.get(container.id);
     const isDue = !last || last.pid !== container.pid || nowMs >= last.nextAtMs;
-    // A clock that was put back must not delay the next one.
+    // If the clock was set back, poll now instead of waiting.
     if (!isDue && nowMs >= last.atMs) return last;
     const periodMs = Math.max(PERIOD_MS_MIN, PERIOD_SHARE * sinceStartMs(container, nowMs));
     const openPorts = readOpenPorts(container.pid);
@@ -54,7 +54,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const looked = { ...container, openPorts: look.openPorts };
         seen.set(taskId, looked);
         const isNews = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
-        // Other looks wait for the loop's next pass.
+        // In other cases the poll is not urgent, and waits for the next regular pass.
         if (isNews || listenWait(task, looked, nowMs)) wakes.push(look.nextAtMs);
       }
       looks = next;
@@ -63,7 +63,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
   };
 }
 
-/** Whether a look could tell something new: that the task is ready, or what those after it are to expect. */
+/** Returns true if a running task still has an expected port that was never seen open. */
 function isOpenQuestion(
   task: Task,
   record: TaskRecord | undefined,

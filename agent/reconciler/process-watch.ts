@@ -19,9 +19,9 @@ export type ProcessWatch = {
   /** Stores the processes of running containers in their tasks' records, where a restarted agent finds them. */
   track(containers: Observed["containers"]): void;
   /**
-   * Checks that newly observed exits were not caused by a shutdown of the engine, which still answers on open
+   * Checks that newly observed exits were not caused by an engine shutdown. The engine still responds on open
    * connections while it stops its containers.
-   * @throws {ClusterError} unavailable if they were; the next check then handles these tasks.
+   * @throws {ClusterError} unavailable if the engine is shutting down. The periodic check then handles these tasks.
    */
   confirmExits(containers: Observed["containers"]): Promise<void>;
   stop(): void;
@@ -37,12 +37,12 @@ export function startProcessWatch(options: {
   onChecked(): void;
 }): ProcessWatch {
   const { probes, set, records, engine } = options;
-  /** When each exit was first noticed, by task ID. Monotonic. */
+  /** The monotonic time at which each exit was first noticed, by task ID. */
   let exits = new Map<string, number>();
 
   const hasExited = ({ process }: TaskRecord) => {
     if (!process) return false;
-    // A working engine reports the exits that the cheap check misses.
+    // The cheap PID check is enough while the engine works, because the engine reports the exits that it misses.
     if (!engine.outage() && probes.hasPid(process.pid)) return false;
     return probes.hasExited(process);
   };
@@ -70,7 +70,7 @@ export function startProcessWatch(options: {
       hasReported = true;
     }
     if (exits.size > 0 && !isEngineDown) void engine.probe();
-    // No observation will come, and a new session waits for all statuses.
+    // A new session waits for all statuses, and no observation will trigger that report while the engine is down.
     if (isEngineDown) records.looked();
     if (isEngineDown || hasReported) options.onChecked();
   };
@@ -84,7 +84,7 @@ export function startProcessWatch(options: {
         if (container.pid <= 0 || record.process?.pid === container.pid) continue;
         const process = probes.findProcess(container);
         if (!process) continue;
-        // An earlier stop of the engine does not concern a new process.
+        // An earlier engine shutdown does not apply to a new process.
         const { engineStoppedAtMs: _, ...rest } = record;
         records.put(taskId, { ...rest, process });
       }

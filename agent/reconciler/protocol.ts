@@ -1,4 +1,4 @@
-/** Messages between main and the reconciler worker: tasks → containers on this node. */
+/** The messages between the main thread and the reconciler's worker thread. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
@@ -8,47 +8,46 @@ import type { UseHere } from "../../net/rpc/methods.ts";
 import type { TaskElsewhere } from "./start-order.ts";
 
 export type ReconcilerInput =
-  /** First message. Answer `{ type: "ready" }` (also when the engine is not reachable yet: it is retried). */
+  /** The first message. The response is `ready`, even if the engine is not reachable yet. */
   | {
       type: "init";
       engineSocket: string;
-      /** The agent's own, which services get that mount the engine's. */
+      /** The agent's API socket, which replaces the engine's socket in services that mount it. */
       apiSocket?: string;
-      /** Directory of node.db. */
+      /** The directory that holds node.db. */
       dir: string;
     }
   /**
-   * The node's wanted set (kinds settings, task, network, secret, config, and endpoints of users'
-   * containers; others are ignored). `complete` replaces all; else put and removed keys. Kept in node.db,
-   * and acted on from there after a restart, before any manager is reached. Notification.
+   * Updates the node's assignments: settings, tasks, networks, secrets, configs and the endpoints of standalone
+   * containers. Other kinds are ignored. With `isComplete`, `put` replaces all assignments. There is no response.
    */
   | { type: "assignments"; isComplete: boolean; put: AssignmentItem[]; removed: string[] }
-  /** Answer `{ type: "description", … }`: what the engine and machine are. Error: docker. */
+  /** Requests the node's description. The response is `description`, or an error from the engine. */
   | { type: "describe" }
-  /** Answer `{ type: "use", … }`: what the host and its tasks use (../usage). `past`: as startSampler has it. */
+  /** Requests the resource usage of the host and its tasks (../usage). `past` selects the history to include. */
   | { type: "use"; past?: string }
   /**
-   * Answer `{ type: "kept", … }`: whether the network of this attachment, a user's container's, stays in the engine from
-   * now on if it is there. Before the assignment has come it may be about to be removed as unused.
+   * Asks whether a standalone container's network is now safe from removal. Until the attachment's assignment has
+   * arrived, the network may be removed as unused. The response is `kept`.
    */
   | { type: "is-kept"; attachmentId: string }
-  /** Every status again (after a new session), as it is found at the next look. Notification. */
+  /** Sent when a manager session opens. Every status is reported again after the next observation. */
   | { type: "report-all" }
-  /** The session with the managers has ended, and there is no other. So it is at the start. Notification. */
+  /** Sent when the manager session has closed. The reconciler also starts in this state. */
   | { type: "managers-lost" }
-  /** What is known to be wrong with this host's clock: schedules go by the cluster's time. Notification. */
+  /** The known error of this host's clock, which is needed because cron schedules use the cluster's time. */
   | { type: "clock"; error: ClockError | undefined }
-  /** About the services of `awaited`, as the node comes to know of them. Notification. */
+  /** The state of other nodes' tasks for the services listed in an `awaited` message. */
   | { type: "elsewhere"; tasks: TaskElsewhere[] }
-  /** Whether this node has others in its site, by whom images may come. Notification. */
+  /** Reports whether this node's site has other nodes that can supply images. */
   | { type: "site"; hasOthers: boolean }
-  /** About an `image-wanted`: the registry has named it. Notification. */
+  /** Follows `image-wanted` once the registry has resolved the reference. */
   | { type: "image-answered"; id: number }
-  /** The engine has what it can get by way of the site, and is to pull the image itself. Notification. */
+  /** Follows `image-wanted` once the site cache has supplied its layers. The engine can now pull the image. */
   | { type: "image-seeded"; id: number }
-  /** Remove every task container and network made by shoal, forget the assignments (leave). Answer done. */
+  /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
   | { type: "wipe" }
-  /** Answer done; containers go on. */
+  /** Stops the reconciler and leaves the containers running. The response is `done`. */
   | { type: "stop" };
 
 export type ReconcilerAnswer =
@@ -59,32 +58,36 @@ export type ReconcilerAnswer =
   | { type: "done" };
 
 export type ReconcilerOutput =
-  /** Batched ≤ 100 ms. Main forwards them to the leader; kept until acknowledged by main's session. */
+  /**
+   * A batch of task statuses. The main thread forwards them to the leader and keeps them until they are acknowledged.
+   */
   | {
       type: "statuses";
       statuses: { taskId: string; status: TaskStatus }[];
-      /** The answer to `report-all` ends with these. */
+      /** True for the last batch that responds to `report-all`. */
       areAll: boolean;
     }
-  /** While no manager is in reach: the tasks here that serve, at the beginning and when they have changed. */
+  /** In offline mode, the local tasks that are serving. Sent initially and after each change. */
   | {
       type: "serving";
-      taskIds: string[] /** Started, but not listening yet. */;
+      taskIds: string[] /** `awaitingIds` are the tasks that have started but are not listening yet. */;
       awaitingIds?: string[];
     }
-  /** After a boot without managers: services that tasks here are to start after, wherever they run. */
+  /** After a reboot without managers, the services that local tasks must wait for. */
   | { type: "awaited"; serviceNames: string[] }
-  /** Overlay networks that exist in the engine here now (bridge device up); the mesh binds DNS and sysctls. */
+  /** The cluster networks that now exist in the engine. The mesh then binds DNS and sets sysctls on their bridges. */
   | { type: "networks-present"; networkIds: string[] }
-  /** The engine refuses to make or to drop a network; it is tried again. For the log. */
+  /** The engine failed to create or remove a network. The reconciler retries, and the main thread logs the error. */
   | { type: "network-failed"; networkId: string; message: string }
-  /** The engine is about to pull this image; told where there is a site only. `auth`: as in X-Registry-Auth. */
+  /**
+   * The engine is about to pull this image. Sent only if the site has other nodes. `auth` is an X-Registry-Auth value.
+   */
   | { type: "image-wanted"; id: number; reference: string; auth?: string }
-  /** It has pulled it, or could not. */
+  /** The pull announced by `image-wanted` has succeeded or failed. */
   | { type: "image-pulled"; id: number }
-  /** A container of whoever was removed, or has left a network. */
+  /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
   /** An engine outage has begun, or has ended (`undefined`). The next description reflects it. */
   | { type: "engine-outage"; outage: EngineOutage | undefined }
-  /** The description changed (engine restarted with another version, labels). */
+  /** The node's description has changed, for example because the engine restarted with another version or labels. */
   | { type: "description-changed"; description: NodeDescription };

@@ -1,28 +1,28 @@
 /**
- * Whether a pull still waits for its registry, by the lines that the engine writes. Up to version 27 an engine with the
- * containerd store writes none while it unpacks, which takes minutes for large images: silence counts only as long as
- * a layer is missing.
+ * Tracks whether a pull is still downloading, from the engine's progress lines. Up to version 27, an engine with the
+ * containerd image store reports nothing while it unpacks, which can take minutes. The stall timeout therefore applies
+ * only while a layer is still missing.
  */
 
-/** One line of the answer to POST /images/create, as far as it is read. */
+/** The fields that shoal reads from a progress line of POST /images/create. */
 export type PullLine = { id?: string; status?: string };
 
-/** What went wrong, in the form of engines before 29 and in that which is to stay. */
+/** A progress line that reports an error. Engines before 29 set `error`; `errorDetail` replaces it. */
 export type FailedLine = { error?: string; errorDetail?: { message?: string } };
 
 export function failureIn(line: FailedLine): string | undefined {
   return line.errorDetail?.message ?? line.error;
 }
 
-/** The registry has given all of a layer once the engine says one of these of it. */
+/** Statuses that mean that a layer has been downloaded completely. */
 const THERE =
   /^(?:Verifying Checksum|Download complete|Extracting|Pull complete|Already exists|Layer already exists)/;
-/** The status that is of the image as a whole: its tag stands in place of a layer. */
+/** The status line for the whole image, whose `id` is a tag instead of a layer. */
 const OF_IMAGE = /^Pulling from /;
 
 export type PullProgress = {
   note(line: PullLine): void;
-  /** All layers that the image is known to have are there. */
+  /** Returns true once every known layer has been downloaded. */
   isUnpacking(): boolean;
 };
 

@@ -1,6 +1,6 @@
 /**
- * Which containers have ended because their host went down. That is no failure of theirs: without managers they are
- * started again without a delay, and it takes none of their attempts (local-restart.ts).
+ * Detects the containers that stopped because the host went down. That is not a task failure, so in offline mode they
+ * restart without delay and without using up a restart attempt (local-restart.ts).
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
@@ -8,23 +8,23 @@ import { isTaskDead } from "../../core/objects/task.ts";
 import type { Observed } from "./observed.ts";
 import type { TaskRecords } from "./task-records.ts";
 
-/** Whether nobody has asked since the host came up. `path`: of a mark in a directory that each boot makes anew. */
+/** Returns true on the first call after a boot. `path` is a marker file in a directory that is cleared at boot. */
 export function isFirstSinceBoot(path: string): boolean {
   try {
     mkdirSync(dirname(path), { recursive: true });
     writeFileSync(path, "", { flag: "wx" });
     return true;
   } catch {
-    // It is there, or cannot be made: then the ends are taken for failures.
+    // The marker exists or cannot be created. In both cases, exits are treated as ordinary failures.
     return false;
   }
 }
 
-/** For an agent that is the first since its host came up. Gives what is to see each look at the containers. */
+/** For the first agent after a boot, returns a function that marks tasks stopped by the reboot in each observation. */
 export function createHostEnds(
   records: Pick<TaskRecords, "all" | "put">,
 ): (containers: Observed["containers"]) => void {
-  /** Lived when the host went down, and were not looked at since. */
+  /** The tasks that were alive before the reboot and whose containers have not been observed yet. */
   const left = new Set(
     [...records.all].flatMap(([taskId, { status }]) => (isTaskDead(status.state) ? [] : [taskId])),
   );

@@ -1,18 +1,17 @@
 /**
- * The loop that makes this node have what is assigned to it: observe → plan → execute, again and again. Everything is
- * decided in plan.ts from what was observed; an event, an answer or an assignment only wakes the loop up. Owns the
- * node's task records (what was reported) and the attempts.
+ * The control loop that runs this node's assigned tasks: observe, plan, execute. plan.ts makes every decision from the
+ * observed state. Events, finished steps and new assignments only wake the loop.
  *
  * Invariants:
- * R1. One pass at a time; at most one engine step a task, and none is planned for it before an observation that began
- *     after that step's end.
- * R2. A status is in the journal before it is reported.
- * R3. While the engine is away no engine step is planned, and statuses follow only the containers' processes
- *     (process-watch.ts). The same holds for a single task whose container the engine does not report.
- * R4. Without the node's settings (cluster id) nothing is touched; without a complete set ever seen, nothing is
- *     removed.
- * R5. While no manager is in reach, tasks that end are started again here (local-restart.ts): a site that has lost its
- *     way to the managers, or power as well, keeps its services.
+ * R1. Passes never overlap. A task has at most one engine step in progress, and its next step is planned only from an
+ * observation that began after the previous step finished.
+ * R2. A status is written to node.db before it is reported.
+ * R3. While the engine is unavailable, no engine step is planned and statuses depend only on container processes
+ * (process-watch.ts). The same holds for a single task whose container cannot be inspected.
+ * R4. Nothing is changed until the node knows its cluster ID, and nothing is removed until it has received a complete
+ * assignment set.
+ * R5. While no manager is reachable, exited tasks are restarted locally (local-restart.ts), so that a disconnected site
+ * keeps its services, even after a power failure.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -41,11 +40,11 @@ import type { TaskRecord } from "./task-step.ts";
 import { createWantedSet } from "./desired-set.ts";
 
 export type ReconcilerPorts = ExecutePorts & {
-  /** Where the programs beside this process listen; `undefined` when it cannot be known. */
+  /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
   readOpenPorts(pid: number): string[] | undefined;
   probes: LivenessProbes;
   journal: Journal;
-  /** The host has been down since a reconciler ran here. */
+  /** True if the host has rebooted since a reconciler last ran. */
   isFirstSinceBoot?: boolean;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
@@ -53,37 +52,40 @@ export type ReconcilerPorts = ExecutePorts & {
 
 export type Reconciler = {
   assignments(change: { isComplete: boolean; put: AssignmentItem[]; removed: string[] }): void;
-  /** @throws {ClusterError} unavailable when the engine cannot be asked and has never described itself. */
+  /** @throws {ClusterError} unavailable when the engine is unreachable and no earlier description is stored. */
   describe(): Promise<NodeDescription>;
-  /** The tasks' containers that run, as they were seen last. */
+  /** Returns the task containers that were running at the last observation. */
   running(): Running[];
-  /** Where the engine's data are; absent until it has told. */
+  /** Returns the engine's data directory, or undefined until the engine has responded. */
   engineDataDir(): string | undefined;
-  /** As `is-kept` of the protocol. */
+  /** Returns true if a standalone container's network is safe from removal (`is-kept` in protocol.ts). */
   keepsNetworkOf(attachmentId: string): boolean;
-  /** For a session that has begun. */
+  /** Reports every task status again, for a new manager session. */
   reportAll(): void;
-  /** No manager is in reach. */
+  /** Records that no manager is reachable. */
   managersLost(): void;
-  /** As `elsewhere` of the protocol. */
+  /** Updates the state of other nodes' tasks that local tasks wait for after a reboot. */
   runsElsewhere(tasks: readonly TaskElsewhere[]): void;
-  /** What is known to be wrong with this host's clock, for jobs that run at times. */
+  /** Updates the known error of this host's clock, which cron schedules correct for. */
   followClock(error: ClockError | undefined): void;
-  /** @throws {ClusterError} deadline when something could not be removed; it is remembered then. */
+  /**
+   * Removes all task containers and networks, then clears node.db.
+   * @throws {ClusterError} deadline when something could not be removed. The records are then kept.
+   */
   wipe(): Promise<void>;
   stop(): Promise<void>;
 };
 
-/** Wakings within this time become one pass. */
+/** Wake-ups within this time are combined into one pass. */
 const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
-/** Starts from the journal at once, before any manager or even the engine is reached. */
+/** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
 export function startReconciler(ports: ReconcilerPorts): Reconciler {
   const { docker, probes, journal, nowMs, output } = ports;
   const loop = startLoop(() => pass(), {
     nowMs,
-    // R3: the engine is away, or answers what makes no sense.
+    // The engine is unreachable, or returned an unusable response.
     onFailure: (error) => engine.lost(error),
   });
   const { wake } = loop;
@@ -146,7 +148,7 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     engineDataDir: engine.dataDir,
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);
-      // What is being removed was planned before the attachment came.
+      // A change in progress may be a removal that was planned before the attachment arrived.
       return networkId !== undefined && !networks.isBusy(networkId);
     },
     reportAll: () => {
@@ -165,7 +167,7 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     },
     followClock: (error) => {
       inputs.aheadMs = Math.round(error?.aheadMs ?? 0);
-      // Nobody knows better yet: it is at least as late as when the last run was.
+      // If the offset is only a guess, the cluster's time is at least the time of the last known cron run.
       if (error?.isGuess)
         inputs.aheadMs = Math.min(inputs.aheadMs, nowMs() - lastKnownRunMs(records.all));
       wake();
@@ -207,20 +209,17 @@ function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {
 function notWiped({ containers, networks }: Observed): ClusterError {
   return new ClusterError(
     "deadline",
-    `Cannot remove all task containers and networks in ${WIPE_TIMEOUT_MS / 1_000} s: ${containers.size} containers and ${networks.size} networks are left; see that the Docker Engine runs and that no other container uses these networks`,
+    `Cannot remove all task containers and networks within ${WIPE_TIMEOUT_MS / 1_000} s: ${containers.size} containers and ${networks.size} networks remain; check that the Docker Engine is running and that no other container uses these networks`,
   );
 }
 
 /**
- * Runs `pass` whenever it is woken, one at a time (R1), and at the time that the last one gave, at least every
- * RESYNC_PERIOD_MS.
+ * Runs `pass` when woken, at the time returned by the previous pass, and at least every RESYNC_PERIOD_MS. Passes never
+ * overlap. `onFailure` returns the delay before a failed pass is retried.
  */
 function startLoop(
   pass: () => Promise<UnixMs | undefined>,
-  {
-    nowMs,
-    onFailure,
-  }: { nowMs(): UnixMs /** Gives how long to wait. */; onFailure(error: ClusterError): number },
+  { nowMs, onFailure }: { nowMs(): UnixMs; onFailure(error: ClusterError): number },
 ) {
   let isStopped = false;
   let isPassing = false;
@@ -257,7 +256,7 @@ function startLoop(
       else scheduleIn(WAKE_DELAY_MS);
     },
     isStopped: () => isStopped,
-    /** Resolves when the pass under way has ended. */
+    /** Resolves when the current pass has finished. */
     stop: (): Promise<void> => {
       isStopped = true;
       clearTimeout(timer);

@@ -1,4 +1,4 @@
-/** X-Registry-Auth as an object; `undefined` when it is empty or not to be read. */
+/** Decodes an X-Registry-Auth value. Returns `undefined` if it is empty or malformed. */
 export function decodeRegistryAuth(registryAuth: string): Record<string, string> | undefined {
   try {
     const value: unknown = JSON.parse(Buffer.from(registryAuth, "base64").toString("utf8"));

@@ -1,7 +1,6 @@
 /**
- * Assignments as the journal stores them: secrets, and tasks with credentials for their image, sealed by a
- * key of this node's own, which lies in a file apart (0600). Losing the key is as losing node.db: the
- * managers send everything again. Another node cannot read what is sealed here.
+ * Encodes assignments for node.db. Secrets, mesh keys and tasks with registry credentials are encrypted with a per-node
+ * key, stored in a separate file with mode 0600. Losing the key is like losing node.db: the managers resend everything.
  */
 import { randomBytes } from "node:crypto";
 import {
@@ -20,13 +19,13 @@ import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../net/pki/seal.ts";
 
 export type ItemSealer = {
   encode(item: AssignmentItem): string;
-  /** @throws {ClusterError} internal when the key is another one now; SyntaxError when it is no JSON. */
+  /** @throws {ClusterError} internal when the key has changed; SyntaxError when the stored value is not JSON. */
   decode(itemKey: string, stored: string): AssignmentItem;
 };
 
 const SEALED_PREFIX = FORMAT_MARKERS.sealedValue;
 
-/** @param keyPath read, or made when it is missing. */
+/** @param keyPath the key file, which is created if it is missing. */
 export function openItemSealer(keyPath: string): ItemSealer {
   const key = readOrMakeKey(keyPath);
   return {
@@ -39,7 +38,7 @@ export function openItemSealer(keyPath: string): ItemSealer {
       const text = stored.startsWith(SEALED_PREFIX)
         ? new TextDecoder().decode(openSealed(key, itemKey, stored.slice(SEALED_PREFIX.length)))
         : stored;
-      // Written by encode of this or an earlier version of ours.
+      // The item may have been written by an older version.
       return JSON.parse(text) as AssignmentItem;
     },
   };
@@ -50,7 +49,9 @@ function isSecret(item: AssignmentItem): boolean {
   return item.kind === "task" && item.body.spec.ContainerSpec.PullOptions !== undefined;
 }
 
-/** One of another length (a crash while it was written) is replaced: nothing was sealed by it. */
+/**
+ * Reads or creates the key. A key of the wrong length comes from an interrupted write, was never used, and is replaced.
+ */
 function readOrMakeKey(path: string): Uint8Array {
   try {
     const key = readFileSync(path);

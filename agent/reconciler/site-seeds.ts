@@ -1,10 +1,10 @@
 /**
- * Asks the main thread to let an image come by way of the node's site (agent/images/DESIGN.md) before the engine pulls
- * it. Where there is no site nothing is asked.
+ * Asks the main thread to fetch an image through the site cache (agent/images/DESIGN.md) before the engine pulls it.
+ * Does nothing if the node's site has no other nodes.
  */
 import type { ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
 
-/** `onAnswer`: the registry has named the image. Resolves when the engine is to pull it; never rejects. */
+/** Resolves when the engine should pull, and never rejects. `onAnswer` is called once the registry has responded. */
 export type Seed = (
   wish: { reference: string; auth?: string },
   onAnswer: () => void,

@@ -1,7 +1,6 @@
 /**
- * The order in which a host that has lost power, and finds no manager, starts its tasks again: that of their first
- * start (core/placement/start-order.ts), as far as it is known here what runs. Jobs that a service waits for were done
- * before that, and are not awaited. What cannot be known, or does not come, is waited for no longer than AWAITED_MS.
+ * Applies `shoal.depends-on` when tasks restart after a reboot without managers, as core/placement/start-order.ts does
+ * for the first start. Job dependencies have already completed and are skipped. No task waits longer than AWAITED_MS.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { dependenciesOf } from "../../core/objects/start-order.ts";
@@ -9,20 +8,20 @@ import type { Task } from "../../core/objects/task.ts";
 import { hasStarted } from "../../core/placement/start-order.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** A database that mends its files after a power cut is mostly done by then. */
+/** Long enough for most databases to finish crash recovery after a power failure. */
 export const AWAITED_MS = 60_000;
 
-/** A task on another host. `isServing`: by that host's own word. */
+/** A task on another node. `isServing` is reported by that node. */
 export type TaskElsewhere = { serviceName: string; isServing: boolean };
 
 type Known = {
   tasks: ReadonlyMap<string, Task>;
   records: ReadonlyMap<string, TaskRecord>;
-  /** Those of awaited services; absent until they are known. */
+  /** Other nodes' tasks of the awaited services. Absent until they are known. */
   elsewhere?: readonly TaskElsewhere[] | undefined;
 };
 
-/** Names of the services after which tasks here are to start again. */
+/** Returns the names of the services that local tasks must wait for before they restart. */
 export function awaitedServices({ tasks, records }: Known): string[] {
   const names = new Set<string>();
   for (const [taskId, { hasEndedWithHost }] of records) {
@@ -32,7 +31,7 @@ export function awaitedServices({ tasks, records }: Known): string[] {
   return [...names].sort();
 }
 
-/** Until when a task that has ended with its host is held, if something that it needs does not run yet. */
+/** Returns how long to delay the restart of a task whose dependencies are not running, or undefined if they are. */
 export function heldUntilMs(
   task: Task,
   known: Known & { aloneFromMs: UnixMs },
@@ -47,7 +46,7 @@ export function heldUntilMs(
     if (!known.elsewhere) return true;
     const there = known.elsewhere.filter((one) => one.serviceName === serviceName);
     const all = [...here, ...there.map(({ isServing }) => isServing)];
-    // Of a service that is gone, or scaled to 0, there is none.
+    // Do not wait for a service without tasks, which was removed or scaled to 0.
     return condition === "started" ? all.length > 0 && !all.includes(true) : all.includes(false);
   });
   return isHeld ? known.aloneFromMs + AWAITED_MS : undefined;

@@ -1,13 +1,13 @@
 /**
- * Engine steps under way, at most one a task, and what came of the last of each: a step that fails, or has no effect,
- * is not repeated without a pause.
+ * Runs engine steps, at most one per task, and records each task's last attempt. A step that fails or has no effect is
+ * retried with backoff.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { StepOutcome, Wanted } from "./execute.ts";
 import type { Attempt, EngineStep } from "./task-step.ts";
 
-/** How many steps run at once, by kind: slow pulls must not hold up stops. */
+/** The concurrency limit for each kind of step. Separate limits keep slow pulls from delaying stops. */
 const STEPS_MAX = { prepare: 8, start: 8, stop: 16, remove: 8 };
 
 export type EndedStep = { taskId: string; step: EngineStep; outcome: StepOutcome };
@@ -15,17 +15,17 @@ export type EndedStep = { taskId: string; step: EngineStep; outcome: StepOutcome
 export type StepRunner = {
   attempts: Map<string, Attempt>;
   busyTaskIds(): Set<string>;
-  /** Not begun while others of its kind are enough: it is planned again when one of these has ended. */
+  /** Starts a step, unless its kind is at the concurrency limit. A skipped step is planned again in a later pass. */
   begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): void;
-  /** Steps that have ended since; their tasks stay busy until what they did was observed. */
+  /** Takes the steps that have finished. Their tasks stay busy until `observed` is called. */
   takeEnded(): EndedStep[];
-  /** They could not be observed. */
+  /** Puts finished steps back after a failed observation. */
   giveBack(ended: EndedStep[]): void;
-  /** They were: their tasks may have another step. */
+  /** Records that a step's effect was observed, so that its task can have another step. */
   observed(ended: EndedStep, isKnown: boolean): void;
-  /** Ends the waiting of preparations whose task is to stop. */
+  /** Aborts the prepare steps of tasks that should stop. */
   abortUnwanted(wanted: Wanted): void;
-  /** What preparations wait for may be there now: they need not wait for their next try. */
+  /** Clears the backoff of prepare steps, because a missing dependency may have arrived. */
   hastenPreparations(): void;
 };
 
@@ -38,7 +38,7 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     const last = attempts.get(taskId);
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();
-    // A step that was done is noted too: if the plan asks for the same again, it had no effect.
+    // Record successful steps too: if the same step is planned again, it had no effect and needs a backoff.
     attempts.set(taskId, {
       step: step.type,
       message: outcome.type === "done" ? `The ${step.type} step had no effect` : outcome.message,

@@ -1,21 +1,24 @@
 /**
- * The task transitions that need no response from the engine, decided from the container's process alone. Pure.
+ * The task transitions that need no response from the engine, decided from the container's process alone.
  *
- * An exit first sets `hasExited`, which takes the task out of the load balancers. The task fails later, because only
- * the engine knows the exit code, and a job that succeeded during an engine restart must not run again.
+ * An exit first sets `hasExited`, which takes the task out of the load balancers. The task fails only later, because
+ * only the engine knows the exit code, and a job that succeeded during an engine restart must not run again.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../core/objects/task.ts";
 import { isWanted } from "../../core/placement/slot.ts";
 import { ENDED_WITH_ENGINE, type TaskRecord } from "./task-step.ts";
 
-/** A working engine reports an exit within this time, which saves a status report. */
+/** The delay before reporting `hasExited`. A working engine reports the exit sooner, which saves a status update. */
 const WITHDRAW_AFTER_MS = 300;
-/** Lets the leader learn of the outage first, so that it does not place the replacement on this node. */
+/**
+ * The delay before failing a task, so that the leader learns of the outage first and schedules the replacement
+ * elsewhere.
+ */
 const FAIL_AFTER_MS = 1_000;
 /** How long to wait for an exit code that decides whether the task is replaced. */
 export const EXIT_CODE_WAIT_MS = 30_000;
-/** A job serves no requests, and a second run may do harm, so it outlasts a slow upgrade of the engine. */
+/** Jobs wait longer, to outlast a slow engine upgrade: they serve no requests, and a second run may do harm. */
 export const JOB_EXIT_CODE_WAIT_MS = 300_000;
 
 export type ProcessSituation = {
@@ -50,7 +53,7 @@ export function stepWithoutEngine(
 
   const isJob = task.jobIteration !== undefined;
   const hasEndedWithEngine = record.engineStoppedAtMs !== undefined;
-  // The engine may have started a container just before it stopped, whose process was never seen.
+  // If no process was recorded, the engine may still have started the container just before it stopped.
   const mayHaveExited = record.process
     ? exitedForMs !== undefined
     : taskStateAtLeast(status.state, "starting");

@@ -1,8 +1,8 @@
 /**
- * Secrets, configs and resolv.conf of tasks as files in memory: one directory a task on a tmpfs, from
- * where the engine bind-mounts each file read-only into the container. They are written before the
- * container is made and again before it starts (a reboot empties the tmpfs), and go before the container
- * does, so that what is left of a removal that died half way is found by the container.
+ * Stores each task's secrets, configs and resolv.conf in a tmpfs directory, from which they are bind-mounted read-only.
+ *
+ * The files are written before the container is created, and again before it starts because a reboot empties the tmpfs.
+ * They are deleted before the container is, so an interrupted removal leaves a container that triggers a retry.
  */
 import { chmodSync, chownSync, mkdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -11,22 +11,22 @@ import { ClusterError } from "../../core/errors.ts";
 import type { TaskFile } from "./container-spec.ts";
 
 export type TaskFiles = {
-  /** Directory of a task's files. */
+  /** Returns the directory of a task's files. */
   dirOf(taskId: string): string;
-  /** Lays out exactly these, all or an error. */
+  /** Writes the files, or throws if any write fails. */
   write(taskId: string, files: TaskFile[]): void;
   remove(taskId: string): void;
 };
 
-/** The type of a tmpfs. Source: statfs(2), f_type. */
+/** The file system type of tmpfs. Source: statfs(2), f_type. */
 const TMPFS_MAGIC = 0x0102_1994;
-/** How much all tasks' files may take: secrets and configs are at most 500 KB and 1000 KB each. */
+/** The size limit for the files of all tasks. A secret has at most 500 KB, and a config 1000 KB. */
 const TMPFS_SIZE = "256m";
 
-/** @param root made when missing; a tmpfs is mounted on it unless it is on one already. */
+/** @param root created if missing. A tmpfs is mounted there unless the path is already on one. */
 export function createTaskFiles(root: string): TaskFiles {
   const dirOf = (taskId: string) => {
-    assert(/^[A-Za-z0-9_-]+$/.test(taskId), `Task id "${taskId}" is a plain file name`);
+    assert(/^[A-Za-z0-9_-]+$/.test(taskId), `Task ID "${taskId}" must be a plain file name`);
     return join(root, taskId);
   };
   return {
@@ -35,11 +35,11 @@ export function createTaskFiles(root: string): TaskFiles {
       if (files.length === 0) return;
       ensureTmpfs(root);
       const dir = dirOf(taskId);
-      // The engine runs as root; users of the container reach the files only by their own mounts.
+      // Only root needs the directory. Containers access the files through their bind mounts.
       mkdirSync(dir, { recursive: true, mode: 0o700 });
       for (const file of files) {
         const path = join(dir, file.name);
-        // Written in place: a running container's bind mount holds on to the inode.
+        // Write in place, because a running container's bind mount refers to the inode.
         writeFileSync(path, file.content, { mode: 0o600 });
         chownSync(path, file.uid, file.gid);
         chmodSync(path, file.mode);

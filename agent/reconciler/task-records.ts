@@ -1,6 +1,6 @@
 /**
- * What was last reported of each task, in memory as in the journal, and the reports on their way to the managers: of
- * each task the latest only, since states passed through within a moment are of no use to them.
+ * Keeps each task's record in memory and in node.db, and batches status reports to the managers. Only a task's latest
+ * status is sent, because short-lived intermediate states are of no use to them.
  */
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { Journal } from "./local-store.ts";
@@ -8,20 +8,20 @@ import type { ReconcilerOutput } from "./protocol.ts";
 import { toldStatus } from "./local-restart.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** The time between two reports; the first one after a pause leaves at once, with what its pass has found. */
+/** The minimum time between two batches. The first status after a quiet period is sent immediately. */
 const STATUS_PERIOD_MS = 50;
 const STATUS_BATCH_MAX = 500;
 
 export type TaskRecords = {
   all: ReadonlyMap<string, TaskRecord>;
-  /** Kept, and not told. */
+  /** Stores a record without reporting it. */
   put(taskId: string, record: TaskRecord): void;
-  /** In the journal before it is told. */
+  /** Stores a record, then queues its status for reporting. */
   report(taskId: string, record: TaskRecord): void;
   forget(taskId: string): void;
-  /** A new session is to be told everything, once it was looked at: what is known may be older than this agent. */
+  /** Requests a report of all statuses after the next observation. Stored statuses may predate this agent process. */
   wantAll(): void;
-  /** All tasks were looked at. */
+  /** Signals that all tasks were observed, and sends the full report if one was requested. */
   looked(): void;
   clear(): void;
   stop(): void;

@@ -1,16 +1,16 @@
 /**
- * One transition of one task: (task, what was reported so far, its container as observed, the last attempt) → the next
- * step. Level-based: nothing depends on how the situation came about.
+ * The task state machine: decides a task's next step from its assignment, its record, its observed container and the
+ * last attempt. It is level-triggered, so the decision never depends on how the current state was reached.
  *
  * Invariants:
- * T1. A status only moves forward, and a dead status is final as long as managers are in reach.
- * T2. A task's container is started once: one that has exited is not started again but by local-restart.ts, which does
- * so while no manager is in reach. One that is removed before its start is made again.
- * T3. Until a task's key is gone its container is kept, dead or not (logs, history).
- * T4. A dead or unwanted task has no running container: it is stopped with its grace time.
- * T5. An error before STARTING rejects the task, one from STARTING on fails it.
+ * T1. While a manager is reachable, a status only moves forward and a terminal status is final.
+ * T2. A container is started once, except for restarts in offline mode (local-restart.ts). A container that is removed
+ * before its start is created again.
+ * T3. A container is kept as long as its task is assigned, even after it exits, for its logs and history.
+ * T4. A dead or unassigned task has no running container: the container is stopped with its grace period.
+ * T5. An error before the `starting` state rejects the task. A later error fails it.
  *
- * Source of the states and texts: SwarmKit agent/exec/controller.go Do, moby
+ * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
  * daemon/cluster/executor/container/{controller,errors}.go.
  */
 import { backOffMs } from "../../core/back-off.ts";
@@ -30,58 +30,60 @@ import type { ContainerProcess } from "./liveness-probes.ts";
 import type { ObservedContainer } from "./observed.ts";
 import { isToStart, runOver, startAgain, type StartsAgain } from "./local-restart.ts";
 
-/** Steps that change the engine; each is found done by observing, never by its answer. */
+/** Steps that change the engine. A step's success is confirmed by observation, never by the engine's response. */
 export type EngineStep =
-  /** Networks, image, volumes, files, container, further legs: whatever of it is missing. */
+  /** Creates whatever is missing: networks, image, volumes, files, the container and its network attachments. */
   | { type: "prepare"; taskId: string }
   | { type: "start"; taskId: string; containerId: string }
-  /** With the container's own signal and grace time. execute.ts drains its connections first. */
+  /** Stops the container with its own signal and grace period, after draining its connections. */
   | { type: "stop"; taskId: string; containerId: string }
-  /** The container with its anonymous volumes, and the task's files. */
+  /** Removes the container, its anonymous volumes and the task's files. */
   | { type: "remove"; taskId: string; containerId: string };
 
 export type TaskStep =
   | EngineStep
   | { type: "report"; taskId: string; record: TaskRecord }
-  /** The task is not wanted and nothing is left of it. */
+  /** Deletes the record of a task that is no longer assigned and has no container. */
   | { type: "forget"; taskId: string };
 
-/** What this node knows of a task beyond its assignment; kept in the journal. */
+/** This node's own state for a task, stored in node.db. */
 export type TaskRecord = {
   status: TaskStatus;
   /**
-   * Set before a container is stopped for bad health: afterwards the engine calls every stopped
-   * container with a healthcheck unhealthy, so the reason could not be told from it any more.
+   * Set before an unhealthy container is stopped. The engine shows every stopped container with a health check as
+   * unhealthy, so the reason for the stop would otherwise be lost.
    */
   isUnhealthy?: boolean;
-  /** What of the task is not as its service asks; told as its error for as long as it lives without another. */
+  /**
+   * Describes how the task differs from its spec. Shown as the task's error while it is alive and has no other error.
+   */
   warning?: string;
-  /** Of a plugin's task: the plugin that it has installed, or was about to (plugins.ts). */
+  /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
   plugin?: string;
-  /** Present once this node has started the task again by itself. */
+  /** Present once this node has restarted the task locally. */
   again?: StartsAgain;
-  /** Its container has ended because the host went down. */
+  /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
-  /** When an engine without live-restore stopped. Exit code 0 of a container started before that is no completion. */
+  /** When an engine without live-restore stopped. A container started before then has failed, even with exit code 0. */
   engineStoppedAtMs?: UnixMs;
-  /** Of a job: when its run was over, by the cluster's time. */
+  /** For a job, the cluster time at which its run ended. */
   overAtMs?: UnixMs;
-  /** Since when no manager is in reach; of tasks that stop some time after it. */
+  /** When contact with the managers was lost. Stored only for tasks with `shoal.when-silent=stop`. */
   lostAtMs?: UnixMs;
 };
 
-/** How the last engine step of a task ended, unless what it was to do was observed since. */
+/** The result of a task's last engine step. It is cleared when the task's state changes. */
 export type Attempt = {
   step: EngineStep["type"];
-  /** The engine's text, as users know it. */
+  /** The error message, usually the engine's own. */
   message: string;
-  /** Trying again cannot help; the task fails by it. */
+  /** True if a retry cannot succeed, so the task fails. */
   isFatal: boolean;
-  /** The engine could not be asked: however long it lasts, no task fails by it. */
+  /** True if the engine was unavailable, which never fails the task, however long it lasts. */
   isEngineAway: boolean;
-  /** Somebody had removed the container before the step. */
+  /** True if the container had been removed before the step ran. */
   isContainerGone?: boolean;
   count: number;
   firstAtMs: UnixMs;
@@ -95,37 +97,37 @@ const RETRY_DELAY_MS_MAX = 30_000;
 /** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
 export const PREPARE_WAIT_MS = 30_000;
 
-/** When the step may be tried again: 0.5 s, doubled up to 30 s. */
+/** Returns when a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
 export function retryAtMs(attempt: Pick<Attempt, "count" | "atMs">): UnixMs {
   return attempt.atMs + backOffMs(attempt.count - 1, RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
 }
 
 export type TaskSituation = {
-  /** Absent: the task is not wanted any more. */
+  /** Absent if the task is no longer assigned to this node. */
   task?: AssignedTask | undefined;
   record?: TaskRecord | undefined;
   container?: ObservedContainer | undefined;
   attempt?: Attempt | undefined;
-  /** From when on this node does without managers (offline-mode.ts); absent while they are in reach. */
+  /** When offline mode starts (offline-mode.ts). Absent while a manager is reachable. */
   aloneFromMs?: UnixMs | undefined;
-  /** When it is to stop, as its service wants it of a node that no manager hears (core/objects/when-silent.ts). */
+  /** When the task must stop because no manager is reachable (core/objects/when-silent.ts). */
   stopAtMs?: UnixMs | undefined;
-  /** Until when it is not started again by its node, since something that it needs does not run yet. */
+  /** A local restart is delayed until this time, because a dependency is not running yet. */
   heldUntilMs?: UnixMs | undefined;
-  /** Engine names of the networks that a prepared container is attached to. */
+  /** The names of the engine networks that the container must be attached to. */
   wantedDockerNetworks: readonly string[];
-  /** Those of them that the engine does not have. */
+  /** The subset of those networks that does not exist in the engine. */
   missingDockerNetworks: readonly string[];
-  /** By this host's clock, as the times of containers are. */
+  /** The host's time, which is comparable with container timestamps. */
   nowMs: UnixMs;
-  /** By how much that is ahead of the cluster's time. */
+  /** How far `nowMs` is ahead of the cluster's time. */
   aheadMs?: number | undefined;
 };
 
-/** The next step, none, or the time at which there may be one. */
+/** The next step, or the time at which to check again, or neither. */
 export type StepDecision = { step?: TaskStep; wakeAtMs?: UnixMs };
 
-/** @param taskId of the task; given apart, for an unwanted one has no object. */
+/** Decides a task's next step. `taskId` is a separate parameter because an unassigned task has no Task object. */
 export function stepTask(taskId: string, situation: TaskSituation): StepDecision {
   const { task, container } = situation;
   if (!task) {
@@ -138,7 +140,7 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
 
   if (isTaskDead(state)) {
     if (container?.state === "running") return stop(situation, container);
-    // A status made known by the managers (rejected, orphaned) is taken over, not reported back.
+    // A terminal status set by the managers, such as rejected or orphaned, is accepted without being reported back.
     return stepDead(task, record, situation);
   }
   if (task.desiredState === "shutdown" || task.desiredState === "remove") {
@@ -149,7 +151,7 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const { stopAtMs, nowMs } = situation;
   if (stopAtMs !== undefined && nowMs >= stopAtMs) {
     if (container?.state === "running") return stop(situation, container);
-    return fail(task, record, situation, "stopped by its node, as no manager was in reach");
+    return fail(task, record, situation, "stopped by the node because no manager was reachable");
   }
 
   switch (state) {
@@ -197,8 +199,8 @@ function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituati
 }
 
 /**
- * The furthest of what the managers know and what was reported here; they know more after a lost journal. One that was
- * started again here has gone back, which they do not know.
+ * Returns the record with the more advanced of the local status and the managers' status, which is ahead if node.db was
+ * lost. After a local restart the local status wins, because the managers do not know that it went back.
  */
 export function currentRecord(task: Task, record: TaskRecord | undefined): TaskRecord {
   if (!record) return { status: task.status };
@@ -210,8 +212,8 @@ export function currentRecord(task: Task, record: TaskRecord | undefined): TaskR
 }
 
 /**
- * Makes what is missing of a container that never ran, also when somebody has removed it since (`docker system
- * prune`). `undefined` when all is there.
+ * Returns a prepare step if the container or one of its networks is missing before the start, for example after `docker
+ * system prune`. Returns `undefined` if nothing is missing.
  */
 function stepMissing(
   task: Task,
@@ -224,7 +226,7 @@ function stepMissing(
     wantedDockerNetworks.every((name) => container?.dockerNetworks.includes(name));
   if (container && (container.state !== "created" || hasNetworks)) return undefined;
   if (attempt?.step === "prepare") {
-    // The clock may have been set back meanwhile.
+    // Use the absolute value in case the clock was set back.
     const waitedMs = Math.abs(nowMs - attempt.firstAtMs);
     const hasWaited = !attempt.isEngineAway && waitedMs >= PREPARE_WAIT_MS;
     if (attempt.isFatal || hasWaited) return fail(task, record, situation, attempt.message);
@@ -235,7 +237,7 @@ function stepMissing(
 function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { container, attempt } = situation;
   if (!container) {
-    // It may have run to its end and been removed; but not when the start found none, or it is being made again.
+    // A missing container may have run already, so recreate it only if the last attempt shows that it never started.
     const neverRan = attempt?.step === "prepare" || attempt?.isContainerGone === true;
     const again = neverRan ? stepMissing(task, record, situation) : undefined;
     return again ?? fail(task, record, situation, goneText(task));
@@ -250,7 +252,8 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       return stepListening(task, record, situation, container);
     case "exited":
       if (isToStart(record, container)) return stepStart(task, record, situation, container);
-      // A container without a healthcheck has run; one with a healthcheck was never RUNNING.
+      // Without a health check the task passes through `running`. With one, it never became healthy and skips that
+      // state.
       return container.health === undefined
         ? report(task, record, situation, { state: "running", message: "started" })
         : finish(task, record, situation, container);
@@ -275,7 +278,7 @@ function stepStart(
   );
 }
 
-/** How long a start may wait before its status says for what. */
+/** After this long, a starting task reports which ports it is waiting for. */
 const SILENT_WAIT_MS = 5_000;
 
 function stepListening(
@@ -288,14 +291,14 @@ function stepListening(
   const wait = listenWait(task, container, nowMs);
   if (!wait) return report(task, record, situation, { state: "running", message: "started" });
   const { message, err, atMs } = record.status;
-  // Reported at once, because a program may look up its peers in DNS before it listens.
+  // Report this at once, because a program may look up its peers in DNS before it listens.
   const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
   if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
   const sayAtMs = atMs + SILENT_WAIT_MS;
   if (err !== record.warning) return { wakeAtMs: wait.untilMs };
   if (nowMs < sayAtMs) return { wakeAtMs: Math.min(sayAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
-  return report(task, record, situation, { ...waiting, err: `does not listen on ${ports} yet` });
+  return report(task, record, situation, { ...waiting, err: `not listening on ${ports} yet` });
 }
 
 function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
@@ -315,7 +318,7 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
   if (!isChanged) return {};
-  // Restarted by hand, the managers' status knows no container, or it listens by now: same state, new facts.
+  // Report the new details with the same state, for example after a manual restart or when a port has opened.
   const { hasExited: _, ...running } = status;
   const kept = status.container?.pid === container.pid ? status : running;
   return reportStep(task, { ...record, status: { ...kept, ...facts } });
@@ -365,7 +368,7 @@ function fail(
   const isBeforeStart = TASK_STATE_ORDER[record.status.state] < TASK_STATE_ORDER.starting;
   return report(task, record, situation, {
     state: isBeforeStart ? "rejected" : "failed",
-    // As stock Swarm: the message stays that of the state in which it went wrong.
+    // As in Swarm, keep the message of the state in which the failure occurred.
     message: record.status.message,
     err,
     ...(atMs === undefined ? {} : { atMs }),
@@ -391,7 +394,7 @@ function engineStep(step: EngineStep, situation: TaskSituation): StepDecision {
   const { attempt, nowMs } = situation;
   if (attempt && attempt.step === step.type) {
     const wakeAtMs = retryAtMs(attempt);
-    // A clock that was put back since does not count.
+    // Ignore the backoff if the clock was set back after the attempt.
     if (wakeAtMs > nowMs && attempt.atMs <= nowMs) return { wakeAtMs };
   }
   return { step };

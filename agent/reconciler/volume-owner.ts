@@ -1,14 +1,16 @@
 /**
- * Keeps two stacks from sharing a volume by accident of their names: volume `eu_data` of stack `shop` and volume `data`
- * of stack `shop_eu` are both called `shop_eu_data`. Only the node can tell, because a volume outlives its stack. Pure.
+ * Prevents two stacks from sharing a volume through a name collision: volume `eu_data` of stack `shop` and volume
+ * `data` of stack `shop_eu` are both named `shop_eu_data`. Only the node can detect this, because volumes outlive their
+ * stacks.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
 import type { VolumeBody } from "./container-spec.ts";
 
 /**
- * Volumes that stacks share on purpose, as `external` or under a `name:` of their choice, are accepted as in Swarm.
- * @throws {ClusterError} invalid-argument when the existing volume was created by the other stack.
+ * Checks that an existing volume does not belong to another stack. As in Swarm, deliberate sharing through `external`
+ * or an explicit `name:` is allowed.
+ * @throws {ClusterError} invalid-argument when the volume was created by the other stack.
  */
 export function checkVolumeOwner(
   { Name, Labels }: VolumeBody,

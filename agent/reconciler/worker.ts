@@ -1,4 +1,4 @@
-/** The reconciler's thread: wires its ports to the engine, the clock and the disk. */
+/** The reconciler's worker thread: connects the reconciler to the real engine, clock and disk. */
 import { readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { assert, unreachable } from "../../core/assert.ts";
@@ -23,13 +23,13 @@ import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
 import { hostCounters, spaceOf } from "../usage/host-counters.ts";
 import { type Sampler, startSampler } from "../usage/sampler.ts";
 
-/** Files of tasks live in memory below this; task ids are unique, so agents in a lab may share it. */
+/** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";
-/** Is there once a reconciler has run since the host's boot. */
+/** A marker file that exists once a reconciler has run since the last boot. */
 const BOOT_MARK = "/run/shoal/has-run";
 /**
- * The underlay MTU of networks without the MTU option: Ethernet's. Where less is left on the way to another node, this
- * host says so to its containers, as every router does.
+ * The default underlay MTU, that of Ethernet. If the path to another node has a lower MTU, the host reports that to its
+ * containers through path MTU discovery, like any router.
  */
 const UNDERLAY_MTU = 1_500;
 
@@ -38,14 +38,14 @@ export function startReconcilerWorker(): void {
   let reconciler: Reconciler | undefined;
   let sampler: Sampler | undefined;
   const running = (): Reconciler => {
-    assert(reconciler, "init is the reconciler's first message");
+    assert(reconciler, "init must be the reconciler's first message");
     return reconciler;
   };
   const seeds = createSiteSeeds((output) => server.notify(output));
   const server = serveWorker<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(async (input) => {
     switch (input.type) {
       case "init": {
-        assert(!reconciler, "init comes once");
+        assert(!reconciler, "init must be sent only once");
         const { engineSocket, apiSocket } = input;
         const docker = createDocker(engineSocket);
         reconciler = startReconciler({
@@ -74,7 +74,7 @@ export function startReconcilerWorker(): void {
       case "describe":
         return { type: "description", description: await running().describe() };
       case "use":
-        assert(sampler, "init is the reconciler's first message");
+        assert(sampler, "init must be the reconciler's first message");
         return { type: "use", use: await sampler.use(input.past) };
       case "is-kept":
         return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
@@ -111,7 +111,7 @@ export function startReconcilerWorker(): void {
   });
 }
 
-/** What the host and its tasks use, from the kernel's own files. */
+/** Starts sampling the resource usage of the host and its tasks, from /proc and cgroups. */
 function sampleUse({ running, engineDataDir }: Reconciler, dir: string): Sampler {
   const hierarchies = readHierarchies(readFileSync("/proc/self/mountinfo", "utf8"));
   return startSampler({

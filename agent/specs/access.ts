@@ -1,6 +1,6 @@
-/** How far somebody's access to the cluster goes. Without imports: pages in a browser read it too. */
+/** The API roles. This file has no imports, because the web console also loads it. */
 
-/** From the least on; each may do what those before it may. */
+/** The stored role values, from least to most privileged. Each role includes the permissions of the roles before it. */
 export const ACCESSES = ["look", "run", "steer", "all"] as const;
 export type Access = (typeof ACCESSES)[number];
 
@@ -12,18 +12,18 @@ export function roleName(access: Access): string {
 }
 
 export type Caller = {
-  /** As the journal tells it. */
+  /** The user name recorded in the event log. */
   name: string;
   access: Access;
-  /** What they may change belongs to one of these; absent: to anything. */
+  /** The stacks that the user is limited to. If absent, the user is not limited by stack. */
   stacks?: readonly string[];
 };
 
-/** What each access lets do, in the console. */
+/** Describes each role's permissions in the console. */
 export const ACCESS_WORDS: Record<Access, string> = {
-  look: "look",
-  run: "look, scale, restart and undo",
-  steer: "steer the cluster, and not its hosts",
+  look: "view the cluster",
+  run: "view the cluster, and scale, restart and roll back services",
+  steer: "manage the cluster, but not its hosts",
   all: "do everything",
 };
 
@@ -31,23 +31,25 @@ export function isAtLeast(access: Access, needed: Access): boolean {
   return ACCESSES.indexOf(access) >= ACCESSES.indexOf(needed);
 }
 
-/** True for who may not do everything everywhere. */
+/** Returns true unless the caller is an admin without a stack limit. */
 export function isLimited({ access, stacks }: Caller): boolean {
   return access !== "all" || stacks !== undefined;
 }
 
-/** Whether an object of `stack`, or of none, is one of `stacks`: absent, everything is. */
+/**
+ * Returns true if an object in `stack` (undefined for no stack) is within a caller's stack limit, or there is no limit.
+ */
 export function isOfStacks(stack: string | undefined, stacks: Caller["stacks"]): boolean {
   return stacks === undefined || (stack !== undefined && stacks.includes(stack));
 }
 
-/** Returns the message for a request that needs a higher role. `action`: `creating service web` */
+/** Returns the message for a request that needs a higher role. `action` is a phrase such as "creating service web". */
 export function refusalFor({ name, access }: Caller, action: string, needed: Access): string {
   const role = roleName(needed);
   return `Permission denied: ${action} requires the ${role} role (--role ${role}). User "${name}" has the ${roleName(access)} role; see "shoal help security"`;
 }
 
-/** Returns the message for a request that leaves the caller's stacks. */
+/** Returns the message for a request that affects objects outside the caller's stacks. */
 export function scopeRefusalFor({ name, stacks = [] }: Caller, problem: string): string {
   return `Permission denied: ${problem}. User "${name}" is limited to ${stacks.length === 1 ? "stack" : "stacks"} ${stacks.join(", ")}`;
 }

@@ -1,6 +1,6 @@
-/** The name that was perhaps meant, for messages. Pure. */
+/** Suggests a name for "did you mean" messages. */
 
-/** The known name that is least different, if it can be meant: up to a third of it differs. */
+/** Returns the closest known name, if its edit distance is at most 2 or a third of that name's length. */
 export function nearestName(name: string, known: readonly string[]): string | undefined {
   let best: { name: string; distance: number } | undefined;
   for (const one of known) {
@@ -10,7 +10,7 @@ export function nearestName(name: string, known: readonly string[]): string | un
   return best && best.distance <= Math.max(2, best.name.length / 3) ? best.name : undefined;
 }
 
-/** Source: Levenshtein's distance, Wagner and Fischer. */
+/** Computes the Levenshtein distance with the Wagner-Fischer algorithm. */
 function editDistance(a: string, b: string): number {
   let row = Array.from({ length: b.length + 1 }, (_, i) => i);
   for (let i = 1; i <= a.length; i++) {

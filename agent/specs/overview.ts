@@ -1,13 +1,13 @@
 /**
- * The cluster in few words: what somebody who looks at all of it is shown, by the console and by anybody's own. Types
- * alone, without imports, since pages in a browser read them too.
+ * The types of the cluster overview, which the API serves to the console and to custom dashboards. This file has no
+ * imports, because the web console also loads it.
  */
 export type Picture = {
-  /** Of the state that it shows; the same index is the same picture. */
+  /** The Raft index of the state shown. Two overviews with the same index are identical. */
   index: number;
   nodes: PictureNode[];
   services: PictureService[];
-  /** Those that are wanted, or still there. */
+  /** The tasks that should be running or have not stopped yet. */
   tasks: PictureTask[];
 };
 
@@ -31,50 +31,50 @@ export type PictureService = {
   id: string;
   name: string;
   mode: "replicated" | "global" | "replicated-job" | "global-job";
-  /** Without its digest. */
+  /** The image reference without its digest. */
   image: string;
   stack?: string;
   running: number;
   wanted: number;
   completed: number;
-  /** `8080:80/tcp` */
+  /** Published ports, such as `8080:80/tcp`. */
   ports: string[];
   update?: PictureUpdate;
-  /** Whose data are on the hosts of its tasks alone; absent where there are none. */
+  /** The volumes whose data exists only on the node that runs the task. Absent if there are none. */
   localVolumes?: string[];
-  /** Its slots keep their hosts. */
+  /** Set if the service's slots are pinned to their nodes. */
   isStateful?: true;
-  /** There is an earlier spec. */
+  /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
-  /** Of the tasks that are remembered, the newest first. */
+  /** The failed tasks in the task history, newest first. */
   failures: PictureFailure[];
 };
 
-/** How far an update is: `updated` of `total` tasks are of the new spec, and run. */
+/** The progress of an update: `updated` of `total` tasks are running with the new spec. */
 export type PictureUpdate = {
   state: string;
   message: string;
   startedAtMs: number;
   updated: number;
   total: number;
-  /** As long as it is not over: those that have begun, the newest first. Absent in what older versions tell. */
+  /** The batches started so far, newest first. Absent once the update has finished, and on older managers. */
   batches?: PictureBatch[];
 };
 
-/** Slots that an update has begun together. */
+/** The slots that an update started to replace at the same time. */
 export type PictureBatch = {
   atMs: number;
   count: number;
-  /** Not all of a large batch: first those that do not run. */
+  /** Truncated for a large batch. Tasks that are not running come first. */
   tasks: PictureBatchTask[];
 };
 
-/** The newest task of its slot; `error`: of the last one there that failed, or why this one waits. */
+/** The newest task of a slot. `error` is the slot's latest failure, or the reason why the task is pending. */
 export type PictureBatchTask = { id: string; name: string; state: string; error?: string };
 
 export type PictureFailure = {
   taskId: string;
-  /** `web.2` */
+  /** The task's short name, such as `web.2`. */
   name: string;
   node: string;
   atMs: number;
@@ -85,7 +85,7 @@ export type PictureFailure = {
 export type PictureTask = {
   id: string;
   serviceId: string;
-  /** `web.2` */
+  /** The task's short name, such as `web.2`. */
   name: string;
   nodeId?: string;
   state: string;

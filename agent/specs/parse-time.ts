@@ -1,6 +1,9 @@
-/** Times as people write them. Pure, and without imports: pages in a browser read them too. */
+/** Parses times typed by users. This file has no imports, because the web console also loads it. */
 
-/** A time of the day is today's here, or yesterday's while it is still to come: the agent may be in another zone. */
+/**
+ * Converts `HH:MM[:SS]` to the Unix time of its most recent occurrence. This uses the client's time zone, which may
+ * differ from the agent's. Other formats are returned trimmed but otherwise unchanged.
+ */
 export function momentOf(text: string, now: Date): string {
   const match = /^(\d{1,2}):(\d\d)(?::(\d\d))?$/.exec(text.trim());
   if (!match) return text.trim();

@@ -1,10 +1,9 @@
 /**
- * The templates of Docker's service specs: `{{.Service.Name}}` and the like in environment values, hostname, mounts
- * and, with functions of their own, in secrets and configs with a template driver. The language is Go's text/template
- * (agent/go-template).
+ * Expands Go templates (agent/go-template), such as `{{.Service.Name}}`, in environment variables, hostnames and
+ * mounts, and in secrets and configs that have a template driver.
  *
- * Errors become the task's, which everybody reads who may list tasks. So a text is never quoted beyond the one
- * template that is wrong, and of a payload nothing is: whatever lies between two braces may be a password.
+ * An error is stored in the task's status, which every user who can list tasks can read. Errors therefore quote only
+ * the failing `{{…}}` action, and never any part of a secret's or config's payload.
  *
  * Source: SwarmKit template/context.go, template/expand.go (option missingkey=error).
  */
@@ -21,22 +20,22 @@ import {
 } from "../go-template/evaluate.ts";
 import { type Struct, TemplateError } from "../go-template/value.ts";
 
-/** What a template may name. */
+/** The data and functions available to a template. */
 export type TemplateContext = {
   fields: Struct;
-  /** Of all templates of the task together. */
+  /** The step limit shared by all templates of the task. */
   budget: Budget;
-  /** Functions beyond `join` and Go's own, by name; they get evaluated arguments. */
+  /** Functions in addition to `join` and Go's built-ins. They receive evaluated arguments. */
   functions?: OwnFunctions;
-  /** What has the template, such as `variable A`, for errors. */
+  /** Names the template's location in error messages, such as `variable A`. */
   of?: string;
-  /** What a secret or config is called whose payload is expanded; errors then quote nothing. */
+  /** Names the secret or config whose payload is being expanded. When set, errors quote no template text. */
   payloadOf?: string;
 };
 
 const join = ([separator = "", ...texts]: readonly string[]) => texts.join(separator);
 
-/** The context of a task on this node. Source: SwarmKit template/context.go NewContext. */
+/** Returns the template context of a task on this node. Source: SwarmKit template/context.go NewContext. */
 export function taskTemplateContext(
   task: Task,
   node: Pick<NodeSettings, "nodeId" | "hostname"> & { architecture: string; os: string },
@@ -44,12 +43,12 @@ export function taskTemplateContext(
   return contextOf({
     service: { id: task.serviceId, name: task.serviceName, labels: task.serviceLabels },
     node,
-    // As Swarm: tasks of global services have the node's id in place of a slot.
+    // As in Swarm, a task of a global service uses the node ID as its slot.
     task: { id: task.id, name: taskName(task), slot: String(shownSlot(task) ?? node.nodeId) },
   });
 }
 
-/** Of a task that could be, to find mistakes before there is one. */
+/** Returns the context of a placeholder task, used to validate templates before any task exists. */
 export function sampleTemplateContext(name = "service", labels: Labels = {}): TemplateContext {
   return contextOf({
     service: { id: "id", name, labels },
@@ -77,8 +76,8 @@ function contextOf(of: {
 }
 
 /**
- * The text with every `{{…}}` evaluated; text without any is returned as it is.
- * @throws {ClusterError} invalid-argument when a template cannot be parsed or names what is not there.
+ * Evaluates every `{{…}}` action in the text.
+ * @throws {ClusterError} invalid-argument when the template is malformed or refers to an unknown field.
  */
 export function expandTemplate(text: string, context: TemplateContext): string {
   if (!text.includes("{{")) return text;
@@ -90,7 +89,7 @@ export function expandTemplate(text: string, context: TemplateContext): string {
   }
 }
 
-/** The same for `NAME=value`, whose name errors tell. */
+/** Expands a `NAME=value` entry, naming the variable in any error. */
 export function expandVariable(line: string, context: TemplateContext): string {
   return expandTemplate(line, { ...context, of: `variable ${line.split("=", 1)[0]}` });
 }
@@ -98,8 +97,8 @@ export function expandVariable(line: string, context: TemplateContext): string {
 const payloadFunctions = { secret: () => "", config: () => "", env: () => "" };
 
 /**
- * Refuses a payload that can never be expanded, whatever the task.
- * @throws {ClusterError} invalid-argument naming what is wrong; of a `payloadOf` only where.
+ * Checks a secret's or config's template for errors that would occur with any task.
+ * @throws {ClusterError} invalid-argument. With `payloadOf`, the message gives the position but quotes nothing.
  */
 export function checkPayloadTemplate(
   text: string,

@@ -1,16 +1,16 @@
-/** What differs between two specs, field by field, for people. */
+/** Lists the differences between two specs, field by field, for display in a deployment plan. */
 
 import { MAP_FIELDS } from "../../core/placement/task-dirty.ts";
 
-/** A field that differs. `from` or `to` absent: it is new, or gone. Values are as they would be in JSON. */
+/** A changed field with its JSON values. `from` is absent for an added field, and `to` for a removed field. */
 export type FieldChange = { path: string; from?: unknown; to?: unknown };
 
-/** How many changes of one object are listed; what is beyond is counted in a last line. */
+/** The maximum number of changes listed per object. A final entry counts the rest. */
 const CHANGES_MAX = 100;
 
 /**
- * The fields that differ, in the order of `to`. Absent, null, empty and zero are the same, as for Go's clients.
- * Lists of texts are compared as sets: an item that went or came is a change of its own.
+ * Returns the changed fields in the order of `to`. Absent, null, empty and zero values are equal, as in Go clients.
+ * Lists are compared as sets, with one change for each added or removed item.
  */
 export function diffFields(from: unknown, to: unknown): FieldChange[] {
   const changes: FieldChange[] = [];
@@ -64,7 +64,7 @@ function compareLists(
   if (isReordered) changes.push(fieldChange(path, from, to));
 }
 
-/** As they are; one that is not there is absent. */
+/** Builds `from` and `to`, omitting only undefined values. Unlike fieldChange(), it keeps empty strings. */
 function ends(from: unknown, to: unknown): Omit<FieldChange, "path"> {
   return { ...(from === undefined ? {} : { from }), ...(to === undefined ? {} : { to }) };
 }

@@ -1,12 +1,11 @@
 /**
- * What a stack's new revision changes in the cluster, and the proposal that does it. Pure.
+ * Computes the changes that deploying a stack would make, and the Raft proposal that makes them.
  *
- * 1. All or nothing: one proposal has every service, network, secret and config, and the revision itself.
- * 2. What the managers would refuse is refused here, in words, tried on a copy (scratch.ts).
- * 3. What the stack has under another's name (no label of the stack) is not touched.
- * 4. A plan has a token: a digest of what it would do and of what it was made from. A deployment that names it
- *    does that or nothing.
- * 5. Networks, secrets and configs that are wanted no more are left to core/orchestrator/stack-reaper.ts.
+ * 1. The deployment is atomic: one proposal contains every service, network, secret and config, and the revision.
+ * 2. Each action is first applied to a copy of the state (scratch.ts), so that errors are reported while planning.
+ * 3. An existing object that has the same name but lacks the stack's label is never modified.
+ * 4. The plan's token is a digest of its inputs. A deployment that passes the token applies that plan or fails.
+ * 5. Unused networks, secrets and configs are removed later, by core/orchestrator/stack-reaper.ts.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { newId, type UnixMs } from "../../core/ids.ts";
@@ -76,15 +75,15 @@ export type StackWish = {
   name: string;
   files: StackRevision["files"];
   model: StackModel;
-  /** base64, by the objects' names. Lacks those of a revision that is applied again. */
+  /** The base64 data of secrets and configs, by name. A rollback has no data and reuses the existing objects. */
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
-  /** Of a rollback. */
+  /** For a rollback, the number of the revision that is restored. */
   repeats?: number;
-  /** Whether services of the stack that the model lacks are removed. */
+  /** Whether to remove the stack's services that are not in the model. */
   prune: boolean;
-  /** By service: the image with its digest. Others are taken as they are written. */
+  /** Images pinned to a digest, by service name. Other services use the image as written in the file. */
   images: ReadonlyMap<string, string>;
-  /** X-Registry-Auth for the service's image, if the client gave any. */
+  /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
   authOf(spec: ServiceSpec): string | undefined;
 };
 
@@ -94,20 +93,19 @@ export type StackChange = {
   kind: "service" | "network" | "secret" | "config";
   name: string;
   action: "create" | "update" | "remove" | "keep";
-  /** Of an update. */
+  /** The changed fields, for an update. */
   fields: FieldChange[];
-  /** What it means for what runs, in a sentence; empty where it means nothing. */
+  /** A short description of the effect on running tasks, or "" if there is none. */
   effect: string;
 };
 
 export type StackPlan = {
   changes: StackChange[];
-  /** False when all is as it shall be: there is nothing to propose. */
+  /** False if the cluster already matches the stack, so there is nothing to propose. */
   isChange: boolean;
-  /** The number of the revision that it makes, or that is the newest. */
+  /** The number of the new revision, or of the current revision if none is created. */
   revision: number;
   token: string;
-  /** What is not, or will not be, as the user may think. */
   warnings: string[];
   actions: StoreAction[];
 };
@@ -120,14 +118,17 @@ type Draft = {
   tools: PlanTools;
   actions: StoreAction[];
   changes: StackChange[];
-  /** Services that have given up ports to others by an action of this plan, by name, as they were before it. */
+  /** The original state, by name, of the services that release published ports to other services in this plan. */
   released: Map<string, Service>;
   warnings: string[];
-  /** What the token covers beside the changes: the versions they were made from. */
+  /** The versions of the objects that the plan is based on. They are part of the token. */
   basis: (string | number)[];
 };
 
-/** @throws {ClusterError} what the managers would refuse, and whose name, address or port it is. */
+/**
+ * Plans a deployment.
+ * @throws {ClusterError} when the deployment would be rejected, for example because of a name, subnet or port conflict.
+ */
 export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools): StackPlan {
   validateName(wish.name);
   refuseOldManagers(view);
@@ -157,7 +158,7 @@ export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools):
     named("service", service, () => planService(draft, service));
   tellLeftovers(draft, known?.revisions.at(-1)?.model);
   const newest = known?.revisions.at(-1);
-  // Sorted, so that the same images are the same text.
+  // Sort the images, because revisions are compared as JSON.
   const images = Object.fromEntries(byKey(wish.images));
   const isSameWish =
     newest !== undefined &&
@@ -212,7 +213,7 @@ function refuseOldManagers(view: ClusterView): void {
   if (old.length === 0) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot deploy a stack: managers ${old.join(", ")} run a version of shoal that knows no stacks; replace its binary there first`,
+    `Cannot deploy a stack: managers ${old.join(", ")} run a shoal version without stack support; upgrade them first`,
   );
 }
 
@@ -221,13 +222,13 @@ function refuseSize(name: string, revisions: readonly StackRevision[]): void {
   if (length <= STACK_LENGTH_MAX) return;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot keep stack ${name}: its files and what they mean are ${length} characters, at most ${STACK_LENGTH_MAX} are kept; make it several stacks`,
+    `Cannot store stack ${name}: its files and specs have ${length} characters, more than the limit of ${STACK_LENGTH_MAX}; split the stack`,
   );
 }
 
 /**
- * All that is wished, what it was planned from, and which objects it touches. Ids of objects that this plan makes are
- * random, and effects count tasks of the moment: they are no part of it.
+ * Hashes the requested state, the versions that the plan is based on, and the affected objects. New object IDs and
+ * effect descriptions are excluded, because they differ between otherwise identical plans.
  */
 function tokenOf({ stack, basis, changes, wish }: Draft): string {
   const { model, data, images, prune, repeats = 0 } = wish;
@@ -241,7 +242,7 @@ function byKey(map: ReadonlyMap<string, string>): [string, string][] {
   return [...map].sort(([a], [b]) => (a < b ? -1 : 1));
 }
 
-/** Says in an error which object it is about. */
+/** Runs `plan` and prefixes any error with the object's kind and name. */
 function named(kind: StackChange["kind"], { Name }: { Name: string }, plan: () => void): void {
   try {
     plan();
@@ -258,7 +259,10 @@ function propose(draft: Draft, action: StoreAction): void {
   draft.actions.push(made);
 }
 
-/** Of a released service: its first action asks for the version, and makes one that only apply knows. */
+/**
+ * Drops the version check from the second update of a service that released ports. The first update already checks the
+ * version, and the resulting version is not known until the proposal is applied.
+ */
 function withoutKnownVersion(draft: Draft, action: StoreAction): StoreAction {
   if (action.type !== "update" || action.table !== "service") return action;
   const isReleased = [...draft.released.values()].some(({ id }) => id === action.id);
@@ -285,13 +289,13 @@ function refuseMissing(view: ClusterView, externals: StackModel["externals"]): v
   if (missing.length === 0) return;
   throw new ClusterError(
     "not-found",
-    `Cannot deploy: declared as external and not there: ${missing.join(", ")}; create them first`,
+    `Cannot deploy the stack: these external resources do not exist: ${missing.join(", ")}; create them first`,
   );
 }
 
 // ---- services ---------------------------------------------------------------------------------
 
-/** First, so that their ports are free for others. */
+/** Removes pruned services. This runs first, so that other services can take their ports. */
 function planRemovals(draft: Draft): void {
   if (!draft.wish.prune) return;
   const wanted = new Set(draft.wish.model.services.map(({ Name }) => Name));
@@ -303,7 +307,10 @@ function planRemovals(draft: Draft): void {
   }
 }
 
-/** Then ports that go to another service of the file. What nobody gives up is refused by the services' own actions. */
+/**
+ * Releases the published ports that move to another service of the stack. Any remaining conflict is reported when the
+ * new owner is planned.
+ */
 function planReleases(draft: Draft): void {
   const { services } = draft.wish.model;
   const takers = portTakers(services);
@@ -313,7 +320,7 @@ function planReleases(draft: Draft): void {
     const set = withoutGivenPorts(service, wish, takers);
     if (!set) continue;
     const { id, version: ifVersion } = service;
-    // The new spec is in an action of its own, in the same proposal.
+    // A later action in the same proposal sets the new spec.
     propose(draft, { type: "update", table: "service", id, ifVersion, set, isSameSpec: true });
     draft.released.set(wish.Name, service);
     warnOfRollback(draft, wish);
@@ -323,7 +330,7 @@ function planReleases(draft: Draft): void {
 function warnOfRollback({ stack, warnings }: Draft, { Name, UpdateConfig }: ServiceSpec): void {
   if (UpdateConfig?.FailureAction !== "rollback") return;
   warnings.push(
-    `service ${Name} gives a published port to another service of the stack: if its update fails it goes back without it, and shoal stack rollback ${stack} gives both their ports again`,
+    `a published port moves from service ${Name} to another service of the stack: if the update of ${Name} fails, it rolls back without that port; run shoal stack rollback ${stack} to restore the ports of both services`,
   );
 }
 
@@ -344,7 +351,7 @@ function planService(draft: Draft, given: ServiceSpec): void {
   const change = { kind: "service", name: spec.Name } as const;
   const warn = () => {
     for (const text of specWarnings(scratch.view, spec)) {
-      // A warning about a new network of this stack has been given once already.
+      // Skip a warning that was already given for one of the stack's new networks.
       if (!draft.warnings.includes(text)) draft.warnings.push(`service ${spec.Name}: ${text}`);
     }
   };
@@ -356,13 +363,13 @@ function planService(draft: Draft, given: ServiceSpec): void {
   }
   refuseFixedChanges(before.spec, spec);
   draft.basis.push(before.specVersion);
-  // Clients that read a spec and write it back add the names of defaults.
+  // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
   if (isSameSpec(withWords(before.spec), withWords(spec))) {
     keepService(draft, before);
     return;
   }
   warn();
-  // Goes back, if it fails, to a spec without the ports that it gives away: others have them by then.
+  // `current` lacks the released ports, so a rollback does not reclaim ports that other services now use.
   propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
   tell(draft, {
     ...change,
@@ -372,7 +379,9 @@ function planService(draft: Draft, given: ServiceSpec): void {
   });
 }
 
-/** An update that was given up is what a deployment asks for again; one that was rolled back to this spec is over. */
+/**
+ * Handles a service whose spec is unchanged. Clearing the status retries a paused update, or acknowledges a rollback.
+ */
 function keepService(draft: Draft, { id, spec, version, updateStatus }: Service): void {
   const change = { kind: "service", name: spec.Name } as const;
   const state = updateStatus?.state;
@@ -385,7 +394,9 @@ function keepService(draft: Draft, { id, spec, version, updateStatus }: Service)
   tell(draft, { ...change, action: "update", effect: `no longer ${state.replace("_", " ")}` });
 }
 
-/** Canonical, with ids in place of names, and with what a deployment keeps of the service that is there. */
+/**
+ * Returns the normalized spec, with names resolved to IDs, the image pinned and the existing ForceUpdate count kept.
+ */
 function wantedSpec(draft: Draft, given: ServiceSpec, before: Service | undefined): ServiceSpec {
   const { view } = draft.scratch;
   const aligned = alignKeys(withoutNulls(structuredClone(given)), serviceSpecSchema);
@@ -425,7 +436,7 @@ function wantedSpec(draft: Draft, given: ServiceSpec, before: Service | undefine
   };
 }
 
-/** Without credentials, ids, and what follows from other fields; networks by name. */
+/** Prepares a spec for the diff: removes credentials, IDs and derived fields, and shows networks by name. */
 function shown(view: ClusterView, spec: ServiceSpec): unknown {
   const { TaskTemplate, ...rest } = withWords(spec);
   const { PullOptions: _auth, EngineOptions: _resolved, ...container } = TaskTemplate.ContainerSpec;
@@ -454,15 +465,15 @@ function stops(count: number): string {
 function starts(spec: ServiceSpec): string {
   const { Replicated, ReplicatedJob } = spec.Mode;
   if (Replicated) return `starts ${tasks(Replicated.Replicas ?? 1)}`;
-  if (isScheduled(spec)) return `runs at its times: ${spec.Labels?.[SCHEDULE_LABEL]}`;
-  if (ReplicatedJob) return `runs ${ReplicatedJob.TotalCompletions ?? 1} to completion`;
+  if (isScheduled(spec)) return `runs on schedule: ${spec.Labels?.[SCHEDULE_LABEL]}`;
+  if (ReplicatedJob) return `runs ${tasks(ReplicatedJob.TotalCompletions ?? 1)} to completion`;
   return spec.Mode.GlobalJob ? "runs once on every node" : "starts a task on every node";
 }
 
 function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string {
-  if (isScheduled(spec)) return "its next run is of it";
+  if (isScheduled(spec)) return "applies from the next scheduled run";
   if (isJob(spec)) return "the job runs again";
-  // A version that no task has: each is looked at.
+  // No task has version -1, so isTaskDirty() compares the spec of every task.
   const after = { ...before, spec, specVersion: -1 };
   const wanted = view.tasksByService(before.id).filter(isWanted);
   const count = wanted.filter((task) => isTaskDirty(view, after, task)).length;
@@ -481,11 +492,14 @@ function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string
 function notOurs(draft: Draft): ClusterError {
   return new ClusterError(
     "name-conflict",
-    `it is there and not of stack ${draft.stack} (label ${STACK_LABEL}): remove it, or give one of the two another name`,
+    `already exists and does not belong to stack ${draft.stack} (label ${STACK_LABEL}): remove it, or use a different name`,
   );
 }
 
-/** What a client made under the stack's name, or a removed stack of that name has left, becomes this stack's. */
+/**
+ * Updates an existing object's labels if needed. This adopts an object created by `docker stack deploy`, or left behind
+ * by a removed stack of the same name.
+ */
 function keep(
   draft: Draft,
   change: Pick<StackChange, "kind" | "name">,
@@ -504,7 +518,7 @@ function keep(
     ...change,
     action: "update",
     fields: fields.filter(({ path }) => path !== `Labels.${STACK_ID_LABEL}`),
-    effect: isOurs ? "" : "belongs to the stack from now on",
+    effect: isOurs ? "" : "adopted by the stack",
   });
 }
 
@@ -533,7 +547,7 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
   if (!isClusterNetwork(request)) {
     throw new ClusterError(
       "invalid-argument",
-      `driver "${request.Driver}" is a node's own: use overlay, or declare as external a network made with --scope swarm`,
+      `driver "${request.Driver}" has local scope: use overlay, or create the network with --scope swarm and declare it as external`,
     );
   }
   checkNetworkRequest(request);
@@ -545,7 +559,7 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
   tell(draft, { ...change, action: "create" });
 }
 
-/** A subnet by its first and last address, however it is written. */
+/** Normalizes a subnet to its first and last address, so that different notations compare equal. */
 function rangeText(subnet: string): string {
   const range = parseIpv4Block(subnet) ?? parseCidr6(subnet);
   return range ? `${range.first}-${range.last}` : subnet;
@@ -555,9 +569,9 @@ function addressText(address: string): string {
   return rangeText(`${address}/${address.includes(":") ? 128 : 32}`);
 }
 
-/** Tasks are on it: a network is made once. */
+/** Rejects a change to an existing network's settings. The network cannot be recreated while tasks use it. */
 function refuseOtherNetwork({ spec }: Network, wanted: NetworkCreate): void {
-  // Canonical, and only of the families that the file names: the other one is the cluster's to choose.
+  // Compare only the address families that the file specifies, because the cluster allocates the other family.
   const named = new Set(wanted.IPAM.Config.map(({ Subnet }) => Subnet?.includes(":")));
   const subnets = (config: readonly { Subnet?: string }[]) =>
     config
@@ -575,11 +589,11 @@ function refuseOtherNetwork({ spec }: Network, wanted: NetworkCreate): void {
   if (!first) return;
   throw new ClusterError(
     "failed-precondition",
-    `a network is never changed, and ${first.path} is ${JSON.stringify(first.from ?? null)} where ${JSON.stringify(first.to ?? null)} is wanted: give it another name (name: …) in the file`,
+    `cannot change ${first.path} of an existing network from ${JSON.stringify(first.from ?? null)} to ${JSON.stringify(first.to ?? null)}: set a new name (name: …) in the file to create a new network`,
   );
 }
 
-/** What is never changed and breaks nothing as it is: the services go on, and the user is told. */
+/** Warns about changed labels, gateways and IP ranges. They cannot be applied, but the services work without them. */
 function warnOfOtherNetwork(draft: Draft, { spec }: Network, wanted: NetworkCreate): void {
   const { [STACK_ID_LABEL]: _before, ...before } = spec.Labels;
   const { [STACK_ID_LABEL]: _wanted, ...labels } = wanted.Labels;
@@ -597,9 +611,9 @@ function warnOfOtherNetwork(draft: Draft, { spec }: Network, wanted: NetworkCrea
   }
   if (fields.length === 0) return;
   const value = (given: unknown) => (given === undefined ? "nothing" : JSON.stringify(given));
-  const what = fields.map(({ path, from, to }) => `${path} ${value(from)}, not ${value(to)}`);
+  const what = fields.map(({ path, from, to }) => `${path} ${value(from)} instead of ${value(to)}`);
   draft.warnings.push(
-    `network ${wanted.Name} is never changed and keeps ${what.join("; ")}: give it another name (name: …) in the file to have it made anew`,
+    `network ${wanted.Name} cannot be changed and keeps ${what.join("; ")}: set a new name (name: …) in the file to create a new network`,
   );
 }
 
@@ -626,7 +640,7 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   if (data === undefined) {
     throw new ClusterError(
       "failed-precondition",
-      "it was removed since that revision, and its data with it: deploy the file again",
+      "the object was removed after that revision and its data is gone: deploy the Compose file again",
     );
   }
   const given = { ...model, Labels: labels, Data: data };
@@ -637,13 +651,13 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   tell(draft, { ...change, action: "create" });
 }
 
-/** Only where the file gives a name: else it has a digest of the data. */
+/** Rejects changed data. This can only happen with an explicit `name`, because generated names include a digest. */
 function refuseOtherData(vault: Vault, { id, spec }: Secret, data: string): void {
   const before = Buffer.from(openSecret(vault, id, spec).Data ?? "", "base64");
   if (before.equals(Buffer.from(data, "base64"))) return;
   throw new ClusterError(
     "failed-precondition",
-    "its data is other, and cannot be changed: leave name: out of the file, so that each version has a name of its own, or give it another name",
+    "cannot change the data of an existing object: remove name: from the file so that each version gets its own name, or use a new name",
   );
 }
 
@@ -652,17 +666,17 @@ function refuseOtherTemplating({ spec }: Secret, { Templating }: StackData): voi
   if (from === to) return;
   throw new ClusterError(
     "failed-precondition",
-    `its template_driver is ${JSON.stringify(from)} where ${JSON.stringify(to)} is wanted, and cannot be changed: leave name: out of the file, or give it another name`,
+    `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)}: remove name: from the file, or use a new name`,
   );
 }
 
-/** What goes as soon as nothing uses it; of secrets and configs, when no kept revision names it. */
+/** Lists the networks that the stack no longer declares. The stack reaper removes them once they are unused. */
 function tellLeftovers(draft: Draft, before: StackModel | undefined): void {
   const wanted = new Set(draft.wish.model.networks.map(({ Name }) => Name));
   for (const { Name } of before?.networks ?? []) {
     const labels = draft.scratch.view.networkByName(Name)?.spec.Labels;
     if (wanted.has(Name) || labels?.[STACK_ID_LABEL] !== draft.stackId) continue;
-    const effect = "once no task is on it";
+    const effect = "once no task uses it";
     tell(draft, { kind: "network", name: Name, action: "remove", effect });
   }
 }

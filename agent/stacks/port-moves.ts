@@ -1,10 +1,10 @@
 /**
- * Published ports that go from one service of a file to another, in a circle as well. They are given up before any
- * service takes them, in the same proposal: so no two services have the same one at any time. Pure.
+ * Moves published ports between the services of a stack, including swaps and cycles. One proposal first releases the
+ * ports and then assigns them, so two services never hold the same port.
  */
 import type { PortConfig, Service, ServiceSpec } from "../../core/objects/service.ts";
 
-/** `<protocol>/<port>` → the names of the services that a file gives it. */
+/** Maps `<protocol>/<port>` to the names of the services that publish that port in the new revision. */
 export type PortTakers = ReadonlyMap<string, ReadonlySet<string>>;
 
 export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
@@ -19,8 +19,8 @@ export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
 }
 
 /**
- * The fields of a service that lose ports to others, without those; `undefined` when none do.
- * @param wish what the file wants of this service
+ * Returns the service's spec and endpoint without the ports that move to other services, or `undefined` if none move.
+ * @param wish the service's spec in the new revision
  */
 export function withoutGivenPorts(
   { spec, endpoint }: Service,
@@ -38,12 +38,12 @@ export function withoutGivenPorts(
   const stays = (port: PortConfig) => {
     const found = takers.get(portKey(port) ?? "");
     if (found === undefined) return true;
-    // Several may have a host port, but none beside an ingress port.
+    // Several services can share a host-mode port, but not while any of them publishes it in ingress mode.
     return found.has(spec.Name) && (found.size === 1 || !becomesHostPort(port));
   };
   const kept = named.filter(stays);
   const served = endpoint?.ports.filter(
-    // One that the cluster chose stays while the file leaves it the choice.
+    // Keep an automatically assigned port as long as the file still asks for automatic assignment.
     (port) => stays(port) || (isOpen && !namedKeys.has(portKey(port))),
   );
   const without = {
@@ -57,7 +57,7 @@ export function withoutGivenPorts(
   return Object.keys(without).length === 0 ? undefined : without;
 }
 
-/** None for a port that the cluster chooses. */
+/** Returns `undefined` if the published port is assigned automatically. */
 function portKey({ Protocol = "tcp", PublishedPort }: PortConfig): string | undefined {
   return PublishedPort ? `${Protocol}/${PublishedPort}` : undefined;
 }

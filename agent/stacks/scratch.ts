@@ -7,13 +7,16 @@ import { createMemoryRows, type Row } from "../../core/store/memory-rows.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 
 export type Scratch = {
-  /** With what was done; tasks are those of the view it was made from. */
+  /** The state after the actions applied so far. Tasks come from the original view. */
   view: ClusterView;
-  /** What the managers would do. @throws {ClusterError} the refusal. */
+  /**
+   * Applies an action to the copy.
+   * @throws {ClusterError} when the state machine rejects the action.
+   */
   do(action: StoreAction): void;
 };
 
-/** Costs a copy of the lists, but of tasks, which are many and which no change of a stack touches. */
+/** Copies the cluster's objects except for tasks, which are numerous and which stack actions never modify. */
 export function createScratch(view: ClusterView, nowMs: UnixMs): Scratch {
   const rows = createMemoryRows();
   rows.replaceAll(objectsOf(view), view.index);

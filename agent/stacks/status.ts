@@ -1,4 +1,4 @@
-/** How far a stack is from what it shall be. Pure. */
+/** Computes how far a stack has converged. */
 import { unreachable } from "../../core/assert.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../core/objects/service.ts";
@@ -13,9 +13,13 @@ import { isTaskDirty } from "../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 
 /**
- * How a service of a stack is. `missing`: removed by somebody else. `rolled-back`, `paused`: by the update's rules,
- * for `reason`. `failed`: a job has, and its restart policy forbids another try. `scheduled`: a job that runs at
- * times, also while it does. `starting`: too few run; `reason` is the newest error, if any. `completed`: a job has.
+ * The states of a stack's service, from best to worst.
+ * - `scheduled`: a cron job, whether or not it is running now.
+ * - `completed`: a job that finished.
+ * - `starting`: too few tasks are running. `reason` is the latest error, if any.
+ * - `failed`: a job that failed and whose restart policy allows no retry.
+ * - `rolled-back`, `paused`: the update failed, and `reason` says why.
+ * - `missing`: the service was removed outside of the stack.
  */
 export const STACK_STATES = [
   "scheduled",
@@ -41,7 +45,7 @@ export type StackServiceStatus = {
   completed: number;
 };
 
-/** The stack's state is that of its service that is furthest from running (the last of STACK_STATES). */
+/** Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. */
 export function stackStatus(
   view: ClusterView,
   stack: Stack,
@@ -110,15 +114,15 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
     (task) => isWanted(task) && !isAway(view, task) && isTaskDirty(view, service, task),
   );
   if (isOutdated) return { ...told, state: "updating", ...withReason };
-  // The orchestrator has not looked at a global service yet: nothing is wanted, and nothing runs.
+  // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
   if (isNew || RunningTasks < DesiredTasks) return { ...told, state: "starting", ...withReason };
   return { ...told, state: "running" };
 }
 
 /**
- * With the error of the task that died last, of whatever spec: the update was given up by it, or by one like it.
- * A rollback's own end does not tell it any more.
+ * Appends the error of the most recently failed task, of any spec version, as the likely cause of the failed update.
+ * The message of a completed rollback no longer includes that error.
  */
 function withLastWords(message: string | undefined, tasks: readonly Task[]): string {
   const dead = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
@@ -126,7 +130,7 @@ function withLastWords(message: string | undefined, tasks: readonly Task[]): str
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
 }
 
-/** Why a task waits, or why the last one failed. */
+/** Returns the error of the latest desired task or, if there is none, of the latest failed task. */
 function newestError(view: ClusterView, service: Service): string | undefined {
   const tasks = view
     .tasksByService(service.id)

@@ -1,8 +1,8 @@
-/** Texts as people save them: in UTF-8, or with a mark at the beginning that says otherwise (Windows' PowerShell). */
+/** Decodes text files: UTF-8, or UTF-16 with a byte order mark, as written by Windows PowerShell. */
 import { isUtf8 } from "node:buffer";
 
-/** What is wrong with a file that `decodeText` gives nothing of; its readers put it into their messages. */
-export const NO_TEXT = "it is not text in UTF-8; save it as such";
+/** The error message for a file that `decodeText` cannot decode. */
+export const NO_TEXT = "the file is not valid UTF-8; save it as UTF-8";
 
 const MARKS = [
   { mark: [0xef, 0xbb, 0xbf], encoding: "utf-8" },
@@ -10,7 +10,9 @@ const MARKS = [
   { mark: [0xfe, 0xff], encoding: "utf-16be" },
 ] as const;
 
-/** Without its mark, and with line feeds in place of lone returns; `undefined` when the bytes are no text. */
+/**
+ * Decodes a file without its byte order mark and converts CR-only line endings to LF. Returns `undefined` if invalid.
+ */
 export function decodeText(bytes: Uint8Array): string | undefined {
   const text = decodeCharacters(bytes);
   return text?.includes("\n") ? text : text?.replaceAll("\r", "\n");

@@ -500,7 +500,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "A template that cannot be read is refused at once; stock lets each task fail",
     name: /create with a template that cannot be read$/,
     stock: /^0 <it>$/,
-    shoal: /its \{\{end\}\} is missing/,
+    shoal: /missing \{\{end\}\}/,
   },
   {
     reason: "An unknown template driver is refused at once; stock lets the task fail",
@@ -562,7 +562,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "An overlay network is not made from one node's configuration",
     name: /create with config from/,
     stock: /^201 /,
-    shoal: /not made from a node's nosuch: give its subnet/,
+    shoal: /cannot use the node-local configuration nosuch: specify its subnet/,
   },
   {
     reason: "There are no IPAM plugins, so that options for them mean nothing",
@@ -575,7 +575,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "A configuration that a node lacks is told with what to do",
     name: /a service without the configuration/,
     stock: /^Rejected <ago> "configuration network "l5-none" does not exist"$/,
-    shoal: /"configuration network "l5-none" does not exist on this node: create it here with/,
+    shoal: /"configuration network "l5-none" does not exist on this node: create it with/,
   },
   {
     reason:
@@ -595,7 +595,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
       "A subnet that every node's engine would give out is refused; stock takes it, forgets the parent, and rejects the tasks",
     name: /with a subnet and no configuration/,
     stock: /^0 <id>$/,
-    shoal: /each node's engine would give out the same addresses of 10\.99\.46\.0\/24/,
+    shoal: /nodes would assign duplicate addresses from 10\.99\.46\.0\/24/,
   },
   {
     reason: "A subnet of fewer than eight addresses is refused: no service fits in",

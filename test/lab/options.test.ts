@@ -91,7 +91,7 @@ const DISCARDED: { [K in keyof ContainerOptions]?: unknown } = {
 type OptionName = keyof typeof CONTAINER_OPTIONS;
 /** Options that no container of this machine can have, or that could end the task at once: one service each. */
 const REFUSED_BY: { [K in keyof ContainerOptions]?: RegExp } = {
-  Annotations: /option Annotations \(shoal\.annotation\): it needs Docker Engine 24/,
+  Annotations: /option Annotations \(shoal\.annotation\): it requires Docker Engine 24/,
   StorageOpt: /storage-opt/,
   PullPolicy: /No such image: absent:1 .*shoal\.pull is never/,
 };

@@ -84,7 +84,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
       const shown = await docker("service ps driver --no-trunc --format", "{{.Error}}");
       return /incorrect privileges.*/.exec(shown)?.[0];
     });
-    expect(error).toContain("also wants capabilities [CAP_NET_ADMIN]");
+    expect(error).toContain("also requires capabilities [CAP_NET_ADMIN]");
     expect(await pluginsOf(1)).toEqual([]);
     await docker("service rm driver");
   });

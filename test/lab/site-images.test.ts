@@ -154,9 +154,7 @@ describeLab(
         ),
       );
       await waitFor("it to say for what", async () =>
-        (await docker("service", "ps", "--format", "{{.Error}}", "web")).includes(
-          "its image is being fetched",
-        ),
+        (await docker("service", "ps", "--format", "{{.Error}}", "web")).includes("pulling image"),
       );
       // Longer than a task that is told to stop would take.
       await Bun.sleep(15_000);

@@ -162,7 +162,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     await waitFor("all answers", () => areAllReached([2, 3], [3, 2], [2, 4], [4, 2], [4, 3]));
     expect(await fromOutside(8082)).toContain(`client=${lab.client.address}`);
     expect(await docker("node inspect h2 --format {{.Status.Addr}}:{{.Status.Message}}")).toBe(
-      `${NAT_ADDRESS}:behind address translation; its own address is 10.77.0.2`,
+      `${NAT_ADDRESS}:behind NAT; local address 10.77.0.2`,
     );
     const doctor = await lab.host(1).tryRun([DEFAULT_BINARY, "net", "doctor"]);
     expect(doctor.stdout).toContain("0 errors");

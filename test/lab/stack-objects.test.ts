@@ -158,7 +158,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
           .replaceAll("./", `${dir}/`),
       });
     expect(stdout).toContain("- service shop_db  (stops 1 task)");
-    expect(stdout).toContain("- network shop_back  (once no task is on it)");
+    expect(stdout).toContain("- network shop_back  (once no task uses it)");
     expect(code).toBe(0);
     await waitFor(
       "the network to be gone",

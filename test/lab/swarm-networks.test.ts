@@ -127,7 +127,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     // Later engines are told which network has the default route.
     if (Number.parseInt(version, 10) >= 28) return;
     await waitFor("the refusal", async () =>
-      (await docker(1, "service ps on-br --no-trunc")).includes("give the network a later name"),
+      (await docker(1, "service ps on-br --no-trunc")).includes("rename the network"),
     );
   });
 });

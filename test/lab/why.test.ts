@@ -85,7 +85,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
         return stderr.includes("it has not said") ? undefined : stderr;
       });
       expect(refused).toMatch(
-        /cannot create encrypted network secret: no node of this cluster can encrypt \(kernel .*load modules? .*esp4\)\. Load these modules on every node/,
+        /cannot create encrypted network secret: no node in the cluster can encrypt \(kernel .*load modules? .*esp4\)\. Load these modules on every node/,
       );
       const networks = await lab.host(1).docker("network", "ls", "--format", "{{.Name}}");
       expect(networks.split("\n")).not.toContain("secret");

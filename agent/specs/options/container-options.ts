@@ -1,18 +1,17 @@
 /**
- * Options of `docker run` that services lack in stock, one row an option. Beside its field in the type
- * `ContainerOptions` the row is all there is of it: how label and field are read and checked, where it goes in the
- * container's create body, and what the table in the manual says (scripts/options-table.ts). test/lab/options.test.ts
- * sees each one in `docker inspect` of a real container.
+ * The `docker run` options that Docker Swarm services lack. Apart from its field in `ContainerOptions`, an option is
+ * fully defined by its row here: parsing, validation, its place in the container create request, and its entry in the
+ * manual (scripts/options-table.ts). test/lab/options.test.ts checks each option on a real container.
  *
- * 1. An option is a field of `ContainerSpec.Shoal`, under the engine's name and in its shape, or a label `shoal.<flag
- *    of docker run>` of the service or of its containers, in the flag's grammar; not both.
- * 2. In a label a list has commas between its items; where items have commas of their own (column "one each") a label
- *    holds one. Further ones have labels with a suffix: `shoal.device.2`.
- * 3. A label `shoal.…` that is not known is refused, so that no option is believed to hold which does not. Those that
- *    can mean nothing in a cluster are refused with the reason.
- * 4. Texts may have templates as mounts have; the node expands them.
- * 5. The API border resolves them (`resolveContainerOptions`) into `ContainerSpec.EngineOptions`; a node only carries
- *    these out. What an engine of its version would silently drop fails the task.
+ * 1. An option is set either as a field of `ContainerSpec.Shoal`, in the Engine API's format, or as a service or
+ *    container label `shoal.<docker run flag>`, in the flag's syntax. Setting both is an error.
+ * 2. In a label, list items are separated by commas. If the items can contain commas, each label holds one item, and
+ *    further labels take a suffix: `shoal.device.2`.
+ * 3. Unknown `shoal.*` labels are rejected, so that a typo is never silently ignored. Flags that make no sense in a
+ *    cluster are rejected with the reason.
+ * 4. Strings may contain templates, as in mounts. The node expands them.
+ * 5. The API resolves fields and labels into `ContainerSpec.EngineOptions` (`resolveContainerOptions`), and nodes read
+ *    only that field. If a node's engine is too old for an option, the task fails.
  */
 import { DRAIN_LABEL } from "../../../core/dispatcher/withdrawal.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -51,21 +50,21 @@ import {
 export const OPTION_LABEL_PREFIX = "shoal.";
 
 export type ContainerOption<T = unknown> = {
-  /** The flag of `docker run`, and the label without its prefix. */
+  /** The name of the `docker run` flag, which is also the label's name after `shoal.`. */
   label: string;
   kind: OptionKind<T>;
-  /** Path in the create body, which is also where `docker inspect` has it; absent: not in the container. */
+  /** The option's path in the container create request. Absent if the option is not a container setting. */
   at?: string;
-  /** Carried out by the cluster and not by a field of the create body. */
+  /** True if the cluster implements the option itself, instead of copying it into the create request. */
   isPlanned?: boolean;
-  /** Example of the label's value, which the lab test sets. */
+  /** An example label value, used by the manual and the lab test. */
   example: string;
   doc: string;
-  /** Field of ContainerSpec that says the same: lists are joined, other values may not differ. */
+  /** The ContainerSpec field with the same meaning. If both are set, their values must be equal. */
   twin?: keyof ContainerSpec;
-  /** Why the lab's engine does not show it, and what it does instead. */
+  /** Explains why the option does not appear in `docker inspect` on the lab's engine. */
   unseen?: string;
-  /** First engine that has it; older ones drop it without a word. */
+  /** The first major version of Docker Engine that supports the option. Older engines silently ignore it. */
   sinceEngine?: number;
 };
 
@@ -74,9 +73,9 @@ const ANY = /^[^\0]+$/;
 const PATH = /^\//;
 const CONTAINER = "container:[a-zA-Z0-9][a-zA-Z0-9_.-]*";
 const CPUS = /^\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*$/;
-const PROTECTED_PATHS = "absolute paths, or nothing for none";
+const PROTECTED_PATHS = "a list of absolute paths, or empty";
 
-/** The options that containers of services may have, by their names in the spec. */
+/** The supported container options, by field name. */
 export const CONTAINER_OPTIONS: {
   [K in keyof Required<ContainerOptions>]: ContainerOption<Required<ContainerOptions>[K]>;
 } = {
@@ -85,60 +84,60 @@ export const CONTAINER_OPTIONS: {
     kind: flag,
     at: "HostConfig.Privileged",
     example: "true",
-    doc: "all capabilities and devices of the host",
+    doc: "Grants all capabilities and access to all host devices",
   },
   Devices: {
     label: "device",
     kind: devices,
     at: "HostConfig.Devices",
     example: "/dev/fuse:/dev/fuse:rw,/dev/null:/dev/nil",
-    doc: "devices of the node in the container",
+    doc: "Adds host devices to the container",
   },
   DeviceCgroupRules: {
     label: "device-cgroup-rule",
     kind: list(
       /^[acb] (?:\d+|\*):(?:\d+|\*) [rwm]{1,3}$/,
-      "rules such as c 189:* rmw, with commas between",
+      "comma-separated rules such as c 189:* rmw",
       { isSplit: true },
     ),
     at: "HostConfig.DeviceCgroupRules",
     example: "c 189:* rmw,b 8:0 r",
-    doc: "devices that may be used once they appear",
+    doc: "Allows access to devices, including devices that appear later",
   },
   DeviceRequests: {
     label: "gpus",
     kind: deviceRequests,
     at: "HostConfig.DeviceRequests",
     example: '"device=0,1",capabilities=utility',
-    doc: "GPUs and other devices of a device driver or of CDI (`driver=cdi,device=nvidia.com/gpu=all`)",
+    doc: "Adds GPUs or other devices from a device driver or CDI (`driver=cdi,device=nvidia.com/gpu=all`)",
   },
   SecurityOpt: {
     label: "security-opt",
-    kind: list(ANY, "options such as apparmor=unconfined, one a label", { isSplit: false }),
+    kind: list(ANY, "one option per label, such as apparmor=unconfined", { isSplit: false }),
     at: "HostConfig.SecurityOpt",
     example: "label=disable",
-    doc: "security options as they are; added to those of `Privileges`",
+    doc: "Adds security options to those set in `Privileges`",
   },
   MaskedPaths: {
     label: "masked-path",
     kind: list(PATH, PROTECTED_PATHS, { isSplit: true, mayBeEmpty: true }),
     at: "HostConfig.MaskedPaths",
     example: "/proc/keys,/proc/timer_list",
-    doc: "paths hidden in the container, in place of the engine's own; empty: none",
+    doc: "Replaces the engine's default list of masked paths; empty masks none",
   },
   ReadonlyPaths: {
     label: "readonly-path",
     kind: list(PATH, PROTECTED_PATHS, { isSplit: true, mayBeEmpty: true }),
     at: "HostConfig.ReadonlyPaths",
     example: "/proc/bus",
-    doc: "paths that are read-only, in place of the engine's own; empty: none",
+    doc: "Replaces the engine's default list of read-only paths; empty means none",
   },
   PidMode: {
     label: "pid",
     kind: word(new RegExp(`^(?:host|${CONTAINER})$`), "host or container:<name>"),
     at: "HostConfig.PidMode",
     example: "host",
-    doc: "process ids of the node, or of a container there",
+    doc: "Shares the PID namespace of the host or of a container on the node",
   },
   IpcMode: {
     label: "ipc",
@@ -148,192 +147,196 @@ export const CONTAINER_OPTIONS: {
     ),
     at: "HostConfig.IpcMode",
     example: "shareable",
-    doc: "shared memory and semaphores",
+    doc: "Sets the IPC namespace (shared memory and semaphores)",
   },
   UTSMode: {
     label: "uts",
     kind: word(/^host$/, "host"),
     at: "HostConfig.UTSMode",
     example: "host",
-    doc: "the node's host name",
+    doc: "Shares the host's UTS namespace (hostname)",
   },
   UsernsMode: {
     label: "userns",
     kind: word(/^host$/, "host"),
     at: "HostConfig.UsernsMode",
     example: "host",
-    doc: "no mapping of users, where the engine has one",
+    doc: "Disables the engine's user namespace remapping",
   },
   CgroupnsMode: {
     label: "cgroupns",
     kind: word(/^(?:host|private)$/, "host or private"),
     at: "HostConfig.CgroupnsMode",
     example: "private",
-    doc: "namespace of control groups",
+    doc: "Sets the cgroup namespace",
   },
   NetworkMode: {
     label: "network",
     kind: word(
       new RegExp(`^(?:none|host|bridge|${CONTAINER})$`),
-      "none, host, bridge or container:<name>; overlay networks are attached by --network",
+      "none, host, bridge or container:<name>; use --network for overlay networks",
     ),
     at: "HostConfig.NetworkMode",
     example: "none",
-    doc: "no network, the node's, or that of a container there; instead of networks and ports",
+    doc: "Sets the network mode; cannot be combined with networks or published ports",
   },
   CgroupParent: {
     label: "cgroup-parent",
-    kind: word(ANY, "a control group"),
+    kind: word(ANY, "a cgroup"),
     at: "HostConfig.CgroupParent",
     example: "/batch",
-    doc: "control group above the container's",
+    doc: "Sets the parent cgroup",
   },
   Runtime: {
     label: "runtime",
-    kind: word(/^[a-zA-Z0-9][\w.-]*$/, "the name of a runtime of the engine"),
+    kind: word(/^[a-zA-Z0-9][\w.-]*$/, "the name of a container runtime"),
     at: "HostConfig.Runtime",
     example: "runc",
-    doc: "runtime of the engine, such as nvidia or runsc",
+    doc: "Selects the container runtime, such as nvidia or runsc",
   },
   Annotations: {
     label: "annotation",
-    kind: pairs("=", ANY, "key=value, with commas between", { isSplit: true }),
+    kind: pairs("=", ANY, "comma-separated key=value pairs", { isSplit: true }),
     at: "HostConfig.Annotations",
     example: "org.example.a=1",
-    doc: "annotations for the runtime",
+    doc: "Passes annotations to the container runtime",
     sinceEngine: 24,
-    unseen: "Engine 20.10 lacks it: the task is rejected and says so",
+    unseen: "requires Engine 24; older engines reject the task",
   },
   ShmSize: {
     label: "shm-size",
     kind: size(),
     at: "HostConfig.ShmSize",
     example: "128m",
-    doc: "size of /dev/shm",
+    doc: "Sets the size of /dev/shm",
   },
   Tmpfs: {
     label: "tmpfs",
-    kind: pairs(":", PATH, "/path[:options], one a label", { isSplit: false }),
+    kind: pairs(":", PATH, "/path[:options], one per label", { isSplit: false }),
     at: "HostConfig.Tmpfs",
     example: "/scratch:rw,noexec,size=1m",
-    doc: "tmpfs with mount options",
+    doc: "Mounts a tmpfs with mount options",
   },
   Binds: {
     label: "volume",
-    kind: list(/^[^:]+:\/[^:]*(?::[\w,]+)?$/, "source:/target[:options], one a label", {
+    kind: list(/^[^:]+:\/[^:]*(?::[\w,]+)?$/, "source:/target[:options], one per label", {
       isSplit: false,
     }),
     at: "HostConfig.Binds",
     example: "/var/lib/made-by-bind:/made:ro",
-    doc: "binds as of `docker run -v`: a missing source is made, options such as z",
+    doc: "Mounts like `docker run -v`: creates a missing source and supports options such as z",
   },
   VolumesFrom: {
     label: "volumes-from",
-    kind: list(/^[a-zA-Z0-9][\w.-]*(?::(?:ro|rw|z|Z))?$/, "containers of the node, <name>[:ro]", {
-      isSplit: true,
-    }),
+    kind: list(
+      /^[a-zA-Z0-9][\w.-]*(?::(?:ro|rw|z|Z))?$/,
+      "containers on the node, as <name>[:ro]",
+      {
+        isSplit: true,
+      },
+    ),
     at: "HostConfig.VolumesFrom",
     example: "keeper:ro",
-    doc: "mounts of a container of that name on the node",
+    doc: "Mounts the volumes of a container on the same node",
   },
   VolumeDriver: {
     label: "volume-driver",
     kind: word(/^[a-zA-Z0-9][\w.:/-]*$/, "the name of a volume driver"),
     at: "HostConfig.VolumeDriver",
     example: "local",
-    doc: "driver of volumes that the image or `shoal.volume` asks for",
+    doc: "Sets the driver for volumes declared by the image or by `shoal.volume`",
   },
   StorageOpt: {
     label: "storage-opt",
-    kind: pairs("=", ANY, "key=value, with commas between", { isSplit: true }),
+    kind: pairs("=", ANY, "comma-separated key=value pairs", { isSplit: true }),
     at: "HostConfig.StorageOpt",
     example: "size=1g",
-    doc: "options of the storage driver; most drivers know none",
-    unseen: "needs xfs with quotas: the engine's refusal is the task's",
+    doc: "Sets storage driver options, which few drivers support",
+    unseen: "requires XFS with quotas; otherwise the task fails with the engine's error",
   },
   CpuShares: {
     label: "cpu-shares",
     kind: whole(2, 262_144),
     at: "HostConfig.CpuShares",
     example: "512",
-    doc: "weight against other containers; 1024 is usual",
+    doc: "Sets the relative CPU weight (default 1024)",
   },
   CpuPeriod: {
     label: "cpu-period",
     kind: whole(1_000, MICROSECONDS_MAX),
     at: "HostConfig.CpuPeriod",
     example: "50000",
-    doc: "period of the CPU quota, in µs; not beside `--limit-cpu`",
+    doc: "Sets the CPU quota period in µs; cannot be combined with `--limit-cpu`",
   },
   CpuQuota: {
     label: "cpu-quota",
     kind: whole(1_000, Number.MAX_SAFE_INTEGER),
     at: "HostConfig.CpuQuota",
     example: "25000",
-    doc: "time of CPU in each period, in µs; not beside `--limit-cpu`",
+    doc: "Sets the CPU time per period in µs; cannot be combined with `--limit-cpu`",
   },
   CpuRealtimePeriod: {
     label: "cpu-rt-period",
     kind: whole(1, MICROSECONDS_MAX),
     at: "HostConfig.CpuRealtimePeriod",
     example: "1000000",
-    doc: "period of real-time scheduling, in µs; the kernel must have it",
+    doc: "Sets the real-time scheduling period in µs; requires kernel support",
   },
   CpuRealtimeRuntime: {
     label: "cpu-rt-runtime",
     kind: whole(1, MICROSECONDS_MAX),
     at: "HostConfig.CpuRealtimeRuntime",
     example: "950000",
-    doc: "real-time CPU in each period, in µs; the kernel must have it",
+    doc: "Sets the real-time CPU time per period in µs; requires kernel support",
   },
   CpusetCpus: {
     label: "cpuset-cpus",
     kind: word(CPUS, "CPUs such as 0-2,4"),
     at: "HostConfig.CpusetCpus",
     example: "0",
-    doc: "CPUs that it runs on",
+    doc: "Restricts the container to these CPUs",
   },
   CpusetMems: {
     label: "cpuset-mems",
     kind: word(CPUS, "memory nodes such as 0-1"),
     at: "HostConfig.CpusetMems",
     example: "0",
-    doc: "memory nodes that it uses",
+    doc: "Restricts the container to these NUMA memory nodes",
   },
   MemoryReservation: {
     label: "memory-reservation",
     kind: size(),
     at: "HostConfig.MemoryReservation",
     example: "16m",
-    doc: "soft limit in the engine; `--reserve-memory` is for scheduling",
+    doc: "Sets the engine's soft memory limit; `--reserve-memory` only affects scheduling",
   },
   MemorySwap: {
     label: "memory-swap",
     kind: size({ hasUnlimited: true }),
     at: "HostConfig.MemorySwap",
     example: "128m",
-    doc: "memory and swap together; needs `--limit-memory`",
+    doc: "Limits memory plus swap; requires `--limit-memory`",
   },
   MemorySwappiness: {
     label: "memory-swappiness",
     kind: whole(0, 100),
     at: "HostConfig.MemorySwappiness",
     example: "10",
-    doc: "inclination to swap; control groups v1 only",
+    doc: "Sets the swappiness; cgroup v1 only",
   },
   OomKillDisable: {
     label: "oom-kill-disable",
     kind: flag,
     at: "HostConfig.OomKillDisable",
     example: "true",
-    doc: "wait for memory instead of dying; control groups v1 only",
+    doc: "Disables the OOM killer, so that the container waits for memory; cgroup v1 only",
   },
   OomScoreAdj: {
     label: "oom-score-adj",
     kind: whole(-1_000, 1_000),
     at: "HostConfig.OomScoreAdj",
     example: "250",
-    doc: "as `OomScoreAdj`, which old clients lack",
+    doc: "Sets `OomScoreAdj`, for clients that lack the field",
     twin: "OomScoreAdj",
   },
   BlkioWeight: {
@@ -341,65 +344,65 @@ export const CONTAINER_OPTIONS: {
     kind: whole(10, 1_000),
     at: "HostConfig.BlkioWeight",
     example: "300",
-    doc: "weight of block I/O; needs an I/O scheduler with weights",
-    unseen: "a kernel without weights: the engine sets 0",
+    doc: "Sets the block I/O weight; requires an I/O scheduler that supports weights",
+    unseen: "the engine sets 0 if the kernel does not support weights",
   },
   BlkioWeightDevice: {
     label: "blkio-weight-device",
     kind: weights,
     at: "HostConfig.BlkioWeightDevice",
     example: "/dev/vda:200",
-    doc: "weight of block I/O of one device",
-    unseen: "as above: the engine sets none",
+    doc: "Sets the block I/O weight for one device",
+    unseen: "the engine drops it if the kernel does not support weights",
   },
   BlkioDeviceReadBps: {
     label: "device-read-bps",
     kind: throttles("bytes"),
     at: "HostConfig.BlkioDeviceReadBps",
     example: "/dev/vda:50m",
-    doc: "bytes read a second",
+    doc: "Limits bytes read per second",
   },
   BlkioDeviceWriteBps: {
     label: "device-write-bps",
     kind: throttles("bytes"),
     at: "HostConfig.BlkioDeviceWriteBps",
     example: "/dev/vda:40m",
-    doc: "bytes written a second",
+    doc: "Limits bytes written per second",
   },
   BlkioDeviceReadIOps: {
     label: "device-read-iops",
     kind: throttles("operations"),
     at: "HostConfig.BlkioDeviceReadIOps",
     example: "/dev/vda:3000",
-    doc: "reads a second",
+    doc: "Limits read operations per second",
   },
   BlkioDeviceWriteIOps: {
     label: "device-write-iops",
     kind: throttles("operations"),
     at: "HostConfig.BlkioDeviceWriteIOps",
     example: "/dev/vda:2000",
-    doc: "writes a second",
+    doc: "Limits write operations per second",
   },
   PublishAllPorts: {
     label: "publish-all",
     kind: flag,
     at: "HostConfig.PublishAllPorts",
     example: "true",
-    doc: "every exposed port on a port of the node that the engine chooses",
+    doc: "Publishes every exposed port on a host port chosen by the engine",
   },
   ExposedPorts: {
     label: "expose",
     kind: ports,
     at: "ExposedPorts",
     example: "7070,7071/udp",
-    doc: "ports beside those of the image, for `shoal.publish-all`",
+    doc: "Exposes ports in addition to the image's, for `shoal.publish-all`",
   },
   MacAddress: {
     label: "mac-address",
-    kind: word(/^[0-9a-f]{2}(?::[0-9a-f]{2}){5}$/i, "an address such as 02:42:ac:11:00:02"),
+    kind: word(/^[0-9a-f]{2}(?::[0-9a-f]{2}){5}$/i, "a MAC address such as 02:42:ac:11:00:02"),
     at: "MacAddress",
     example: "02:42:0a:00:00:99",
-    doc: "hardware address on the first network; for services with one task a node at most",
+    doc: "Sets the MAC address on the first network; requires at most one task per node",
   },
   Addresses: {
     label: "ip",
@@ -407,21 +410,21 @@ export const CONTAINER_OPTIONS: {
     at: "NetworkSettings.Networks",
     isPlanned: true,
     example: "10.66.0.99",
-    doc: "the task's address on its overlay network, or `network=address`; for services of one replica",
+    doc: "Sets a static overlay address, or `network=address`; requires a single replica",
   },
   Domainname: {
     label: "domainname",
     kind: word(/^[a-zA-Z0-9.-]{1,253}$/, "a domain name"),
     at: "Domainname",
     example: "options.example",
-    doc: "NIS domain name",
+    doc: "Sets the NIS domain name",
   },
   OpenStdin: {
     label: "interactive",
     kind: flag,
     at: "OpenStdin",
     example: "true",
-    doc: "as `OpenStdin`, for which the CLI has no flag",
+    doc: "Sets `OpenStdin`, for which `docker service create` has no flag",
     twin: "OpenStdin",
   },
   StdinOnce: {
@@ -429,40 +432,40 @@ export const CONTAINER_OPTIONS: {
     kind: flag,
     at: "StdinOnce",
     example: "true",
-    doc: "standard input ends with its first client",
+    doc: "Closes stdin when the first attached client disconnects",
   },
   Shell: {
     label: "shell",
-    kind: list(ANY, "words with commas between", { isSplit: true }),
+    kind: list(ANY, "comma-separated arguments", { isSplit: true }),
     at: "Shell",
     example: "/bin/sh,-ec",
-    doc: "shell of health checks in shell form",
+    doc: "Sets the shell for shell-form health checks",
   },
   PullPolicy: {
     label: "pull",
     kind: word(/^(?:always|missing|never)$/, "always, missing or never"),
     example: "never",
-    unseen: "the task is rejected: the image is not there and not pulled",
-    doc: "when the image is pulled; else a tag each time, but a failure only counts if it is missing",
+    unseen: "not shown; with `never`, a missing image rejects the task",
+    doc: "Sets the pull policy. By default a tag is pulled for every task, and a failed pull falls back to the local image",
   },
 };
 
-const BY_SERVICE = "services have it: use";
-const NOT_ON_LINUX = "it is of Windows containers, nodes run Linux";
-const NO_CLIENT = "it is about the terminal of one client, a task has none";
+const BY_SERVICE = "use the service flag";
+const NOT_ON_LINUX = "the option applies only to Windows containers";
+const NO_CLIENT = "the option applies to a client's terminal, and tasks have none";
 
-/** Path of the option in the answer of `docker inspect`. */
+/** Returns the option's path in the output of `docker inspect`. */
 export function inspectPath({ at }: Pick<ContainerOption, "at">): string | undefined {
   return at === undefined || /^(?:HostConfig|NetworkSettings)\./.test(at) ? at : `Config.${at}`;
 }
 
-/** Flags of `docker run` that are no labels: what to use, or why they can mean nothing here. */
+/** The `docker run` flags that are not available as labels, each with the alternative or the reason. */
 export const REFUSED_OPTIONS: Readonly<Record<string, string>> = {
   "add-host": `${BY_SERVICE} --host`,
   attach: NO_CLIENT,
   "cap-add": `${BY_SERVICE} --cap-add`,
   "cap-drop": `${BY_SERVICE} --cap-drop`,
-  cidfile: "the id is in docker ps of the task's node, and in the task's status",
+  cidfile: "find the container ID in the task's status, or with docker ps on its node",
   config: `${BY_SERVICE} --config`,
   "cpu-count": NOT_ON_LINUX,
   "cpu-percent": NOT_ON_LINUX,
@@ -476,23 +479,23 @@ export const REFUSED_OPTIONS: Readonly<Record<string, string>> = {
   env: `${BY_SERVICE} --env`,
   "env-file": `${BY_SERVICE} --env-file`,
   "group-add": `${BY_SERVICE} --group`,
-  "gw-priority": "the first network that is not internal, by name, is always the way out",
+  "gw-priority": "the default route always uses the first non-internal network in name order",
   "health-cmd": `${BY_SERVICE} --health-cmd`,
   hostname: `${BY_SERVICE} --hostname`,
   init: `${BY_SERVICE} --init`,
   "io-maxbandwidth": NOT_ON_LINUX,
   "io-maxiops": NOT_ON_LINUX,
-  ip6: "a task's IPv6 address follows from its IPv4 address on the network: fix that one with ip",
+  ip6: "a task's IPv6 address is derived from its IPv4 address: set shoal.ip instead",
   isolation: NOT_ON_LINUX,
-  "kernel-memory": "engines have no such limit any more: use --limit-memory",
+  "kernel-memory": "Docker Engine no longer supports this limit: use --limit-memory",
   label: `${BY_SERVICE} --container-label`,
-  link: "tasks find each other by the names of services on a common network",
-  "link-local-ip": "link-local addresses end at the node, whose tasks come and go",
+  link: "services on a shared network resolve each other by name",
+  "link-local-ip": "link-local addresses are not reachable from other nodes",
   "log-driver": `${BY_SERVICE} --log-driver`,
   "log-opt": `${BY_SERVICE} --log-opt`,
   memory: `${BY_SERVICE} --limit-memory`,
   mount: `${BY_SERVICE} --mount`,
-  name: "a task's container has the task's name: a fixed one could be there only once",
+  name: "containers are named after their tasks, because names must be unique",
   "network-alias": `${BY_SERVICE} --network name=<network>,alias=<alias>`,
   "no-healthcheck": `${BY_SERVICE} --no-healthcheck`,
   "pids-limit": `${BY_SERVICE} --limit-pids`,
@@ -500,9 +503,8 @@ export const REFUSED_OPTIONS: Readonly<Record<string, string>> = {
   publish: `${BY_SERVICE} --publish`,
   quiet: NO_CLIENT,
   "read-only": `${BY_SERVICE} --read-only`,
-  restart:
-    "a task is one attempt that the cluster replaces by the next: use --restart-condition, such as none",
-  rm: "containers of ended tasks are removed with the task: docker swarm update --task-history-limit",
+  restart: "the cluster restarts a task by replacing it: use --restart-condition, for example none",
+  rm: "a container is removed together with its task: use docker swarm update --task-history-limit",
   secret: `${BY_SERVICE} --secret`,
   "sig-proxy": NO_CLIENT,
   "stop-signal": `${BY_SERVICE} --stop-signal`,
@@ -510,12 +512,12 @@ export const REFUSED_OPTIONS: Readonly<Record<string, string>> = {
   sysctl: `${BY_SERVICE} --sysctl`,
   tty: `${BY_SERVICE} --tty`,
   ulimit: `${BY_SERVICE} --ulimit`,
-  "use-api-socket": "credentials of the client are not handed on: mount the engine's socket",
+  "use-api-socket": "client credentials are not forwarded: bind-mount the Docker socket instead",
   user: `${BY_SERVICE} --user`,
   workdir: `${BY_SERVICE} --workdir`,
 };
 
-/** Labels of services that are not about containers: each is read, and checked, where it is of use. */
+/** The `shoal.*` service labels that are not container options. Each is validated by the feature that uses it. */
 const SERVICE_LABELS: readonly string[] = [
   PROGRESS_DEADLINE_LABEL,
   DRAIN_LABEL,
@@ -531,14 +533,14 @@ const SERVICE_LABELS: readonly string[] = [
 const isServiceLabel = (label: string) => SERVICE_LABELS.includes(label) || isBalancingLabel(label);
 
 type OptionName = keyof ContainerOptions;
-// Object.entries loses the keys' type; the table has no others.
+// Object.entries() types the keys as string, but the table has only these keys.
 const ROWS = Object.entries(CONTAINER_OPTIONS) as [OptionName, ContainerOption][];
 const BY_LABEL = new Map(ROWS.map((row) => [row[1].label, row]));
 
 /**
- * The spec with its options resolved: fields of `Shoal` and labels together, checked against each other
- * and against the rest of the spec. Nothing else of it is changed; done again it is the same.
- * @throws {ClusterError} invalid-argument: which label or field, its value, and what to do.
+ * Merges the `Shoal` fields and `shoal.*` labels into `EngineOptions`, and checks them against the rest of the spec.
+ * The function is idempotent and changes no other field.
+ * @throws {ClusterError} invalid-argument, naming the label or field and its value.
  */
 export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   const template = spec.TaskTemplate;
@@ -548,11 +550,14 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   };
   for (const [name, { label, value }] of labelled(spec)) {
     if (options[name] !== undefined) {
-      refuse(`label ${label}`, `ContainerSpec.Shoal.${name} says it too: keep one of them`);
+      refuse(
+        `label ${label}`,
+        `ContainerSpec.Shoal.${name} sets the same option: remove one of them`,
+      );
     }
     options[name] = value;
   }
-  // Each value was accepted by its row.
+  // The cast is safe because each value was validated against its option's kind.
   const resolved = options as ContainerOptions;
   checkTogether(spec, resolved);
   const isAny = Object.keys(options).length > 0;
@@ -566,8 +571,8 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
 }
 
 /**
- * Fields that a stock client left out of an update because it does not know them: kept, or each
- * `docker service update` would take them away. An empty `Shoal` takes them away.
+ * Keeps the existing `Shoal` field if an update omits it. The Docker CLI drops fields that it does not know, so every
+ * `docker service update` would otherwise remove the options. Send an empty `Shoal` to remove them.
  */
 export function keepShoalFields(spec: ServiceSpec, before: ServiceSpec): ServiceSpec {
   const kept = before.TaskTemplate.ContainerSpec.Shoal;
@@ -580,9 +585,9 @@ export function keepShoalFields(spec: ServiceSpec, before: ServiceSpec): Service
 }
 
 /**
- * Puts the options into a create body, each in its row's place.
- * @param engineVersion of the node's engine, such as 20.10.24.
- * @throws {ClusterError} invalid-argument for an option that this engine would drop.
+ * Adds the options to a container create request.
+ * @param engineVersion the version of the node's engine, such as 20.10.24.
+ * @throws {ClusterError} invalid-argument for an option that this engine would silently ignore.
  */
 export function applyContainerOptions(
   body: object,
@@ -594,7 +599,7 @@ export function applyContainerOptions(
     if (value === undefined || row.at === undefined || row.isPlanned) continue;
     requireEngine(`option ${name} (${OPTION_LABEL_PREFIX}${row.label})`, row, engineVersion);
     const path = row.at.split(".");
-    // A create body is a tree of plain records.
+    // The create request consists of plain objects, so it can be walked by key.
     let parent = body as Record<string, unknown>;
     for (const key of path.slice(0, -1)) parent = parent[key] as Record<string, unknown>;
     const key = path.at(-1) ?? "";
@@ -602,7 +607,7 @@ export function applyContainerOptions(
   }
 }
 
-/** @throws {ClusterError} invalid-argument when the engine is known to be older. */
+/** @throws {ClusterError} invalid-argument when the engine's version is known and lower than `sinceEngine`. */
 export function requireEngine(
   what: string,
   { sinceEngine }: { sinceEngine?: number },
@@ -612,7 +617,7 @@ export function requireEngine(
   if (sinceEngine === undefined || Number.isNaN(major) || major >= sinceEngine) return;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot carry out ${what}: it needs Docker Engine ${sinceEngine}, this node has ${engineVersion}; upgrade it, or keep the service off it by a constraint`,
+    `Cannot apply ${what}: it requires Docker Engine ${sinceEngine}, but this node has ${engineVersion}; upgrade the engine, or exclude the node with a constraint`,
   );
 }
 
@@ -625,7 +630,7 @@ function joined(before: unknown, value: unknown): unknown {
 function fieldsOf(given: ContainerOptions | undefined): Record<string, unknown> {
   for (const [name, value] of Object.entries(given ?? {})) {
     const row = Object.hasOwn(CONTAINER_OPTIONS, name)
-      ? CONTAINER_OPTIONS[name as OptionName] // just found in the table
+      ? CONTAINER_OPTIONS[name as OptionName] // checked by Object.hasOwn() above
       : undefined;
     const what = `ContainerSpec.Shoal.${name}`;
     if (!row) {
@@ -633,9 +638,9 @@ function fieldsOf(given: ContainerOptions | undefined): Record<string, unknown> 
         name,
         ROWS.map(([known]) => known),
       );
-      refuse(what, `there is no such option${near ? `: did you mean ${near}?` : ""}`);
+      refuse(what, `unknown option${near ? `: did you mean ${near}?` : ""}`);
     }
-    if (!row.kind.accepts(value)) refuse(what, `it must be ${row.kind.words}`, value);
+    if (!row.kind.accepts(value)) refuse(what, `the value must be ${row.kind.words}`, value);
   }
   return { ...given };
 }
@@ -651,7 +656,10 @@ function labelled(spec: ServiceSpec): Labelled {
       if (place === 0 && isServiceLabel(label)) continue;
       if (place === 1 && spec.Labels?.[label] !== undefined) {
         if (spec.Labels[label] === text) continue;
-        refuse(`label ${label}`, "service and container have it with different values: keep one");
+        refuse(
+          `label ${label}`,
+          "the service label and the container label have different values: remove one of them",
+        );
       }
       const { name, suffix } = optionOf(label, text);
       texts.set(name, [...(texts.get(name) ?? []), { label, suffix, text }]);
@@ -664,13 +672,14 @@ function labelled(spec: ServiceSpec): Labelled {
     const label = parts.map((part) => part.label).join(", ");
     const given = parts.map((part) => part.text);
     const value = readLabel(kind, given);
-    if (!kind.accepts(value)) refuse(`label ${label}`, `it must be ${kind.words}`, given.join(" "));
+    if (!kind.accepts(value))
+      refuse(`label ${label}`, `the value must be ${kind.words}`, given.join(" "));
     found.set(name, { label, value });
   }
   return found;
 }
 
-/** Anything unreadable gives `undefined`, which no kind accepts. */
+/** Returns `undefined` for invalid syntax, so that the caller's `accepts` check reports the error. */
 function readLabel(kind: OptionKind<unknown>, texts: string[]): unknown {
   try {
     return kind.read(texts);
@@ -686,7 +695,11 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
   const flagName = dot < 0 ? rest : rest.slice(0, dot);
   const row = BY_LABEL.get(flagName);
   if (isServiceLabel(label)) {
-    refuse(`label ${label}`, "it is of the service, not of its containers: use --label", text);
+    refuse(
+      `label ${label}`,
+      "this must be a service label, not a container label: use --label",
+      text,
+    );
   }
   if (!row) {
     const why = Object.hasOwn(REFUSED_OPTIONS, flagName) ? REFUSED_OPTIONS[flagName] : undefined;
@@ -698,16 +711,19 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
       ) ?? nearestName(flagName, [...BY_LABEL.keys(), ...Object.keys(REFUSED_OPTIONS)]);
     return refuse(
       `label ${label}`,
-      `labels that begin with ${OPTION_LABEL_PREFIX} are options of containers, and there is none of this name${near ? `: did you mean ${OPTION_LABEL_PREFIX}${near}?` : ""}`,
+      `unknown option (the prefix ${OPTION_LABEL_PREFIX} is reserved)${near ? `: did you mean ${OPTION_LABEL_PREFIX}${near}?` : ""}`,
     );
   }
   if (dot >= 0 && !row[1].kind.isList) {
-    refuse(`label ${label}`, `it has one value: name it ${OPTION_LABEL_PREFIX}${flagName}`);
+    refuse(
+      `label ${label}`,
+      `the option takes a single value, so the label cannot have a suffix: use ${OPTION_LABEL_PREFIX}${flagName}`,
+    );
   }
   return { name: row[0], suffix: dot < 0 ? "" : rest.slice(dot + 1) };
 }
 
-/** What only the whole spec shows. */
+/** Rejects options that conflict with each other or with other fields of the spec. */
 function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
   const { ContainerSpec: container, Networks, Resources } = spec.TaskTemplate;
   const what = (name: OptionName) =>
@@ -718,7 +734,7 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
     if (container[twin] !== options[name]) {
       refuse(
         what(name),
-        `ContainerSpec.${twin} says ${JSON.stringify(container[twin])}: keep one of them`,
+        `conflicts with ContainerSpec.${twin}=${JSON.stringify(container[twin])}: remove one of them`,
       );
     }
   }
@@ -727,21 +743,22 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
     ["MemorySwappiness", "MemorySwappiness"],
   ] as const) {
     if (options[name] === undefined || Resources?.[limit] === undefined) continue;
-    refuse(what(name), `Resources.${limit} says it too: keep one of them`);
+    refuse(what(name), `Resources.${limit} sets the same option: remove one of them`);
   }
   const memoryBytes = Resources?.Limits?.MemoryBytes;
   if (options.CpuQuota !== undefined || options.CpuPeriod !== undefined) {
     const name = options.CpuQuota === undefined ? "CpuPeriod" : "CpuQuota";
     if (Resources?.Limits?.NanoCPUs) {
-      refuse(what(name), "a CPU limit (--limit-cpu) sets the same: leave out one of them");
+      refuse(what(name), "conflicts with the CPU limit (--limit-cpu): remove one of them");
     }
   }
   if (options.MemorySwap !== undefined) {
-    if (!memoryBytes) refuse(what("MemorySwap"), "it counts with memory: set --limit-memory too");
+    if (!memoryBytes)
+      refuse(what("MemorySwap"), "the option requires a memory limit: set --limit-memory");
     if (options.MemorySwap !== -1 && options.MemorySwap < memoryBytes) {
       refuse(
         what("MemorySwap"),
-        `it is memory and swap together, so at least the memory limit of ${memoryBytes}`,
+        `the value covers memory plus swap, so it must be at least the memory limit of ${memoryBytes}`,
         options.MemorySwap,
       );
     }
@@ -749,43 +766,61 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
   if (memoryBytes && (options.MemoryReservation ?? 0) > memoryBytes) {
     refuse(
       what("MemoryReservation"),
-      `it must not be above the memory limit of ${memoryBytes}`,
+      `the value must not exceed the memory limit of ${memoryBytes}`,
       options.MemoryReservation,
     );
   }
   if (options.OomKillDisable && !memoryBytes) {
-    // The engine only warns, and the host's memory is at stake.
-    refuse(what("OomKillDisable"), "without a limit it would take the whole node: --limit-memory");
+    // The engine only warns about this, although the container could exhaust the host's memory.
+    refuse(
+      what("OomKillDisable"),
+      "the container could exhaust the node's memory: set --limit-memory",
+    );
   }
   if (options.NetworkMode !== undefined) {
     if (Networks?.length) {
-      refuse(what("NetworkMode"), "the service is attached to networks: leave out one of them");
+      refuse(
+        what("NetworkMode"),
+        "a network mode cannot be combined with networks: remove one of them",
+      );
     }
     if (spec.EndpointSpec?.Ports?.length) {
-      refuse(what("NetworkMode"), "published ports need a network of the cluster: leave them out");
+      refuse(
+        what("NetworkMode"),
+        "a network mode cannot be combined with published ports: remove one of them",
+      );
     }
   }
   if (options.Addresses) {
     if (spec.Mode.Replicated?.Replicas !== 1) {
-      refuse(what("Addresses"), "only one task can have it: use mode replicated and one replica");
+      refuse(what("Addresses"), "a static address requires replicated mode with one replica");
     }
     if (
       spec.UpdateConfig?.Order === "start-first" ||
       spec.RollbackConfig?.Order === "start-first"
     ) {
-      refuse(what("Addresses"), "old and new task cannot have it at once: use order stop-first");
+      refuse(
+        what("Addresses"),
+        "the old and the new task cannot share a static address: use order stop-first",
+      );
     }
     if (!Networks?.length) {
-      refuse(what("Addresses"), "the service is on no overlay network: attach it by --network");
+      refuse(
+        what("Addresses"),
+        "a static address requires an overlay network: attach one with --network",
+      );
     }
   }
   if (options.UTSMode === "host" && (container.Hostname || options.Domainname)) {
-    refuse(what("UTSMode"), "the name is the node's then: leave out hostname and domain name");
+    refuse(
+      what("UTSMode"),
+      "the container uses the node's hostname: remove the hostname and domain name",
+    );
   }
   if (options.MacAddress !== undefined && (spec.Mode.Replicated?.Replicas ?? 1) > 1) {
     refuse(
       what("MacAddress"),
-      "two tasks on a node would share it: use one replica, or --mode global",
+      "two tasks on one node would have the same MAC address: use one replica, or --mode global",
     );
   }
 }

@@ -1,9 +1,8 @@
 /**
- * The kinds of values that container options have: how each is read from label texts, in `docker run`'s
- * grammar, and how a value that came as a field is checked. A label's reading is checked like a field, so
- * that both say the same. Pure.
+ * The value types of container options. Each kind parses labels in `docker run` syntax and validates JSON values.
+ * Parsed labels go through the same validation as fields, so both forms accept the same values.
  *
- * Source of the grammar: docker run's flags; sizes as docker's RAMInBytes (k, m, g are powers of 1024).
+ * Sizes follow Docker's RAMInBytes: k, m and g are powers of 1024.
  */
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -15,28 +14,31 @@ import type {
 } from "../../../core/objects/container-options.ts";
 
 export type OptionKind<T> = {
-  /** The grammar, for messages and the table of options: `it must be <words>`. */
+  /** Describes the syntax. It completes the sentence "the value must be …" in error messages. */
   words: string;
-  /** Several values; each may have a label of its own. */
+  /** True if the option takes several values, which may be spread over several labels. */
   isList: boolean;
-  /** @param texts one, or more if `isList`. @throws {ClusterError} when they are not of the grammar. */
+  /**
+   * Parses the label values: exactly one, unless `isList` is set.
+   * @throws {ClusterError} for invalid syntax.
+   */
   read(texts: readonly string[]): T;
-  /** True for a value of this kind, as it comes in JSON. */
+  /** Returns true if a JSON value is valid for this kind. */
   accepts(value: unknown): boolean;
 };
 
-/** How many values one option may have: more is somebody's mistake, or an attack on the managers' memory. */
+/** Limits the values of one option, so that a mistake or an attack cannot exhaust the managers' memory. */
 const LIST_LENGTH_MAX = 1_000;
 
-/** Thrown by `read`; the caller knows which label it was, and says the grammar. */
+/** Signals invalid syntax. The caller replaces the message with the label's name and the expected syntax. */
 function unreadable(): never {
-  throw new ClusterError("invalid-argument", "unreadable option");
+  throw new ClusterError("invalid-argument", "invalid option syntax");
 }
 
 export const flag: OptionKind<boolean> = {
   words: "true or false",
   isList: false,
-  // In a compose file's list of labels a flag may stand alone, without a value.
+  // An empty value means true, because a Compose label list can contain a name without a value.
   read: ([text = ""]) => {
     if (text === "" || /^(?:true|1|yes)$/i.test(text)) return true;
     if (/^(?:false|0|no)$/i.test(text)) return false;
@@ -47,7 +49,7 @@ export const flag: OptionKind<boolean> = {
 
 export function whole(min: number, max: number): OptionKind<number> {
   return {
-    words: `a whole number from ${min} to ${max}`,
+    words: `an integer from ${min} to ${max}`,
     isList: false,
     read: ([text = ""]) => (/^-?\d+$/.test(text) ? Number(text) : unreadable()),
     accepts: (value) => isWhole(value) && value >= min && value <= max,
@@ -63,7 +65,7 @@ function readSize(text: string): number {
   return Math.trunc(Number(match[1]) * 1024 ** power);
 }
 
-/** Bytes. */
+/** A size in bytes. */
 export function size(options: { hasUnlimited?: boolean } = {}): OptionKind<number> {
   const unlimited = options.hasUnlimited ? ", or -1 for no limit" : "";
   return {
@@ -84,7 +86,7 @@ export function word(pattern: RegExp, words: string): OptionKind<string> {
   };
 }
 
-/** `isSplit`: a label holds several, with commas between; else commas are part of the one it holds. */
+/** A list of strings. With `isSplit` a label holds comma-separated items; otherwise each label holds one item. */
 export function list(
   pattern: RegExp,
   words: string,
@@ -100,7 +102,7 @@ export function list(
   };
 }
 
-/** A map; in labels `key<separator>value`, a key alone has the value "". */
+/** A map, written in labels as `key<separator>value`. A key without a separator has the value "". */
 export function pairs(
   separator: "=" | ":",
   keyPattern: RegExp,
@@ -123,7 +125,7 @@ export function pairs(
   };
 }
 
-/** Set of `port/protocol`, as the engine has it. */
+/** A set of `port/protocol` keys, in the Engine API's ExposedPorts format. */
 export const ports: OptionKind<Record<string, Record<string, never>>> = {
   words: "ports such as 80 or 53/udp",
   isList: true,
@@ -142,9 +144,9 @@ export const ports: OptionKind<Record<string, Record<string, never>>> = {
     ),
 };
 
-/** Set of addresses by network; "" is the only one. */
+/** IPv4 addresses by network name. The key "" stands for the service's only network. */
 export const addresses: OptionKind<Record<string, string>> = {
-  words: "an IPv4 address, or network=address with commas between",
+  words: "an IPv4 address, or comma-separated network=address pairs",
   isList: true,
   read: (texts) =>
     Object.fromEntries(
@@ -208,7 +210,7 @@ export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevi
 }
 
 export const weights: OptionKind<WeightDevice[]> = {
-  words: "/dev/name:weight, a weight being 10 to 1000",
+  words: "/dev/name:weight, with a weight from 10 to 1000",
   isList: true,
   read: (texts) =>
     texts.flatMap(splitList).map((text) => {
@@ -227,7 +229,7 @@ export const weights: OptionKind<WeightDevice[]> = {
     ),
 };
 
-/** Requests for devices, as of `docker run --gpus`: one a label. Source: docker/cli opts/gpus.go. */
+/** Device requests in `docker run --gpus` syntax, one per label. Source: docker/cli opts/gpus.go. */
 export const deviceRequests: OptionKind<DeviceRequest[]> = {
   words: 'all, a count, or fields such as "device=0,1",driver=nvidia,capabilities=compute',
   isList: true,
@@ -268,7 +270,7 @@ function readRequest(text: string): DeviceRequest {
   return request;
 }
 
-/** Fields of a line of CSV: a quoted one may have commas. */
+/** Splits a CSV line. A quoted field may contain commas. */
 function splitQuoted(text: string): string[] {
   const fields = text.match(/"[^"]*"(?=,|$)|[^,"]+(?:"[^"]*")?/g) ?? [];
   if (fields.join(",") !== text) return unreadable();
@@ -319,7 +321,7 @@ function isListOf(value: unknown, test: (item: unknown) => boolean): value is un
   return Array.isArray(value) && value.length <= LIST_LENGTH_MAX && value.every(test);
 }
 
-/** A list with at least one object, all of which pass. */
+/** Returns true for a non-empty list of objects that all pass `test`. */
 function areObjects(value: unknown, test: (item: Record<string, unknown>) => boolean): boolean {
   return isListOf(value, (item) => isObject(item) && test(item)) && value.length > 0;
 }

@@ -1,4 +1,4 @@
-/** The `Status` of a network in API 1.52 and later: the use of its addresses. Pure. */
+/** Renders a network's address usage for the `Status` field of API 1.52 and later. */
 import { freeCount, openAddressPools } from "../../../core/allocator/ipam.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -8,7 +8,7 @@ export const NETWORK_STATUS_SINCE = "1.52";
 /** Docker counts the network address, the gateway and the broadcast address as used; IPv6 has no broadcast. */
 const RESERVED = { ipv4: 3, ipv6: 2 };
 
-/** Returns the fields to add to the network's inspection; none for a network whose addresses the engines assign. */
+/** Returns the fields to add to a network inspection, or no fields if the engines assign the network's addresses. */
 export function renderNetworkStatus(view: ClusterView, { id, subnet, subnet6 }: Network): Json {
   const pool = openAddressPools(view).get(id);
   if (!pool || subnet === undefined) return {};

@@ -1,8 +1,8 @@
 /**
- * Objects of the cluster as the Docker API shows them: same keys, same order, same things left out.
- * Pure. Never shown: registry credentials, the CA's key, secrets' data.
+ * Renders cluster objects as the Docker API does, with the same keys, key order and omitted fields. Registry
+ * credentials, the CA key and secret data are never included.
  *
- * Source: Docker Engine API v1.41 definitions; observed answers of dockerd 20.10.24.
+ * Source: Docker Engine API v1.41 definitions, and observed responses of dockerd 20.10.24.
  */
 import { isIP } from "node:net";
 import type { Cluster } from "../../../core/objects/cluster.ts";
@@ -46,10 +46,10 @@ function renderMeta(object: ObjectMeta): Json {
   };
 }
 
-/** Numbers of the raft part that are shown also when they are zero. */
+/** Raft settings that Docker includes even when they are zero. */
 const RAFT_POINTERS = ["KeepOldSnapshots", "ElectionTick", "HeartbeatTick"];
 
-/** ClusterInfo, as in /info. Join tokens are added by GET /swarm only. */
+/** Renders ClusterInfo, as in GET /info. Only GET /swarm adds the join tokens. */
 export function renderCluster(cluster: Cluster, tlsInfo: TlsInfo): Json {
   return {
     ...renderMeta(cluster),
@@ -62,7 +62,7 @@ export function renderCluster(cluster: Cluster, tlsInfo: TlsInfo): Json {
   };
 }
 
-/** `raft` as the leader sees it; absent when it could not be asked. */
+/** Renders a node. `raft` is the leader's view of the managers, or undefined if the leader could not be queried. */
 export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json {
   const {
     addresses4: _addresses4,
@@ -80,8 +80,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     Engine: {},
     TLSInfo: {},
   };
-  const translated =
-    behind && `behind address translation; its own address is ${node.dataPathAddr}`;
+  const translated = behind && `behind NAT; local address ${node.dataPathAddr}`;
   return {
     ...renderMeta(node),
     Spec: {
@@ -156,14 +155,14 @@ function renderEndpoint(service: Service, view: ClusterView): Json {
   const endpoint = service.endpoint;
   if (!endpoint) return { Spec: {} };
   const virtualIps: Json[] = endpoint.virtualIps.flatMap((vip) =>
-    // One entry an address, as a client of stock reads them.
+    // Docker clients expect a separate entry for each address.
     withPrefixes(vip, view.network(vip.networkId)).map((Addr) => ({
       NetworkID: vip.networkId,
       Addr,
     })),
   );
   if (endpoint.mode === "vip") {
-    // Networks of local drivers are named there, without an address.
+    // Docker also lists local-driver networks here, without an address.
     for (const { Target } of service.spec.TaskTemplate.Networks ?? []) {
       const network = view.network(Target);
       if (network && isNodeLocal(network)) virtualIps.push({ NetworkID: network.id });
@@ -188,7 +187,7 @@ function renderEndpoint(service: Service, view: ClusterView): Json {
   };
 }
 
-/** The allocator numbers ports; their names stay in the spec. */
+/** Looks up a port's name in the spec, because allocated ports have no names. */
 function nameOfPort(
   port: ServiceEndpoint["ports"][number],
   specPorts: readonly PortConfig[],
@@ -203,8 +202,8 @@ function nameOfPort(
 }
 
 /**
- * Words for which stock has no "not given": a part that is there has them, whatever the user wrote.
- * Shown, never stored.
+ * Fills in the enum fields that Docker always returns for a section that is present, such as the update order. The
+ * result is only displayed, never stored.
  */
 export function withWords(spec: ServiceSpec): ServiceSpec {
   const words = { FailureAction: "pause", Order: "stop-first" } as const;
@@ -235,7 +234,7 @@ function taskSpecWithWords(spec: TaskSpec): TaskSpec {
   };
   return {
     ...spec,
-    // Of a plugin, too: the CLI reads it without asking whether it is there (service ps, logs).
+    // Plugin tasks also need a ContainerSpec: the Docker CLI reads it without a nil check (service ps, logs).
     ContainerSpec: PluginSpec ? { Image: PluginSpec.remote } : container,
     ...(spec.RestartPolicy
       ? { RestartPolicy: { Condition: "any", MaxAttempts: 0, ...spec.RestartPolicy } }
@@ -243,7 +242,7 @@ function taskSpecWithWords(spec: TaskSpec): TaskSpec {
   };
 }
 
-/** Newer clients fail at a server that is no address, which earlier versions of ours took. */
+/** Drops DNS servers that are not IP addresses. Older shoal versions accepted them, but newer clients fail on them. */
 function withPlainServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
   const { Nameservers, ...rest } = config;
   const plain = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
@@ -253,7 +252,7 @@ function withPlainServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
 const NO_CREDENTIALS = { Config: "", File: "", Registry: "" };
 const NO_CONTEXT = { Disable: false, User: "", Role: "", Type: "", Level: "" };
 
-/** Go has these fields also when they are empty; null when the whole is not given. */
+/** Adds the empty fields that Go always serializes. Returns null if the struct is absent. */
 function withFields(empty: object, given: unknown): object | null {
   return typeof given === "object" && given !== null ? { ...empty, ...given } : null;
 }
@@ -270,7 +269,7 @@ function endpointWithWords(spec: EndpointSpec): EndpointSpec {
   };
 }
 
-/** All addresses of one leg as the API shows them, with their subnets' prefix lengths, IPv4 first. */
+/** Returns an attachment's addresses in CIDR notation, IPv4 first. */
 function withPrefixes(
   leg: { address: string; address6?: string | undefined },
   network: Network | undefined,
@@ -286,7 +285,7 @@ function redactTaskSpec(spec: TaskSpec): TaskSpec {
   return { ...spec, ContainerSpec: container };
 }
 
-/** A spec without what only nodes may see. */
+/** Removes the fields that only nodes may see: registry credentials and resolved engine options. */
 export function redactServiceSpec(spec: ServiceSpec): ServiceSpec {
   return { ...spec, TaskTemplate: redactTaskSpec(spec.TaskTemplate) };
 }
@@ -301,7 +300,7 @@ const UPDATE_DEFAULTS = {
   Order: "stop-first",
 } as const satisfies UpdateConfig;
 
-/** `insertDefaults`: what holds although the user did not write it. Shown, never stored. */
+/** Fills in the effective defaults for the `insertDefaults` query. The result is only displayed, never stored. */
 export function withDefaults(spec: ServiceSpec): ServiceSpec {
   const template = spec.TaskTemplate;
   const withUpdateDefaults = (config: UpdateConfig | undefined): UpdateConfig =>
@@ -331,7 +330,7 @@ export function withDefaults(spec: ServiceSpec): ServiceSpec {
       },
       Placement: template.Placement ?? {},
     },
-    // A client that sends back what it was shown would have a job refused for them.
+    // Jobs may not have these fields, so a client that sent the spec back would get an error.
     ...(isJob(spec)
       ? {}
       : {
@@ -390,21 +389,21 @@ export function renderTask(task: Task, view: ClusterView): Json {
   };
 }
 
-/** One that was ended before a node had it is over: nobody will ever say so. */
+/** Shows a task that was stopped before assignment as shut down, because no node will ever report that state. */
 function shownState({ desiredState, status: { state } }: Task): Task["status"]["state"] {
   const isEnded = desiredState === "shutdown" || desiredState === "remove";
   return isEnded && !taskStateAtLeast(state, "assigned") ? "shutdown" : state;
 }
 
 /**
- * One that is away (core/placement/disconnected-tasks.ts) is shown as stock shows it, whose clients count and address
- * the tasks that are wanted running. When its node returns, it is wanted again.
+ * Shows a task on a down node (core/placement/disconnected-tasks.ts) as shut down, as Swarm does, because clients treat
+ * every task with desired state running as live. The task shows as running again when its node returns.
  */
 export function shownDesiredState(view: ClusterView, task: Task): Task["desiredState"] {
   return isAway(view, task) ? "shutdown" : task.desiredState;
 }
 
-/** The long form of a network, as tasks carry it. */
+/** Renders a network in SwarmKit's format, as embedded in a task's network attachments. */
 function renderSwarmNetwork(network: Network): Json {
   const { spec } = network;
   const flags = omitEmpty({
@@ -464,7 +463,7 @@ function labelsOf(network: Network): Record<string, string> | null {
   return Object.keys(Labels).length > 0 ? Labels : null;
 }
 
-/** A cluster's network in the short form of GET /networks. */
+/** Renders a cluster network in the format of GET /networks. */
 export function renderNetwork(network: Network): Json {
   const { spec } = network;
   return {
@@ -499,7 +498,7 @@ function renderDataSpec(spec: SecretSpec, data: string | undefined): Json {
   };
 }
 
-/** Without its data, which only the nodes that need it ever see. */
+/** Renders a secret without its data, which is only ever sent to the nodes that need it. */
 export function renderSecret(secret: Secret): Json {
   return { ...renderMeta(secret), Spec: renderDataSpec(secret.spec, undefined) };
 }

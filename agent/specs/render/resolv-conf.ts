@@ -1,4 +1,4 @@
-/** The text of a resolv.conf, for containers that are not to ask the engine's resolver alone. */
+/** Builds a resolv.conf for containers that need other settings than the engine's embedded resolver provides. */
 
 export const RESOLV_CONF = "/etc/resolv.conf";
 
@@ -6,7 +6,7 @@ export function isNdotsOption(option: string): boolean {
   return option.startsWith("ndots:");
 }
 
-/** With `ndots:0`, as the engine has it, unless the options say otherwise. */
+/** Returns the file's contents. Like the engine, it adds `ndots:0` unless the options set ndots. */
 export function resolvConf(
   servers: readonly string[],
   { search = [], options = [] }: { search?: readonly string[]; options?: readonly string[] },

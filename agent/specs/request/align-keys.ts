@@ -1,11 +1,10 @@
 /**
- * Names of fields as a schema has them, whatever case a client wrote them in: Go's decoder does not
- * look at the case, and scripts rely on it (`"healthCheck"`, `"name"`). Pure. Keys of maps (labels,
- * options) are values of the user and stay.
+ * Corrects the letter case of JSON field names to match a schema. Go's decoder ignores case, and scripts rely on that
+ * (`"healthCheck"`, `"name"`). Map keys, such as label names, are user data and are not changed.
  */
 import type { z } from "zod";
 
-/** What of zod's definitions is needed to walk them; each kind has some of the fields. */
+/** The parts of a zod definition that are needed to walk a schema. Each schema type has only some of them. */
 type Definition = {
   type: string;
   shape?: Record<string, z.ZodType>;
@@ -16,16 +15,18 @@ type Definition = {
   out?: z.ZodType;
 };
 
-/** `value` with the keys of its objects in the schema's spelling. A key that fits as it is wins. */
+/**
+ * Returns `value` with its field names spelled as in the schema. An exact match takes precedence over a case variant.
+ */
 export function alignKeys(value: unknown, schema: z.ZodType): unknown {
   if (typeof value !== "object" || value === null) return value;
-  // Every zod schema has a definition of one of these shapes.
+  // zod does not export a common type for these fields.
   const definition = schema.def as unknown as Definition;
   const { shape, element, innerType, valueType } = definition;
   if (innerType) return alignKeys(value, innerType);
   if (definition.type === "pipe") {
     const { in: first, out: last } = definition;
-    // A transformation stands before or behind the schema that it is for.
+    // The object schema follows the transform for preprocess(), and precedes it for transform().
     const isBefore = (first?.def as unknown as Definition | undefined)?.type === "transform";
     const next = isBefore ? last : first;
     return next ? alignKeys(value, next) : value;

@@ -1,4 +1,4 @@
-/** Request bodies: JSON text → checked value. Unknown fields are dropped, as Go's decoder does. */
+/** Parses and validates JSON request bodies. Unknown fields are dropped, as in Go's decoder. */
 import type { Context } from "hono";
 import type { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -7,15 +7,17 @@ import { alignKeys } from "./align-keys.ts";
 import { withoutNulls } from "./go-values.ts";
 
 /**
- * The request's body in the schema's shape.
- * @throws {ClusterError} invalid-argument for text that is no JSON, and naming the field that is of
- * a wrong type.
+ * Reads the request body and validates it against the schema.
+ * @throws {ClusterError} invalid-argument for malformed JSON, or naming the field that has the wrong type.
  */
 export async function readBody<T extends z.ZodType>(c: Context, schema: T): Promise<z.output<T>> {
   return parseBody(await c.req.text(), schema);
 }
 
-/** As readBody, of a text. @throws {ClusterError} invalid-argument */
+/**
+ * Like readBody(), for a body that has already been read.
+ * @throws {ClusterError} invalid-argument
+ */
 export function parseBody<T extends z.ZodType>(
   text: string,
   schema: T,
@@ -28,10 +30,10 @@ export function parseBody<T extends z.ZodType>(
   try {
     parsed = JSON.parse(text);
   } catch (error) {
-    // A RangeError is one that is nested too deep for the parser itself.
+    // JSON.parse() throws a RangeError when the input is nested too deeply.
     if (!(error instanceof SyntaxError || error instanceof RangeError)) throw error;
     throw new ClusterError("invalid-argument", `invalid JSON: ${error.message}`);
   }
-  // To Go's decoder null is a body that says nothing.
+  // Go's decoder treats a body of `null` as an empty object.
   return checkShape(alignKeys(withoutNulls(parsed ?? {}, valuesMax), schema), schema);
 }

@@ -1,6 +1,6 @@
 /**
- * The `filters` query. Values of one key are alternatives, keys are all required; labels are all
- * required too. Pure. Source: moby api/types/filters; SwarmKit manager/controlapi.
+ * Parses and applies the `filters` query parameter. An object must match every key, and any one value of each key.
+ * Label filters are the exception: every value must match. Source: moby api/types/filters; SwarmKit manager/controlapi.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -24,7 +24,7 @@ export function parseFilters(text: string | undefined, accepted: readonly string
   }
   if (parsed === null) return filters;
   if (typeof parsed !== "object" || Array.isArray(parsed)) {
-    throw new ClusterError("invalid-argument", "invalid filter: it is not a JSON object");
+    throw new ClusterError("invalid-argument", "invalid filter: expected a JSON object");
   }
   for (const [key, given] of Object.entries(parsed)) {
     if (!accepted.includes(key)) {
@@ -32,14 +32,19 @@ export function parseFilters(text: string | undefined, accepted: readonly string
     }
     const values = filterValues(given);
     if (!values) {
-      throw new ClusterError("invalid-argument", `invalid filter '${key}': its values are no list`);
+      throw new ClusterError(
+        "invalid-argument",
+        `invalid filter '${key}': expected a list of strings`,
+      );
     }
     if (values.length > 0) filters.set(key, values);
   }
   return filters;
 }
 
-/** Filters with any keys, for calls that the engine judges; undefined for what cannot be read. */
+/**
+ * Parses filters without restricting the keys, for requests that the engine validates. Returns undefined if malformed.
+ */
 export function parseAnyFilters(text: string | undefined): Filters | undefined {
   try {
     const parsed: unknown = JSON.parse(text || "{}");
@@ -60,8 +65,8 @@ function filterValues(given: unknown): string[] | undefined {
 }
 
 /**
- * Values by their length: a text is looked up among all of one length at once, since objects are many and a query has
- * room for thousands of values.
+ * Caches filter values grouped by length. A match then costs one set lookup per distinct length, which matters because
+ * a query can have thousands of values and is tested against every object.
  */
 const byLength = new WeakMap<readonly string[], ReadonlyMap<number, ReadonlySet<string>>>();
 
@@ -78,7 +83,7 @@ function valuesByLength(values: readonly string[]): ReadonlyMap<number, Readonly
   return made;
 }
 
-/** True when the key is not filtered, or the text begins with one of its values. */
+/** Returns true if the key has no filter, or `text` starts with one of its values. */
 export function matchesPrefix(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);
   if (!values) return true;
@@ -88,21 +93,20 @@ export function matchesPrefix(filters: Filters, key: string, text: string): bool
   return false;
 }
 
-/** True when the key is not filtered, or the text is one of its values. */
+/** Returns true if the key has no filter, or `text` equals one of its values. */
 export function matchesExactly(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);
   return !values || valuesByLength(values).get(text.length)?.has(text) === true;
 }
 
-/**
- * How many patterns one key may have; each is tried with each object. Names and ids are none, however many they are.
- */
+/** Limits the regular expressions per key, as each is tested against every object. Plain names and IDs do not count. */
 const PATTERNS_MAX = 100;
 const patterns = new WeakMap<readonly string[], readonly ((text: string) => boolean)[]>();
 
 /**
- * True when the key is not filtered, or one of its values is found in the text: as a pattern, as the engine does it.
- * @throws {ClusterError} invalid-argument for too many patterns.
+ * Returns true if the key has no filter, or one of its values matches `text` as a regular expression, as in the engine.
+ * An invalid or oversized expression is matched as a literal substring.
+ * @throws {ClusterError} invalid-argument for too many expressions.
  */
 export function matchesPattern(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);
@@ -115,7 +119,7 @@ export function matchesPattern(filters: Filters, key: string, text: string): boo
     if (rest.length > PATTERNS_MAX) {
       throw new ClusterError(
         "invalid-argument",
-        `invalid filter '${key}': it has ${rest.length} patterns, and ${PATTERNS_MAX} is the most`,
+        `invalid filter '${key}': ${rest.length} patterns exceed the limit of ${PATTERNS_MAX}`,
       );
     }
     known = [...parts.map(isPart), ...rest.map((value) => compilePattern(value) ?? isPart(value))];
@@ -124,7 +128,7 @@ export function matchesPattern(filters: Filters, key: string, text: string): boo
   return known.some((isFound) => isFound(text));
 }
 
-/** Each `k` or `k=v` of the key must be among the labels. */
+/** Returns true if the labels satisfy every `name` or `name=value` filter of the key. */
 export function matchesLabels(filters: Filters, key: string, labels: Labels | undefined): boolean {
   return (filters.get(key) ?? []).every((wanted) => {
     const equals = wanted.indexOf("=");

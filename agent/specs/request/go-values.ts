@@ -1,29 +1,29 @@
-/** The API's JSON and query values as Go writes and reads them. Pure. */
+/** Reads and writes JSON and query values the way Go does, for compatibility with Docker clients. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 
-/** The times that RFC 3339 has. */
+/** The range of times that RFC 3339 can represent. */
 const YEAR_1_MS = Date.parse("0001-01-01T00:00:00Z");
 const TIME_MS_MAX = Date.UTC(9999, 11, 31, 23, 59, 59, 999);
 
 /**
- * RFC 3339 with nanoseconds as Go prints it: UTC, no trailing zeros. Go's zero time for one that no date is of: an
- * older manager may have stored what a node told.
+ * Formats a time as Go's RFC3339Nano does: in UTC, without trailing zeros. An out-of-range value, which an older
+ * manager may have stored from a node's report, becomes Go's zero time.
  */
 export function goTime(atMs: UnixMs): string {
   if (!(atMs >= YEAR_1_MS && atMs <= TIME_MS_MAX)) return "0001-01-01T00:00:00Z";
   return new Date(atMs).toISOString().replace(/\.?0*Z$/, "Z");
 }
 
-/** How deep a body may be nested: no spec is anywhere near. */
+/** The nesting limit for a request body, far above the depth of any valid spec. */
 const DEPTH_MAX = 100;
-/** How many values a body may have: all published ports, one by one. Each costs the manager some microseconds. */
+/** Limits the values in a body, since each takes microseconds to process. It is enough to publish every port. */
 const VALUES_MAX = 400_000;
 
 /**
- * A parsed body as Go's decoder takes it: nulls mean "absent", at every depth; halves of surrogate
- * pairs become U+FFFD, so that all managers store the same text.
- * @throws {ClusterError} invalid-argument for one that is nested too deep, or has too many values.
+ * Normalizes a parsed body as Go's decoder would. Null fields are removed at every depth, and lone surrogates become
+ * U+FFFD so that all managers store the same string.
+ * @throws {ClusterError} invalid-argument when the body is nested too deeply or has too many values.
  */
 export function withoutNulls(value: unknown, valuesMax = VALUES_MAX): unknown {
   return withoutNullsBelow(value, 0, { max: valuesMax, left: valuesMax });
@@ -38,7 +38,7 @@ function withoutNullsBelow(
   if (budget.left < 0) {
     throw new ClusterError(
       "invalid-argument",
-      `invalid JSON: it has more than ${budget.max} values`,
+      `invalid JSON: the body has more than ${budget.max} values`,
     );
   }
   if (typeof value === "string") return value.toWellFormed();
@@ -46,12 +46,12 @@ function withoutNullsBelow(
   if (depth >= DEPTH_MAX) {
     throw new ClusterError(
       "invalid-argument",
-      `invalid JSON: it is nested deeper than ${DEPTH_MAX} levels`,
+      `invalid JSON: the body is nested deeper than ${DEPTH_MAX} levels`,
     );
   }
   const below = (item: unknown) => withoutNullsBelow(item, depth + 1, budget);
   if (Array.isArray(value)) return value.map(below);
-  // Not by assignment: the key "__proto__" would set the object's prototype.
+  // Use fromEntries(), because assigning to the key "__proto__" would set the object's prototype.
   return Object.fromEntries(
     Object.entries(value)
       .filter(([, field]) => field !== null && field !== undefined)
@@ -59,12 +59,14 @@ function withoutNullsBelow(
   );
 }
 
-/** Go's `omitempty` for scalars, lists and maps; nested structs stay. `keep` names pointer fields. */
+/**
+ * Drops zero scalars and empty lists, like Go's `omitempty`. `keep` lists pointer fields, whose zero values are kept.
+ */
 export function omitEmpty<T extends object>(value: T, keep: readonly string[] = []): T {
   const kept = Object.entries(value).filter(
     ([key, field]) => keep.includes(key) || !isGoZero(field),
   );
-  // Fields that may be left out are optional in T.
+  // The cast is safe because the fields that can be dropped are optional in T.
   return Object.fromEntries(kept) as T;
 }
 
@@ -73,14 +75,14 @@ function isGoZero(value: unknown): boolean {
   return value === false || (Array.isArray(value) && value.length === 0);
 }
 
-/** A map that Go would leave out when empty. */
+/** Returns true for an empty map, which Go's `omitempty` would drop. */
 export function isEmptyMap(value: unknown): boolean {
   return typeof value === "object" && value !== null && Object.keys(value).length === 0;
 }
 
 /**
- * Query flags. Empty and absent are false.
- * @throws {ClusterError} invalid-argument for words that Go's ParseBool does not know.
+ * Parses a boolean query parameter. An empty or absent parameter is false.
+ * @throws {ClusterError} invalid-argument for values that Go's ParseBool rejects.
  */
 export function parseGoBool(name: string, text: string | undefined): boolean {
   if (text === undefined || text === "") return false;
@@ -90,7 +92,7 @@ export function parseGoBool(name: string, text: string | undefined): boolean {
 }
 
 /**
- * As parseGoBool, with the longer words that stock has for some flags.
+ * Like parseGoBool(), with the longer error message that Docker uses for some parameters.
  * @throws {ClusterError} invalid-argument
  */
 export function parseFlag(name: string, text: string | undefined): boolean {
@@ -103,19 +105,19 @@ export function parseFlag(name: string, text: string | undefined): boolean {
   }
 }
 
-/** Flags that stock reads leniently: anything but the words for "no" is true. */
+/** Parses a boolean that Docker reads leniently: any value other than the listed ones is true. */
 export function isTruthy(text: string | undefined): boolean {
   return !["", "0", "no", "false", "none"].includes((text ?? "").trim().toLowerCase());
 }
 
 /**
- * The `version` query of an update.
- * @throws {ClusterError} invalid-argument with Docker's words when it is no unsigned number.
+ * Parses the `version` query parameter of an update.
+ * @throws {ClusterError} invalid-argument, with Docker's message, unless it is an unsigned integer.
  */
 export function parseVersion(kind: string, text: string | undefined): number {
   if (text !== undefined && /^\d{1,16}$/.test(text)) return Number(text);
   const value = text ?? "";
-  // Stock says no more of these two.
+  // Docker uses a shorter message for secrets and configs.
   if (kind === "secret" || kind === "config") {
     throw new ClusterError("invalid-argument", `invalid ${kind} version`);
   }

@@ -1,6 +1,6 @@
 /**
- * References of users to objects: full id, else exact name, else a unique prefix of an id. Pure.
- * Source: moby daemon/cluster/helpers.go.
+ * Resolves a user's reference to an object: by full ID, then by exact name, then by unique ID prefix. Source: moby
+ * daemon/cluster/helpers.go.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Network } from "../../../core/objects/network.ts";
@@ -10,9 +10,7 @@ import type { Service } from "../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
-/**
- * @throws {ClusterError} not-found `<kind> <ref> not found`; invalid-argument when ambiguous.
- */
+/** @throws {ClusterError} not-found when nothing matches; invalid-argument when the reference is ambiguous. */
 function find<T extends { id: string }>(
   kind: string,
   ref: string,
@@ -38,7 +36,7 @@ function find<T extends { id: string }>(
   return only;
 }
 
-/** By id, host name, name given in the spec, or prefix. */
+/** Finds a node by ID, hostname, spec name or ID prefix. */
 export function findNode(view: ClusterView, ref: string): NodeObject {
   return find(
     "node",
@@ -99,12 +97,12 @@ export function findNetwork(view: ClusterView, ref: string): Network {
   );
 }
 
-/** Stock finds a node by its host name only, also when its spec has a name. */
+/** Returns a node's hostname and spec name. Swarm looks nodes up by hostname only; shoal accepts both. */
 export function namesOf(node: NodeObject): string[] {
   return [node.description?.Hostname ?? "", node.spec.Name ?? ""].filter((name) => name !== "");
 }
 
-/** The name under which users know a node: the one they gave, else its host name. */
+/** Returns a node's display name: the name in its spec, or else its hostname. */
 export function nodeName(node: NodeObject): string {
   return node.spec.Name || (node.description?.Hostname ?? "");
 }

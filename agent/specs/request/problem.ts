@@ -1,6 +1,6 @@
 /**
- * Errors as the Docker API tells them: a status and `{"message"}`. Texts that stock Swarm's control
- * API gives carry the prefix `rpc error: code = … desc = `; clients match on them.
+ * Maps errors to Docker API responses: an HTTP status and `{"message"}`. Messages from Swarm's control API start with
+ * `rpc error: code = … desc = `. Clients match on that prefix, so shoal adds it too.
  *
  * Source: moby daemon/server/httpstatus/status.go; gRPC status codes.
  */
@@ -23,17 +23,17 @@ const STATUS_OF: Record<ErrorCode, ProblemStatus> = {
   "not-leader": 503,
   "proposal-dropped": 503,
   busy: 503,
-  // Stock Swarm's word for a conflict of versions is 500; docker-py and Ansible match its text.
+  // Swarm returns 500 for a version conflict, and docker-py and Ansible match on its message.
   "version-conflict": 500,
   deadline: 500,
   docker: 500,
   internal: 500,
 };
 
-/** Stock's text for every conflict of versions. */
+/** Swarm's message for every version conflict. */
 export const OUT_OF_SEQUENCE = "rpc error: code = Unknown desc = update out of sequence";
 
-/** gRPC's names for what the control API answers. */
+/** The gRPC code names that Swarm's control API uses for these errors. */
 const GRPC_CODE: Partial<Record<ErrorCode, string>> = {
   "invalid-argument": "InvalidArgument",
   "failed-precondition": "FailedPrecondition",
@@ -44,13 +44,13 @@ const GRPC_CODE: Partial<Record<ErrorCode, string>> = {
   "not-implemented": "Unimplemented",
 };
 
-/** A refusal with the words of stock Swarm's control API, prefix included. */
+/** Creates an error with the `rpc error:` prefix of Swarm's control API. */
 export function controlError(code: ErrorCode, message: string): ClusterError {
   const grpc = GRPC_CODE[code];
   return new ClusterError(code, grpc ? `rpc error: code = ${grpc} desc = ${message}` : message);
 }
 
-/** What was thrown while a proposal was made, with the prefix that stock has in that place. */
+/** Adds the `rpc error:` prefix to an existing error, if its code has a gRPC equivalent. */
 export function asControlError(error: unknown): unknown {
   if (!(error instanceof ClusterError) || error.message.startsWith("rpc error:")) return error;
   const grpc = GRPC_CODE[error.code];
@@ -62,7 +62,7 @@ export function asControlError(error: unknown): unknown {
   });
 }
 
-/** Status and text for any thrown value. Unknown kinds tell their message: the caller is root. */
+/** Returns the status and message for any thrown value. Unexpected errors expose their message: clients are trusted. */
 export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {
     const message = error.code === "version-conflict" ? OUT_OF_SEQUENCE : error.message;

@@ -1,7 +1,7 @@
 /**
- * Shapes of what clients send, and their canonical form: zeros that Go leaves out (`omitempty`) are
- * left out, so that two clients' words for one spec are one value and no task is replaced for a
- * `"TTY": false`. Pure. What the values may be is validate/validate.ts's part.
+ * Schemas for Docker API request bodies. Parsing drops the zero values that Go omits (`omitempty`), so that equivalent
+ * specs from different clients are equal and `"TTY": false` does not replace tasks. Semantic checks are in
+ * ../validate/validate.ts.
  *
  * Source: Docker Engine API v1.41; moby api/types/swarm.
  */
@@ -18,7 +18,7 @@ const whole = z.int().exactOptional();
 const count = z.int().nonnegative().exactOptional();
 const record = z.looseObject({});
 
-/** A word of a few, or none; `say` is the whole refusal of another one. */
+/** An optional enum that also accepts "". `say` builds the complete error message for any other string. */
 function oneOf<const W extends string>(words: readonly W[], say: (given: string) => string) {
   return z
     .union([z.enum(words), z.literal("")], {
@@ -29,7 +29,7 @@ function oneOf<const W extends string>(words: readonly W[], say: (given: string)
 
 /**
  * Accepts the `words` in any letter case, as Swarm does for the enums that it converts with ToUpper. Other values reach
- * `schema` unchanged, so that an error quotes them as they were given.
+ * `schema` unchanged, so that an error quotes them as they were sent.
  */
 function anyCase<T extends z.ZodType>(words: readonly string[], schema: T) {
   const fold = (given: unknown) =>
@@ -58,7 +58,9 @@ const privilegesSchema = z
   })
   .transform((given): Record<string, unknown> => omitEmpty(given));
 
-/** An object whose Go zeros are left out; `keep` names pointer fields, `maps` maps. */
+/**
+ * An object that drops zero values like Go's `omitempty`. `keep` lists the pointer fields and `maps` the map fields.
+ */
 function struct<S extends z.ZodRawShape>(
   shape: S,
   options: { keep?: readonly string[]; maps?: readonly string[] } = {},
@@ -66,7 +68,7 @@ function struct<S extends z.ZodRawShape>(
   return z.object(shape).transform((value) => {
     const kept = omitEmpty(value, options.keep);
     for (const name of options.maps ?? []) {
-      // `name` is a field of the shape; empty maps are left out as Go does.
+      // Drop empty maps, as Go does. `name` is always a field of the shape.
       const field = name as keyof typeof kept;
       if (isEmptyMap(kept[field])) delete kept[field];
     }
@@ -93,7 +95,7 @@ const mountSchema = z
       .exactOptional(),
     TmpfsOptions: z.looseObject({ SizeBytes: whole, Mode: whole }).exactOptional(),
   })
-  // As in Go, no type is the first one; and binds have a propagation as soon as they have options.
+  // Apply Swarm's defaults: the type is bind, and bind options without a propagation mode get rprivate.
   .transform(
     (mount): Record<string, unknown> => ({
       Type: "bind",
@@ -131,7 +133,7 @@ const healthcheckSchema = struct({
   StartInterval: whole,
 });
 
-/** The Engine API's document has HealthCheck, Go's clients write Healthcheck; Go reads both. */
+/** Accepts both spellings, as Go does: the API reference has HealthCheck, and Go clients send Healthcheck. */
 function withHealthcheck(container: unknown): unknown {
   if (typeof container !== "object" || container === null || !("HealthCheck" in container)) {
     return container;
@@ -140,9 +142,11 @@ function withHealthcheck(container: unknown): unknown {
   return { Healthcheck, ...rest };
 }
 
-/** Why a DNS server is refused that is no address: newer clients could not read the list of services any more. */
+/**
+ * Returns the error for a DNS server that is not an IP address. Storing it would break `service ls` in newer clients.
+ */
 export function notAnAddress(server: string): string {
-  return `invalid DNS server "${server}": give its IP address, such as 192.0.2.53`;
+  return `invalid DNS server "${server}": use an IP address, such as 192.0.2.53`;
 }
 const servers = z
   .array(
@@ -185,10 +189,10 @@ const containerSpecFields = struct(
     CapabilityDrop: texts,
     Ulimits: z.array(z.object({ Name: z.string(), Hard: z.int(), Soft: z.int() })).exactOptional(),
     OomScoreAdj: whole,
-    // Its fields are checked by their own table (agent/specs/options/container-options.ts).
+    // Validated in agent/specs/options/container-options.ts.
     Shoal: record.exactOptional(),
   },
-  // An empty Image is kept too: it is refused with its own words.
+  // Keep an empty Image, so that validation can report it with Swarm's message.
   { keep: ["Init", "StopGracePeriod", "Image"], maps: ["Labels", "Sysctls"] },
 );
 const containerSpecSchema = z.preprocess(withHealthcheck, containerSpecFields);
@@ -248,7 +252,7 @@ const pluginSpecSchema = struct({
   name: text,
   remote: text,
   privileges: pluginPrivileges,
-  // As the API's description has it.
+  // The API reference uses this name for `privileges`.
   PluginPrivilege: pluginPrivileges,
   disabled: flag,
   env: texts,
@@ -269,7 +273,7 @@ const taskSpecSchema = z.object({
 
 const updateConfigSchema = struct(
   {
-    // In Go a config that is given but says nothing of these two means zero: all at once, none may fail.
+    // As in Go, omitted Parallelism and MaxFailureRatio are zero: update all tasks at once and tolerate no failure.
     Parallelism: z.int().nonnegative().default(0),
     Delay: whole,
     FailureAction: oneOf(
@@ -384,7 +388,7 @@ export const networkCreateSchema = z.object({
 });
 export type NetworkCreate = z.output<typeof networkCreateSchema>;
 
-/** SwarmSpec, for POST /swarm/update: the whole spec, not a merge. Absent numbers are zero. */
+/** An entry of CAConfig.ExternalCAs. */
 const externalCa = z.object({
   Protocol: text,
   URL: text,

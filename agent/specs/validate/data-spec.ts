@@ -1,4 +1,4 @@
-/** What a secret and a config may be, and what the two differ in. */
+/** Validates secrets and configs. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Secret, SecretSpec } from "../../../core/objects/secret.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -10,11 +10,11 @@ import { type Json, renderConfig, renderSecret } from "../render/render.ts";
 import type { ParsedDataSpec } from "../request/spec-schema.ts";
 import { checkPayloadTemplate } from "../template.ts";
 
-/** What secrets and configs differ in. */
+/** The differences between secrets and configs, which otherwise share their code. */
 export type DataKind = {
   kind: "secret" | "config";
   dataBytesMax: number;
-  /** Stored sealed, shown to nobody. */
+  /** True if the data is stored encrypted and never returned by the API. */
   isSealed: boolean;
   list(view: ClusterView): readonly Secret[];
   byName(view: ClusterView, name: string): Secret | undefined;
@@ -29,11 +29,14 @@ function refuseDriver(name: string | undefined): never {
   if (!name) throw controlError("invalid-argument", "secret driver must have a name");
   throw controlError(
     "not-implemented",
-    "external secret drivers are not supported yet: give the data itself",
+    "external secret drivers are not supported: provide the secret's data instead",
   );
 }
 
-/** @throws {ClusterError} what cannot be a secret or config. */
+/**
+ * Validates a secret or config and returns the spec to store.
+ * @throws {ClusterError} invalid-argument or not-implemented
+ */
 export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   if (given.Name === "") throw controlError("invalid-argument", "name must be provided");
   if (!NAME_PATTERN.test(given.Name)) {
@@ -42,9 +45,9 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
       "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
     );
   }
-  // Configs have none, in stock: what is given there means nothing.
+  // As in Swarm, a driver on a config is ignored.
   if (given.Driver && of.kind === "secret") refuseDriver(given.Driver.Name);
-  // A template driver without a name is none.
+  // A template driver with an empty name means no templating.
   if (given.Templating?.Name && given.Templating.Name !== "golang") {
     throw controlError(
       "invalid-argument",
@@ -61,7 +64,7 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   }
   if (given.Templating?.Name) {
     const name = `${of.kind} ${given.Name}`;
-    // A config is shown to everybody who may ask, a secret to nobody.
+    // Errors may quote a config, which API users can read anyway, but never a secret.
     checkPayloadTemplate(data.toString(), of.isSealed ? { payloadOf: name } : { of: name });
   }
   return {
@@ -72,7 +75,10 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   };
 }
 
-/** @throws {ClusterError} invalid-argument; Buffer alone would skip what is not base64. */
+/**
+ * Decodes base64 strictly; Buffer.from() alone would skip invalid characters.
+ * @throws {ClusterError} invalid-argument
+ */
 export function decodeBase64(text: string): Buffer {
   const bare = text.replace(/[\r\n]/g, "");
   if (bare.length % 4 !== 0 || !/^[A-Za-z0-9+/]*={0,2}$/.test(bare)) {

@@ -1,6 +1,6 @@
 /**
- * What in a task's spec gives its container a hold on the host: then whoever may write the spec, or work in the
- * container, is root there. Whatever is not known to be harmless counts. Pure.
+ * Detects task settings that give a container access to its host. With such a setting, any user who can edit the spec
+ * or exec into the container is root on the host. Every setting that is not known to be safe counts.
  */
 import type { ContainerOptions } from "../../../core/objects/container-options.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
@@ -28,12 +28,12 @@ const HARMLESS_FIELDS: ReadonlySet<string> = new Set<keyof ContainerSpec>([
   "Secrets",
   "Configs",
   "Isolation",
-  // Engines allow those alone that are the container's own; the host's network is looked at below.
+  // The engine allows only namespaced sysctls. Host networking is checked separately below.
   "Sysctls",
   "CapabilityDrop",
   "Ulimits",
   "PullOptions",
-  // Resolved into EngineOptions.
+  // Checked through EngineOptions, into which it is resolved.
   "Shoal",
 ]);
 const HARMLESS_OPTIONS: ReadonlySet<string> = new Set<keyof ContainerOptions>([
@@ -76,12 +76,12 @@ type Mount = {
   VolumeOptions?: { DriverConfig?: { Name?: string; Options?: object } };
 };
 
-/** `the bind mount of /etc`; undefined when there is nothing of the kind. */
+/** Describes the first setting that gives host access, such as "the bind mount of /etc", or returns undefined. */
 export function hostReachOf(
   view: Pick<ClusterView, "network">,
   spec: TaskSpec,
 ): string | undefined {
-  if (spec.PluginSpec) return "a plugin of the engines";
+  if (spec.PluginSpec) return "an engine plugin";
   const onHost = spec.Networks?.find(({ Target }) => view.network(Target)?.predefined === true);
   if (onHost) return `the host's network ${view.network(onHost.Target)?.spec.Name}`;
   const { Mounts = [], EngineOptions = {}, Privileges = {}, ...fields } = spec.ContainerSpec;
@@ -97,7 +97,7 @@ export function hostReachOf(
   return field === undefined ? undefined : `the field ${field}`;
 }
 
-/** A volume's driver can be told to mount anything, the host's own files among it. */
+/** Describes a mount that gives host access. Volume driver options count, because they can mount any host path. */
 function mountReach({ Type, Source = "", VolumeOptions }: Mount): string | undefined {
   if (Type === "tmpfs" || Type === "image") return undefined;
   const { Name = "", Options = {} } = VolumeOptions?.DriverConfig ?? {};
@@ -106,7 +106,9 @@ function mountReach({ Type, Source = "", VolumeOptions }: Mount): string | undef
   return `the ${Type ?? ""} mount of ${Source || "a volume with options"}`;
 }
 
-/** Mounts go to the engine as they are, and it ignores case: `type` would override the `Type` that was checked. */
+/**
+ * Finds unknown mount fields. The engine ignores case, so a field `type` could override the `Type` that was checked.
+ */
 function unknownMountField(mount: Mount): string | undefined {
   const { VolumeOptions } = mount;
   const unknown = (object: object | undefined, known: readonly string[]) =>
@@ -118,7 +120,7 @@ function unknownMountField(mount: Mount): string | undefined {
   return name === undefined ? undefined : `the unknown mount field ${name}`;
 }
 
-/** Names of the volumes whose data are on one host alone: a task that goes to another one finds them empty. */
+/** Returns the named volumes whose data is local to one node. A task that moves to another node finds them empty. */
 export function localVolumesOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): string[] {
   return (Mounts as Mount[]).flatMap(({ Type, Source = "", VolumeOptions }) => {
     const { Name = "", Options = {} } = VolumeOptions?.DriverConfig ?? {};
@@ -127,7 +129,7 @@ export function localVolumesOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): st
   });
 }
 
-/** Names of the volumes that are more than the container's own. */
+/** Returns the names of the task's named volumes. */
 export function volumesOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): string[] {
   return (Mounts as Mount[]).flatMap(({ Type, Source = "" }) =>
     Type === "volume" && Source !== "" ? [Source] : [],

@@ -1,10 +1,8 @@
 /**
- * Networks of the cluster that each node makes with a driver of its own engine (macvlan, ipvlan, bridge,
- * plugins): what may be asked for, and how the API shows them. Pure.
+ * Validates and renders swarm-scoped networks that use a local driver (macvlan, ipvlan, bridge or a plugin).
  *
- * The cluster knows their names and who uses them; subnets and options are in a config-only network of
- * each node (`--config-from`). On a node where a task is, the engine's own answer is shown, with the
- * cluster's words in it.
+ * The cluster stores the network's name and users. Subnets and options come from a config-only network on each node
+ * (`--config-from`). A node that has created the network returns the engine's data with the cluster's ID and scope.
  *
  * Source: libnetwork network.go validateConfiguration; moby daemon/cluster/convert/network.go.
  */
@@ -16,15 +14,18 @@ import { controlError } from "../request/problem.ts";
 import { type Json, renderNetwork } from "../render/render.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 
-/** Drivers whose nodes share a segment: two engines that give out one subnet give addresses twice. */
+/** With these drivers all nodes share a network segment, so engines with the same subnet would assign duplicate IPs. */
 const SHARED_SEGMENT_DRIVERS = new Set(["macvlan", "ipvlan"]);
 
-/** True for a request of the cluster that is not the mesh's to carry. */
+/** Returns true if a cluster network uses an engine driver instead of shoal's overlay. */
 export function isLocalDriver(request: NetworkCreate): boolean {
   return request.Driver !== "overlay";
 }
 
-/** What can be told from the request. @throws {ClusterError} forbidden, invalid-argument */
+/**
+ * Validates a local-driver network request, without looking at the cluster's state.
+ * @throws {ClusterError} forbidden, invalid-argument
+ */
 export function checkLocalNetwork(request: NetworkCreate): void {
   const { IPAM, Options } = request;
   if (request.Driver === "") {
@@ -51,19 +52,19 @@ export function checkLocalNetwork(request: NetworkCreate): void {
   if (IPAM.Driver !== "" && IPAM.Driver !== "default") {
     throw controlError(
       "invalid-argument",
-      `error during lookup of plugin ${IPAM.Driver}: name it in the config-only network of each node`,
+      `error during lookup of plugin ${IPAM.Driver}: set the IPAM driver in each node's config-only network`,
     );
   }
   const [subnet] = IPAM.Config;
   if (subnet && SHARED_SEGMENT_DRIVERS.has(request.Driver)) {
     throw controlError(
       "invalid-argument",
-      `each node's engine would give out the same addresses of ${subnet.Subnet ?? "this subnet"}: on every node "docker network create --config-only --subnet … --ip-range <a part of its own> -o parent=… <config>", then create ${request.Name} with --config-from <config>`,
+      `nodes would assign duplicate addresses from ${subnet.Subnet ?? "this subnet"}: on every node run "docker network create --config-only --subnet … --ip-range <unique range> -o parent=… <config>", then create ${request.Name} with --config-from <config>`,
     );
   }
 }
 
-/** The spec to store, from a checked request. */
+/** Builds the spec to store from a validated request. */
 export function localNetworkSpec(request: NetworkCreate): NetworkSpec {
   const Config = request.IPAM.Config.map(({ Subnet, Gateway, IPRange }) => ({
     ...(Subnet === undefined ? {} : { Subnet }),
@@ -84,7 +85,7 @@ export function localNetworkSpec(request: NetworkCreate): NetworkSpec {
   };
 }
 
-/** As the cluster knows it, on a node that has none of it. */
+/** Renders the network from the cluster's state, for a node that has not created it. */
 export function renderLocalNetwork(network: Network): Json {
   const { spec } = network;
   const { Options, IPAM } = spec;
@@ -98,12 +99,12 @@ export function renderLocalNetwork(network: Network): Json {
 
 type EngineNetwork = { Labels?: Record<string, string> | null | undefined; IPAM?: unknown };
 
-/** True for the engine's network that this node has for one of a local driver. */
+/** Returns true if an engine network is this node's instance of a swarm-scoped local-driver network. */
 export function isLocalNetworkHere(engineNetwork: EngineNetwork): boolean {
   return engineNetwork.Labels?.[LOCAL_CONFIG_LABEL] !== undefined;
 }
 
-/** The engine's network as the one of the cluster that it is here. */
+/** Renders this node's instance of the network with the cluster's ID and scope, and without shoal's internal labels. */
 export function renderLocalNetworkHere(engineNetwork: EngineNetwork & Json): Json {
   const { Labels, IPAM, ...rest } = engineNetwork;
   const {
@@ -122,7 +123,7 @@ export function renderLocalNetworkHere(engineNetwork: EngineNetwork & Json): Jso
   };
 }
 
-/** The engine writes an empty map for none. */
+/** Replaces the engine's empty IPAM options with null, as Swarm returns them. */
 function withoutEmptyOptions(ipam: unknown): unknown {
   if (typeof ipam !== "object" || ipam === null || !("Options" in ipam)) return ipam;
   const isEmpty = Object.keys(ipam.Options ?? {}).length === 0;

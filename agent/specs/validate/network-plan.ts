@@ -1,6 +1,6 @@
 /**
- * A cluster network from the body of POST /networks/create: checks with stock's texts, subnet,
- * number. Pure. Source: SwarmKit manager/controlapi/network.go; moby daemon/network.go.
+ * Validates POST /networks/create with Swarm's error messages, and allocates the network's subnet and VXLAN ID. Source:
+ * SwarmKit manager/controlapi/network.go; moby daemon/network.go.
  */
 import {
   type ChosenSubnet6,
@@ -21,7 +21,7 @@ import { validateName } from "./validate.ts";
 
 const PREDEFINED_NAMES = new Set(["bridge", "host", "none", "default"]);
 const PREDEFINED_LABEL = "com.docker.swarm.predefined";
-/** VXLAN numbers are counted from here, as in stock. */
+/** The first VXLAN ID that is allocated, as in Swarm. */
 const VNI_FIRST = 4096;
 const VNI_LAST = 2 ** 24 - 1;
 
@@ -29,14 +29,14 @@ function refuse(message: string): never {
   throw controlError("invalid-argument", message);
 }
 
-/** True for networks that all nodes share; the others are the local engine's. */
+/** Returns true for a swarm-scoped network. The local engine creates all other networks. */
 export function isClusterNetwork(request: NetworkCreate): boolean {
-  // A configuration for other networks belongs to the node, whatever its driver.
+  // A config-only network is always local, whatever its driver.
   if (request.ConfigOnly) return false;
   return request.Driver === "overlay" || request.Ingress || request.Scope === "swarm";
 }
 
-/** @throws {ClusterError} forbidden for the names of the networks that each engine has. */
+/** @throws {ClusterError} name-conflict or forbidden for the name of one of the engine's predefined networks. */
 export function refusePredefinedName(name: string): void {
   if (!PREDEFINED_NAMES.has(name)) return;
   if (name === "bridge" || name === "host") {
@@ -45,7 +45,10 @@ export function refusePredefinedName(name: string): void {
   throw new ClusterError("forbidden", `operation is not permitted on predefined ${name} network`);
 }
 
-/** What can be told without the cluster's state. @throws {ClusterError} */
+/**
+ * Validates a request, without looking at the cluster's state.
+ * @throws {ClusterError}
+ */
 export function checkNetworkRequest(request: NetworkCreate): void {
   refusePredefinedName(request.Name);
   validateName(request.Name);
@@ -70,14 +73,14 @@ export function checkNetworkRequest(request: NetworkCreate): void {
   }
   if (request.ConfigFrom?.Network) {
     refuse(
-      `an overlay network is the same on every node, so it is not made from a node's ${request.ConfigFrom.Network}: give its subnet and options themselves`,
+      `an overlay network cannot use the node-local configuration ${request.ConfigFrom.Network}: specify its subnet and options directly`,
     );
   }
   if (request.Ingress && request.Attachable) refuse("ingress network cannot be attachable");
   if (request.Ingress && request.Internal) refuse("ingress network cannot be internal");
   const subnet6 = request.IPAM.Config.find(({ Subnet }) => Subnet?.includes(":"))?.Subnet;
   if (subnet6 !== undefined && !request.EnableIPv6) {
-    // Stock leaves it out and says nothing.
+    // Swarm silently drops the subnet instead.
     refuse(`invalid subnet ${subnet6} : IPv6 is not enabled on this network: add --ipv6`);
   }
   const ipamDriver = request.IPAM.Driver;
@@ -90,7 +93,7 @@ export function checkNetworkRequest(request: NetworkCreate): void {
 }
 
 /**
- * The object to be proposed.
+ * Returns the network object to propose.
  * @throws {ClusterError} invalid-argument, name-conflict; failed-precondition when no subnet is free.
  */
 export function planNetwork(
@@ -139,7 +142,7 @@ export function planNetwork(
   return { id, spec, subnet, gateway, ...six, vni: chooseVni(view, Options[VXLAN_OPTION]) };
 }
 
-/** Tasks on it would find no node. One that has not said anything yet may still be able to. */
+/** Rejects an encrypted network if no node can encrypt. A node without a description yet is assumed to be able to. */
 function refuseWithoutEncryption(view: ClusterView, name: string): void {
   const nodes = view.nodes();
   const mayCarry = nodes.some(
@@ -147,29 +150,28 @@ function refuseWithoutEncryption(view: ClusterView, name: string): void {
   );
   if (nodes.length === 0 || mayCarry) return;
   const lacks = new Set(nodes.map((node) => encryptionLack(node) ?? ""));
-  const who =
-    nodes.length === 1 ? "the node of this cluster cannot" : "no node of this cluster can";
+  const who = nodes.length === 1 ? "the cluster's only node cannot" : "no node in the cluster can";
   throw controlError(
     "failed-precondition",
-    `cannot create encrypted network ${name}: ${who} encrypt (${[...lacks].sort().join("; ")}). Load these modules on every node (and at boot, by /etc/modules-load.d) and try again within a minute, or leave out --opt encrypted`,
+    `cannot create encrypted network ${name}: ${who} encrypt (${[...lacks].sort().join("; ")}). Load these modules on every node, add them to /etc/modules-load.d and retry after a minute, or omit --opt encrypted`,
   );
 }
 
-/** The number that the user wants, or the next one. */
+/** Returns the requested VXLAN ID, or the next ID after the highest in use. */
 function chooseVni(view: ClusterView, wanted: string | undefined): number {
   const numbers = view.networks().map((network) => network.vni ?? 0);
   if (wanted === undefined) return Math.max(VNI_FIRST - 1, ...numbers) + 1;
   const vni = /^\d{1,8}$/.test(wanted) ? Number(wanted) : 0;
   if (vni < 1 || vni > VNI_LAST) {
-    refuse(`invalid ${VXLAN_OPTION} "${wanted}": give one number from 1 to ${VNI_LAST}`);
+    refuse(`invalid ${VXLAN_OPTION} "${wanted}": use a single number from 1 to ${VNI_LAST}`);
   }
-  if (numbers.includes(vni)) refuse(`VXLAN number ${vni} is taken: choose another one`);
+  if (numbers.includes(vni)) refuse(`VXLAN ID ${vni} is already in use: choose another ID`);
   return vni;
 }
 
 type SubnetWish = { subnet: string; gateway?: string; ipRange?: string };
 
-/** What the request says of one family; a subnet of IPv6 has a colon. */
+/** Returns the requested subnet, gateway and IP range for one address family. */
 function wishOf(request: NetworkCreate, family: "IPv4" | "IPv6"): SubnetWish | undefined {
   const configs = request.IPAM.Config;
   for (const { Subnet, Gateway, IPRange } of configs) {
@@ -184,13 +186,15 @@ function wishOf(request: NetworkCreate, family: "IPv4" | "IPv6"): SubnetWish | u
   if (another) {
     throw controlError(
       "not-implemented",
-      `more than one ${family} subnet is not supported: give one`,
+      `more than one ${family} subnet is not supported: specify a single subnet`,
     );
   }
   if (config?.Subnet === undefined) return undefined;
   const { Gateway: gateway, IPRange: ipRange } = config;
   if (family === "IPv6" && ipRange !== undefined) {
-    refuse(`invalid ip-range ${ipRange} : IPv6 addresses follow the IPv4 addresses of a network`);
+    refuse(
+      `invalid ip-range ${ipRange} : IPv6 ranges are not supported, because IPv6 addresses are derived from IPv4 addresses`,
+    );
   }
   return {
     subnet: config.Subnet,
@@ -199,7 +203,7 @@ function wishOf(request: NetworkCreate, family: "IPv4" | "IPv6"): SubnetWish | u
   };
 }
 
-/** The user's subnet, checked, or none: then a free one is chosen. */
+/** Validates the requested IPv4 subnet. Returns undefined if the request has none. */
 function wishedSubnet(
   view: ClusterView,
   request: NetworkCreate,
@@ -208,7 +212,7 @@ function wishedSubnet(
   return wish && asControl(() => validateSubnet(view, wish));
 }
 
-/** The same for IPv6, beside the network's IPv4 subnet. */
+/** Validates the requested IPv6 subnet against the IPv4 `subnet`. Returns undefined if the request has none. */
 function wishedSubnet6(
   view: ClusterView,
   request: NetworkCreate,

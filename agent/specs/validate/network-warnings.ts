@@ -1,4 +1,4 @@
-/** Warnings for network settings that are accepted but have no effect. Pure. */
+/** Warnings for network settings that are accepted but have no effect. */
 import {
   ENCRYPTED_OPTION,
   isNodeLocal,
@@ -18,7 +18,7 @@ import { VXLAN_OPTION } from "../render/render.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 
 const OVERLAY_OPTIONS = [MTU_OPTION, ENCRYPTED_OPTION, VXLAN_OPTION];
-/** The options of an attachment to an overlay network, with the first engine that applies each. */
+/** The supported options of an overlay attachment, each with the first Docker Engine version that applies it. */
 const ATTACHMENT_OPTIONS = new Map([
   ["com.docker.network.endpoint.sysctls", 27],
   ["com.docker.network.endpoint.ifname", 28],
@@ -42,7 +42,7 @@ export function networkRequestWarnings(request: NetworkCreate): string[] {
   return [...warnings, ...driverOptionWarnings(request)];
 }
 
-/** Other drivers than overlay get their options from the engine, which judges them. */
+/** Checks overlay driver options only. The engine validates the options of other drivers. */
 function driverOptionWarnings(spec: Pick<NetworkSpec, "Driver" | "Options" | "EnableIPv6">) {
   if (spec.Driver !== "overlay") return [];
   const warnings = Object.keys(spec.Options)
@@ -69,8 +69,8 @@ function driverOptionWarnings(spec: Pick<NetworkSpec, "Driver" | "Options" | "En
 }
 
 /**
- * Returns the warnings for a service's network attachments. They repeat those about the networks' driver options,
- * because `docker network create` does not print the warning of its response.
+ * Returns the warnings for a service's network attachments. These include the warnings about each network's driver
+ * options, because `docker network create` does not print the warning in its response.
  */
 export function attachmentWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const attachments = spec.TaskTemplate.Networks ?? [];
@@ -99,7 +99,9 @@ function aboutNetwork({ spec }: Network, warning: string): string {
   return `network ${spec.Name}: ${warning}`;
 }
 
-/** A container in the host's network listens on the host's ports itself, so only a mapping to the same port holds. */
+/**
+ * Lists the published ports that have no effect. With host networking, only a host-mode mapping to the same port works.
+ */
 function unusedPorts({ spec }: Network, ports: readonly PortConfig[]): string[] {
   if (spec.Driver === "bridge") return [];
   const holds = (port: PortConfig) =>

@@ -1,6 +1,6 @@
 /**
- * Labels that came after the first release, and from which feature level of the cluster on they may be set. An older
- * manager that leads gives them no effect, and one that is asked refuses all later updates of a service that has them.
+ * The cluster feature level that each label added after 0.1.0 requires. An older manager would ignore the label as
+ * leader, and would reject every later update of a service that has it.
  */
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
@@ -19,7 +19,7 @@ const LEVELS: Record<string, number> = {
 };
 
 /**
- * Refuses what the labels set, not what they had before.
+ * Checks the feature level for the labels that are added or changed. Unchanged labels are always accepted.
  * @throws {ClusterError} failed-precondition, naming the label and the managers to upgrade.
  */
 export function requireLabels(view: ClusterView, labels: Labels = {}, before: Labels = {}): void {

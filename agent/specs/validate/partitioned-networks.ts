@@ -1,6 +1,6 @@
 /**
- * Encrypted networks whose tasks do not all reach each other: their packets do not cross address translation
- * (net/nat-tunnel/DESIGN.md). Pure.
+ * Finds encrypted networks whose tasks cannot all reach each other, because encrypted overlay traffic does not cross
+ * NAT (net/nat-tunnel/DESIGN.md).
  */
 import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted } from "../../../core/objects/network.ts";
@@ -11,12 +11,12 @@ import { nodeName } from "../request/lookup.ts";
 
 export type PartedNetwork = { id: NetworkId; name: string; seen: string; fix: string };
 
-/** Nothing is looked at where no node is behind a translation. */
+/** Returns the partitioned networks. Skips the scan of all tasks if no node is behind NAT. */
 export function partedNetworks(view: ClusterView): PartedNetwork[] {
   const found: PartedNetwork[] = [];
   if (!view.nodes().some(({ description }) => description?.behind)) return found;
   const encrypted = view.networks().filter(isEncrypted);
-  /** One node of each side, by network. */
+  /** For each network, one node from each side of a NAT that runs tasks on it. */
   const sides = new Map(encrypted.map(({ id }) => [id, new Map<string, NodeObject>()]));
   for (const task of view.tasks()) {
     if (task.status.state !== "running" || task.nodeId === undefined) continue;
@@ -33,8 +33,8 @@ export function partedNetworks(view: ClusterView): PartedNetwork[] {
     found.push({
       id,
       name: spec.Name,
-      seen: `network ${spec.Name} is encrypted and does not cross address translation: its tasks on ${one} and those on ${other} do not reach each other`,
-      fix: "keep them on one side by a constraint, or use a network without --opt encrypted: what crosses the translation is encrypted all the same",
+      seen: `encrypted network ${spec.Name} cannot cross NAT: its tasks on ${one} cannot reach its tasks on ${other}`,
+      fix: "use a constraint to keep the tasks on one side of the NAT, or use a network without --opt encrypted; traffic through the NAT tunnel is always encrypted",
     });
   }
   return found;

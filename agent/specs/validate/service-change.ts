@@ -1,6 +1,6 @@
 /**
- * What a new spec does to a service that is there, and the registry credentials in it: for the calls of
- * /services and for stacks, which change many at once.
+ * Builds the store actions that create and update services, and handles their registry credentials. Used by both the
+ * /services routes and stack deployments.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../core/ids.ts";
@@ -11,7 +11,7 @@ import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../sealing/va
 import { controlError } from "../request/problem.ts";
 import { canonicalRegistryAuth } from "../request/registry-auth.ts";
 
-/** A service that is new, for its first proposal. */
+/** Returns the action that creates a service. */
 export function createServiceAction(id: ServiceId, spec: ServiceSpec, nowMs: UnixMs): StoreAction {
   const job = isJob(spec) ? { jobStatus: { iteration: 0, lastExecutionAtMs: nowMs } } : {};
   return { type: "create", table: "service", object: { id, spec, ...job } };
@@ -27,8 +27,8 @@ export function refuseFixedChanges(current: ServiceSpec, wanted: ServiceSpec): v
 }
 
 /**
- * Any update to `spec` runs a job again, also one that changes nothing; a job that runs at times only when it is
- * forced.
+ * Returns a job's status after an update. Any update reruns the job, even if the spec is unchanged, but a cron job is
+ * rerun only by a forced update.
  */
 export function nextRun(
   service: Service,
@@ -40,7 +40,7 @@ export function nextRun(
     (spec.TaskTemplate.ForceUpdate ?? 0) !== (service.spec.TaskTemplate.ForceUpdate ?? 0);
   const { iteration } = service.jobStatus ?? { iteration: 0 };
   if (isScheduled(spec) && !isForced) {
-    // Another schedule counts from now on: its times before are not missed.
+    // A changed schedule starts now, so that its earlier run times do not count as missed.
     if (isSameSchedule(spec, service.spec)) return {};
     return { jobStatus: { iteration, lastExecutionAtMs: nowMs } };
   }
@@ -69,7 +69,7 @@ export function updateAction(
 }
 
 /**
- * The version under which the service is changed, given the one that the client saw.
+ * Returns the version to use for the update. The client's version is accepted if the spec has not changed since.
  * @throws {ClusterError} version-conflict
  */
 export function seenVersion(service: Service, version: number): number {
@@ -82,8 +82,8 @@ export function sealedAuth(vault: Vault, auth: string | undefined): string | und
 }
 
 /**
- * What is stored, when it is what was given: sealed anew it would be another text, and tasks that are
- * still pulling would be replaced by each `stack deploy`.
+ * Returns the stored encrypted credentials if they equal `given`. Encrypting them again would produce different
+ * ciphertext, and every `stack deploy` would then replace the tasks that are still pulling.
  */
 export function sameAuth(
   vault: Vault,
@@ -96,7 +96,7 @@ export function sameAuth(
     const opened = canonicalRegistryAuth(openRegistryAuth(vault, stored));
     return opened === canonicalRegistryAuth(given) ? stored : undefined;
   } catch (error) {
-    // Sealed by a key that is not here: what was given is sealed by one that is.
+    // The stored credentials use a key that is not available, so the caller encrypts the new credentials instead.
     if (error instanceof ClusterError) return undefined;
     throw error;
   }
@@ -109,7 +109,9 @@ export function withAuth(spec: ServiceSpec, auth: string | undefined): ServiceSp
   return { ...spec, TaskTemplate: { ...template, ContainerSpec: container } };
 }
 
-/** The credentials that a client cannot send back, since it never sees them. */
+/**
+ * Returns the stored credentials to keep in an update. Clients cannot resend them, because the API never returns them.
+ */
 export function keptAuth(service: Service, from: string): string | undefined {
   const authOf = (spec: ServiceSpec) => spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;
   if (from === "spec") return authOf(service.spec);

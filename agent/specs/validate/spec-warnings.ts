@@ -1,4 +1,4 @@
-/** What of a spec has no effect, or none on the nodes there are: taken, as in stock, and told. Pure. */
+/** Warnings for service settings that are accepted, as in Swarm, but have no effect on the current nodes. */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 import { showDuration } from "../../../core/orchestrator/progress-deadline.ts";
@@ -8,15 +8,17 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
 
-/** Sysctls that a container has of its own. Source: runc libcontainer/configs/validate. */
+/** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
 const OWN_SYSCTL =
   /^(?:net\.|fs\.mqueue\.|kernel\.(?:msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced|domainname)$)/;
 const HOST_SYSCTL = /^(?:vm|fs|kernel|dev|abi|debug)\./;
 
-/** The first engine that has a healthcheck's start interval. Source: Docker Engine API, changes of v1.44. */
+/**
+ * The first Docker Engine that supports a health check's start interval. Source: Docker Engine API, changes in v1.44.
+ */
 const START_INTERVAL_SINCE = 25;
 
-/** For the user who sets the spec. */
+/** Returns the warnings for the response to a service create or update. */
 export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { ContainerSpec: container, Resources } = spec.TaskTemplate;
   const warnings = [
@@ -33,7 +35,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   for (const name of Object.keys(container.Sysctls ?? {})) {
     if (OWN_SYSCTL.test(name) || !HOST_SYSCTL.test(name)) continue;
     warnings.push(
-      `sysctl ${name} is the host's, and no container can set it: set it on the nodes (sysctl -w), and leave it out here`,
+      `sysctl ${name} applies to the whole host, so a container cannot set it: remove it and run sysctl -w on the nodes`,
     );
   }
   return warnings.filter((warning) => warning !== undefined);
@@ -99,7 +101,7 @@ function hostsWarning(line: string): string | undefined {
   return `Hosts entry "${line}" has no effect: write it as "<address> <name>"`;
 }
 
-/** Attempts are counted within the window; the delays between them alone may take longer. */
+/** Warns if the restart delays alone exceed the window in which attempts are counted. */
 function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
   const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};
   const windowMs = Window / NS_PER_MS;
@@ -107,7 +109,7 @@ function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec
   if (Condition === "none" || MaxAttempts === 0 || windowMs === 0 || leastMs <= windowMs) {
     return undefined;
   }
-  return `restart-max-attempts is never reached: ${MaxAttempts} attempts take ${showDuration(leastMs)} at least, restart-window is ${showDuration(windowMs)}; make the window longer, or the delay shorter`;
+  return `restart-max-attempts is never reached: ${MaxAttempts} attempts take at least ${showDuration(leastMs)}, but restart-window is ${showDuration(windowMs)}; increase the window or reduce the delay`;
 }
 
 function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
@@ -116,10 +118,10 @@ function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
     ...view.nodes().map((node) => node.description?.Resources.NanoCPUs ?? 0),
   );
   if (most === 0 || limitNano <= most) return undefined;
-  return `no node has ${limitNano / 1e9} CPUs, ${most / 1e9} at most: their engines refuse such a limit`;
+  return `no node has ${limitNano / 1e9} CPUs (the largest has ${most / 1e9}), so every Docker Engine will reject this CPU limit`;
 }
 
-/** Older engines drop it without a word. */
+/** Warns if the start interval has no start period, or if older engines would silently ignore it. */
 function startIntervalWarning(view: ClusterView, startPeriod = 0): string | undefined {
   if (startPeriod === 0) {
     return "the healthcheck's start interval has no effect without a start period: set one (--health-start-period)";
@@ -130,5 +132,5 @@ function startIntervalWarning(view: ClusterView, startPeriod = 0): string | unde
   });
   if (older.length === 0) return undefined;
   const nodes = older.length === 1 ? "1 node has" : `${older.length} nodes have`;
-  return `the healthcheck's start interval needs Docker Engine ${START_INTERVAL_SINCE}; ${nodes} an older one, and there the usual interval holds from the start`;
+  return `the healthcheck's start interval needs Docker Engine ${START_INTERVAL_SINCE}; ${nodes} an older engine, which uses the regular interval instead`;
 }

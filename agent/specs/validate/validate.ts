@@ -1,10 +1,8 @@
 /**
- * What a service's spec may say, with stock Swarm's texts, so that a user learns of a mistake at the
- * call and not from a pending task. Pure: over the view of the moment; uniqueness and references are
- * checked again by apply.
+ * Validates service specs with Swarm's error messages, so that mistakes fail the API request instead of leaving tasks
+ * pending. The checks use a snapshot of the state, so the state machine checks names and references again.
  *
- * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go,
- * convert/service.go.
+ * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
 import { checkFixedAddresses } from "../../../core/allocator/fixed.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -45,7 +43,7 @@ const CPU_NANO_MIN = 1_000_000;
 const MEMORY_BYTES_MIN = 4 * 1024 * 1024;
 const HEALTH_DURATION_NS_MIN = 1_000_000;
 
-/** A text of an object that is kept loosely; the schema has checked that it is one, if there. */
+/** Returns a string field of an untyped object, or "" if it is absent. */
 function textOf(object: Record<string, unknown>, field: string): string {
   const value = object[field];
   return typeof value === "string" ? value : "";
@@ -59,7 +57,7 @@ function notYet(what: string, instead: string): never {
   throw controlError("not-implemented", `${what} not supported yet: ${instead}`);
 }
 
-/** @throws {ClusterError} invalid-argument for names that are no DNS component. */
+/** @throws {ClusterError} invalid-argument unless the name is a valid DNS label. */
 export function validateName(name: string): void {
   if (name === "") refuse("meta: name must be provided");
   if (name.length > NAME_LENGTH_MAX) refuse(`name must be ${NAME_LENGTH_MAX} characters or fewer`);
@@ -67,10 +65,9 @@ export function validateName(name: string): void {
 }
 
 /**
- * The form in which a spec is stored: one mode with its count, networks in their one place, a
- * runtime. Which networks are meant is left to resolveNetworks().
- * @throws {ClusterError} not-implemented for runtimes that we do not run;
- * invalid-argument for more than one mode.
+ * Converts a request to the stored form: exactly one mode with its counts, networks only in TaskTemplate, and an
+ * explicit runtime. resolveNetworks() converts network names to IDs afterwards.
+ * @throws {ClusterError} not-implemented for an unsupported runtime; invalid-argument for more than one mode.
  */
 export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
   const { Networks: legacyNetworks, Mode, ...rest } = parsed;
@@ -103,12 +100,12 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
     },
     Mode: storedMode(Mode),
   };
-  // The schema has left out the empty words ("") that its types still carry.
+  // The schema's types allow "" for enums, but parsing has removed those values.
   return spec as ServiceSpec;
 }
 
 /**
- * A service that has a plugin installed on every node. Source: moby daemon/cluster/convert/service.go.
+ * Normalizes a plugin service, which installs a plugin on every node. Source: moby daemon/cluster/convert/service.go.
  */
 function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
   const { Networks: _, Mode, EndpointSpec, ...rest } = parsed;
@@ -117,10 +114,12 @@ function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
   if (Mode.Replicated) {
     throw new ClusterError("invalid-argument", "plugins must not use replicated mode");
   }
-  if (Mode.ReplicatedJob || Mode.GlobalJob) refuse("a plugin is no job: use global mode");
-  if (EndpointSpec?.Ports?.length) refuse("a plugin publishes no ports: leave them out");
+  if (Mode.ReplicatedJob || Mode.GlobalJob)
+    refuse("a plugin service cannot be a job: use global mode");
+  if (EndpointSpec?.Ports?.length) refuse("a plugin service cannot publish ports: remove them");
   const { PluginPrivilege, remote = "", privileges = PluginPrivilege, ...plugin } = given;
-  if (remote === "") refuse("PluginSpec: remote must be provided: where the plugin is pulled from");
+  if (remote === "")
+    refuse("PluginSpec: remote must be provided: set it to the plugin's registry reference");
   const { RestartPolicy, Placement, ForceUpdate } = parsed.TaskTemplate;
   const spec = {
     ...rest,
@@ -134,13 +133,13 @@ function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
     },
     Mode: { Global: {} },
   };
-  // As in normaliseServiceSpec.
+  // The schema's types allow "" for enums, but parsing has removed those values.
   return spec as ServiceSpec;
 }
 
 /**
- * With its counts, which clients read without asking whether they are there. Source of the
- * defaults: moby daemon/cluster/convert/service.go.
+ * Fills in the mode's counts, which clients read without a nil check. Source of the defaults: moby
+ * daemon/cluster/convert/service.go.
  */
 function storedMode(mode: ParsedServiceSpec["Mode"]): ServiceSpec["Mode"] {
   if (mode.Global) return { Global: {} };
@@ -152,9 +151,9 @@ function storedMode(mode: ParsedServiceSpec["Mode"]): ServiceSpec["Mode"] {
 }
 
 /**
- * Networks by id in place of names. `unknown` names what the cluster does not have (the caller asks
- * the engine whether it is one of its own, to say so).
- * @throws {ClusterError} invalid-argument when ambiguous, named twice, or not for services.
+ * Replaces network names with IDs. If a network is not in the cluster, returns its name in `unknown`, so that the
+ * caller can check whether it is a local engine network and report that.
+ * @throws {ClusterError} invalid-argument for a network that is ambiguous, listed twice or not usable by services.
  */
 export function resolveNetworks(
   view: ClusterView,
@@ -188,9 +187,9 @@ export function resolveNetworks(
 }
 
 /**
- * Checks a spec whose networks are resolved. `service` is the one to be updated, if any.
- * @throws {ClusterError} invalid-argument with stock's text; not-implemented; failed-precondition for a label that not
- * all managers know.
+ * Validates a spec whose networks are resolved. `service` is the service being updated, if any.
+ * @throws {ClusterError} invalid-argument or not-implemented; failed-precondition for a label that some managers do not
+ * support yet.
  */
 export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, service?: Service): void {
   validateName(spec.Name);
@@ -255,7 +254,7 @@ function validateContainer(container: ContainerSpec): void {
   for (const mount of container.Mounts ?? []) {
     const target = textOf(mount, "Target");
     if (target === "") refuse("ContainerSpec: mount target must be provided");
-    // Of other names for one place tells startProblem().
+    // This catches identical strings. startProblem() catches different spellings of the same path.
     if (targets.has(target)) refuse(`ContainerSpec: duplicate mount point: ${target}`);
     targets.add(target);
     validateMount(mount, target);
@@ -301,7 +300,7 @@ function validateMount(mount: Record<string, unknown>, target: string): void {
   }
 }
 
-/** Each names an object and a file of its own. */
+/** Checks that each reference names a secret or config and has a unique target file. */
 function validateFileReferences(kind: "secret" | "config", references: Record<string, unknown>[]) {
   const idField = kind === "secret" ? "SecretID" : "ConfigID";
   const nameField = kind === "secret" ? "SecretName" : "ConfigName";
@@ -394,7 +393,10 @@ function validateDependencies(
   if (problem !== undefined) refuse(`label ${DEPENDS_ON_LABEL}: ${problem}`);
 }
 
-/** The specs of all services but one; and what those that have homes may be rolled back to by themselves. */
+/**
+ * Returns the specs of all other services, for name conflict checks. Includes the previous spec of a service with
+ * pinned slots, because an automatic rollback could restore it.
+ */
 function namesBeside(view: ClusterView, ownId: string | undefined): ServiceSpec[] {
   return view.services().flatMap(({ id, spec, previousSpec, slots }) => {
     if (id === ownId) return [];
@@ -403,8 +405,8 @@ function namesBeside(view: ClusterView, ownId: string | undefined): ServiceSpec[
 }
 
 /**
- * Checks the spec to which a user rolls the service back: it was good when it was set, but others may have its
- * names and addresses now.
+ * Validates the target spec of a manual rollback. It was valid when it was set, but other services may have taken its
+ * names or addresses since.
  * @throws {ClusterError} invalid-argument, failed-precondition, or in-use.
  */
 export function validateRollback(view: ClusterView, service: Service, to: ServiceSpec): void {
@@ -420,7 +422,7 @@ function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void
   const counts = [Replicated?.Replicas, ReplicatedJob?.TotalCompletions];
   const count = Math.max(...counts.map((one) => one ?? 0));
   if (count <= TASKS_OF_SERVICE_MAX) return;
-  refuse(`${count} tasks are too many: a service can have ${TASKS_OF_SERVICE_MAX}`);
+  refuse(`too many tasks: ${count} exceeds the limit of ${TASKS_OF_SERVICE_MAX} per service`);
 }
 
 function validateUpdateConfig(config: UpdateConfig | undefined): void {
@@ -448,7 +450,7 @@ function validateEndpoint(endpoint: EndpointSpec | undefined): void {
   }
 }
 
-/** An ingress port is one service's on all nodes; host ports of two services may be the same. */
+/** Rejects port conflicts with other services. An ingress port is exclusive; host-mode ports can be shared. */
 function validatePortsFree(view: ClusterView, spec: ServiceSpec, ownId: string | undefined): void {
   const wanted = new Map<string, "ingress" | "host">();
   for (const port of spec.EndpointSpec?.Ports ?? []) {
@@ -471,13 +473,13 @@ function validatePortsFree(view: ClusterView, spec: ServiceSpec, ownId: string |
   }
 }
 
-/** As Go's %v prints it: exponents have two digits. */
+/** Formats a number like Go's %v, which uses two-digit exponents. */
 function goNumber(value: number): string {
   return String(value).replace(/e([+-])(\d)$/, "e$10$2");
 }
 
 /**
- * Expands every template once, over a task that could be, so that a mistake is told at the call.
+ * Expands every template for a placeholder task, so that template errors fail the API request.
  * Source: SwarmKit manager/controlapi/service.go, template/expand.go.
  */
 function validateTemplates(spec: ServiceSpec): void {
@@ -500,7 +502,10 @@ function validateTemplates(spec: ServiceSpec): void {
   }
 }
 
-/** For Windows, but refused as in stock. Source: moby daemon/cluster/convert/container.go. */
+/**
+ * Validates the credential spec as Swarm does, although it only applies to Windows. Source: moby
+ * daemon/cluster/convert/container.go.
+ */
 function validateCredentialSpec(container: ContainerSpec): void {
   const given = container.Privileges?.["CredentialSpec"];
   if (typeof given !== "object" || given === null) return;
@@ -535,6 +540,6 @@ const IMAGE = new RegExp(
 
 /** Source: distribution/reference, grammar of references. */
 function isImageReference(reference: string): boolean {
-  // A bare image id names no repository.
+  // Reject a bare image ID, which has no repository to pull from.
   return IMAGE.test(reference) && !/^[0-9a-f]{64}$/.test(reference);
 }

@@ -1,7 +1,7 @@
 /**
- * The short notations of a file's sections as the long ones: lists as maps, one text as a list, ports and
- * volumes as maps. Done before files are merged, so that a short and a long notation of the same override
- * each other. What is of another type is left to the readers.
+ * Converts Compose short syntax to long syntax: `KEY=value` lists become maps, single strings become lists, and ports
+ * and volumes become maps. This runs before files are merged, so that either syntax can override the other. Values of
+ * an unexpected type are left unchanged and reported later.
  */
 import {
   isNull,
@@ -17,7 +17,7 @@ import { expandPort } from "./ports.ts";
 import { type Report, refuse } from "./report.ts";
 import { expandVolume } from "./volumes.ts";
 
-/** How many items a list may have, with ranges expanded. */
+/** The maximum length of a list after port ranges are expanded. */
 const ITEMS_MAX = 2_000;
 
 type Expand = (report: Report, node: Node) => Node;
@@ -79,13 +79,13 @@ function expandFields(report: Report, node: Node, fields: Readonly<Record<string
   return mapNode(node, entries);
 }
 
-/** `- KEY=value` and `- KEY` as a map. */
+/** Converts a list of `KEY=value` and `KEY` items to a map. */
 function pairsToMap(report: Report, node: Node): Node {
   if (node.kind !== "list") return node;
   const entries = new Map<string, Node>();
   for (const item of node.items) {
     if (item.kind !== "scalar") {
-      refuse(report, item, "it must be KEY=value");
+      refuse(report, item, "must be KEY=value");
       continue;
     }
     const at = item.text.indexOf("=");
@@ -100,14 +100,14 @@ function namesToMap(report: Report, node: Node, what: string): Node {
   if (node.kind !== "list") return node;
   const entries = new Map<string, Node>();
   for (const item of node.items) {
-    if (item.kind !== "scalar") refuse(report, item, `it must be the name of ${what}`);
-    else if (entries.has(item.text)) refuse(report, item, "it is listed twice: remove one");
+    if (item.kind !== "scalar") refuse(report, item, `must be the name of ${what}`);
+    else if (entries.has(item.text)) refuse(report, item, "duplicate entry: remove it");
     else entries.set(item.text, nullNode(item, `${node.path}.${item.text}`));
   }
   return mapNode(node, entries);
 }
 
-/** One text alone, as a list of it. */
+/** Wraps a single value in a list. */
 function asList(_report: Report, node: Node): Node {
   return node.kind === "scalar" ? listNode(node, [node]) : node;
 }
@@ -122,7 +122,11 @@ function mapItems(
   for (const item of node.items) {
     items.push(...expand(report, item));
     if (items.length <= ITEMS_MAX) continue;
-    refuse(report, item, `there are more than ${ITEMS_MAX} of them: use fewer, or smaller ranges`);
+    refuse(
+      report,
+      item,
+      `the list has more than ${ITEMS_MAX} entries: use fewer entries or smaller ranges`,
+    );
     break;
   }
   return listNode(node, items);
@@ -136,14 +140,14 @@ function envFile(_report: Report, node: Node): Node[] {
   return [node.kind === "scalar" ? textsNode(node, { path: node.text }) : node];
 }
 
-/** A map of hosts to addresses, as the list `host:address`. */
+/** Converts a map from hosts to addresses into a list of `host:address` strings. */
 function hostsToList(report: Report, node: Node): Node {
   if (node.kind !== "map") return asList(report, node);
   const items: Node[] = [];
   for (const [host, value] of node.entries) {
     for (const address of value.kind === "list" ? value.items : [value]) {
       if (address.kind === "scalar") items.push(textNode(address, `${host}:${address.text}`));
-      else refuse(report, address, "it must be an address");
+      else refuse(report, address, "must be an IP address");
     }
   }
   return listNode(node, items);

@@ -1,7 +1,6 @@
 /**
- * Compose files as what the cluster stores: text → tree with places → variables → long notations → one
- * file → specs. Pure: what it needs from elsewhere it is given. What it does not do: ask whether the cluster
- * can carry it out (agent/stacks/plan.ts), read files (the CLI).
+ * Converts Compose files to a stack model: parse, interpolate variables, expand short syntax, merge, and build the
+ * specs. It does no I/O: the CLI reads the files, and agent/stacks/plan.ts checks the model against the cluster.
  */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { canonicalFile } from "./canonical.ts";
@@ -35,8 +34,8 @@ const SERVICES_MAX = 500;
 const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 
 /**
- * What the files mean, and what is to be known about them.
- * @throws {ClusterError} invalid-argument: place, key, value and what to do, of all problems, one a line.
+ * Returns the stack model and the warnings for a set of Compose files.
+ * @throws {ClusterError} invalid-argument, with one line per problem giving its position, key, value and remedy.
  */
 export function composeToModel(input: ComposeInput): ComposeResult {
   const report = newReport(input.files);
@@ -44,7 +43,7 @@ export function composeToModel(input: ComposeInput): ComposeResult {
   checkKeys(report, "file", file);
   const name = child(file, "name");
   if (name && readText(report, name) !== input.stack) {
-    warn(report, name, `ignored: the stack is ${input.stack}, as it was deployed`);
+    warn(report, name, `ignored: the stack is deployed under the name ${input.stack}`);
   }
   const model = readModel(report, file, input);
   throwProblems(report);
@@ -52,11 +51,11 @@ export function composeToModel(input: ComposeInput): ComposeResult {
 }
 
 /**
- * The paths of files that the compose files name and whose contents are needed, as they write them.
- * @throws {ClusterError} invalid-argument when the files cannot be read.
+ * Returns the paths, as written, of the env, label, secret and config files that the Compose files refer to.
+ * @throws {ClusterError} invalid-argument when the Compose files cannot be parsed.
  */
 export function neededContents(input: Omit<ComposeInput, "contents" | "stack">): string[] {
-  // What is wrong with single values is told by the conversion, with all the rest.
+  // Ignore invalid values here: composeToModel() reports them together with all other problems.
   const ignored = newReport(input.files);
   const file = readFiles(ignored, input);
   const services = sectionOf(ignored, file, "services");
@@ -79,20 +78,21 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
 }
 
 /**
- * All files as one, with variables replaced and in long notations. What is wrong with single values is reported.
- * @throws {ClusterError} invalid-argument when a file cannot be read at all.
+ * Parses, interpolates, expands and merges the files. Invalid values are added to `report`.
+ * @throws {ClusterError} invalid-argument when a file cannot be parsed.
  */
 function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
   const length = files.reduce((sum, { text }) => sum + text.length, 0);
   if (length > TEXT_LENGTH_MAX) {
-    const why = `The compose files have ${length} characters, and ${TEXT_LENGTH_MAX} is the most: split the stack`;
+    const why = `The Compose files have ${length} characters, more than the limit of ${TEXT_LENGTH_MAX}: split the stack`;
     refuseText(report, undefined, why);
     throwProblems(report);
   }
   for (const [name, value] of Object.entries(env)) {
-    if (value.includes(NUL)) refuseText(report, undefined, `The variable ${name}: ${NUL_PROBLEM}`);
+    if (value.includes(NUL)) refuseText(report, undefined, `Variable ${name}: ${NUL_PROBLEM}`);
   }
-  if (files.length === 0) refuseText(report, undefined, "There is no compose file: give one");
+  if (files.length === 0)
+    refuseText(report, undefined, "No Compose file was provided: specify at least one");
   const parsed = files.flatMap((file) => parseFile(report, file) ?? []);
   for (const file of parsed) refuseTooMany(report, child(file, "services"));
   throwProblems(report);
@@ -160,7 +160,7 @@ function readSection(
 ): Map<string, Declared> {
   const found = new Map<string, Declared>();
   for (const [key, node] of sectionOf(report, file, section)?.entries ?? []) {
-    // Stock takes no heed of them, and many files have them.
+    // Only warn about these keys on an external network: `docker stack deploy` ignores them, and many files have them.
     const ignored = section === "networks" ? ["driver", "driver_opts", "ipam"] : [];
     const declared = readDeclared(report, { stack, key, ignored }, node);
     if (declared.map) checkKeys(report, section.slice(0, -1), declared.map);
@@ -169,7 +169,7 @@ function readSection(
   return found;
 }
 
-/** With the keys of all networks that a service is attached to. */
+/** Converts all services, and collects the keys of the networks that they use. */
 function readServices(
   context: Context,
   file: Mapping,
@@ -179,17 +179,17 @@ function readServices(
   const networkKeys = new Set<string>();
   const section = sectionOf(report, file, "services");
   if (!section?.entries.size) {
-    refuse(report, section ?? file, "there is no service: add one below `services:`");
+    refuse(report, section ?? file, "no services are defined: add a service under `services:`");
     return { services, networkKeys };
   }
   refuseTooMany(report, section);
   for (const [key, node] of section.entries) {
     if (node.kind !== "map") {
-      refuse(report, node, "it must be a map with an image");
+      refuse(report, node, "must be a map that includes `image`");
       continue;
     }
     if (!SERVICE_KEY.test(key))
-      refuse(report, node, "a service's name is of letters, digits, . _ -");
+      refuse(report, node, 'a service name may contain only letters, digits, ".", "_" and "-"');
     const found = readService(context, key, node, section);
     services.push(found.spec);
     for (const network of found.networkKeys) networkKeys.add(network);
@@ -200,7 +200,7 @@ function readServices(
 
 function refuseTooMany(report: Report, services: Node | undefined): void {
   if (services?.kind !== "map" || services.entries.size <= SERVICES_MAX) return;
-  refuse(report, services, `there are more than ${SERVICES_MAX}: split the stack`);
+  refuse(report, services, `more than ${SERVICES_MAX} services are defined: split the stack`);
 }
 
 function byName<T extends { Name: string }>(list: T[]): T[] {

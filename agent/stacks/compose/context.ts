@@ -1,12 +1,12 @@
-/** What the parts of a conversion have in common: the file as a whole, and what it was given with. */
+/** State shared by the functions that convert the sections of a Compose file. */
 import type { ComposeInput } from "./model.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { child, readFlag, readText } from "./read.ts";
 import { type Report, refuse, warn } from "./report.ts";
 
-/** A network or volume of the file's top level. */
+/** A resource, such as a network or volume, that is declared at the top level of the file. */
 export type Declared = {
-  /** Its full name. */
+  /** The name in the cluster, including any stack prefix. */
   name: string;
   isExternal: boolean;
   map: Mapping | undefined;
@@ -14,16 +14,16 @@ export type Declared = {
 
 export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
   report: Report;
-  /** What has been read of env_file and label_file so far. */
+  /** The total size of the env_file and label_file contents read so far. */
   namedFiles: { bytes: number };
   declared(section: "networks" | "volumes", key: string): Declared | undefined;
-  /** The full name of a secret or config, which is then in use. */
+  /** Returns the full name of a secret or config. An external secret or config is also recorded as required. */
   dataName(section: "secrets" | "configs", key: string): string | undefined;
 };
 
 /**
- * `external: true` or, as older files have it, `external: {name: …}`. `ignored`: keys that say nothing of an external
- * one, and may stand there.
+ * Reads a top-level declaration. Accepts both `external: true` and the older `external: {name: …}`. On an external
+ * resource, the keys in `ignored` cause a warning instead of an error.
  */
 export function readDeclared(
   report: Report,
@@ -31,7 +31,7 @@ export function readDeclared(
   node: Node,
 ): Declared {
   const map = node.kind === "map" ? node : undefined;
-  if (!map && !isNull(node)) refuse(report, node, "it must be a map, or nothing");
+  if (!map && !isNull(node)) refuse(report, node, "must be a map or empty");
   const external = child(map, "external");
   const isExternal = external?.kind === "map" ? true : (readFlag(report, external) ?? false);
   const given = readText(report, child(map, "name")) || readText(report, child(external, "name"));
@@ -40,7 +40,11 @@ export function readDeclared(
   );
   if (map && foreign !== undefined) {
     const tell = ignored.includes(foreign) ? warn : refuse;
-    tell(report, map, `it is external, so ${foreign} means nothing: remove one of them`);
+    tell(
+      report,
+      map,
+      `${foreign} has no effect on an external resource: remove ${foreign} or external`,
+    );
   }
   return { name: given || (isExternal ? key : `${stack}_${key}`), isExternal, map };
 }

@@ -1,6 +1,6 @@
 /**
- * Secrets and configs. Their data cannot be changed, so an object's name has a digest of it: other data is
- * another object, and the services that refer to it are rolled.
+ * Converts secrets and configs. Their data is immutable, so each name includes a digest of the data. Changing the data
+ * creates a new object, which triggers a rolling update of the services that use it.
  */
 import { createHash } from "node:crypto";
 import { type Context, readDeclared } from "./context.ts";
@@ -18,14 +18,14 @@ const MODE_MAX = 0o7777;
 const SOURCES = ["file", "content", "environment"] as const;
 
 export type DataSection = {
-  /** Full names of all, by their keys. */
+  /** The full name of each secret or config, by its key in the file. */
   names: Map<string, { name: string; isExternal: boolean }>;
   models: DataModel[];
 };
 
 type Given = Pick<Context, "report" | "stack" | "env" | "contents">;
 
-/** @param section the file's top-level secrets or configs */
+/** Converts the file's top-level `secrets` or `configs` section. */
 export function readData(
   given: Given,
   kind: "secret" | "config",
@@ -42,14 +42,14 @@ export function readData(
     const data = readContents(given, kind, node);
     if (!data) continue;
     const templating = readText(report, child(map, "template_driver"));
-    // A name of the user's is one, whatever the data.
+    // An explicit `name:` is used unchanged, without a digest.
     const hasName = !isNull(child(map, "name"));
     const full = hasName ? name : digestName(name, data, templating);
     if (full.length > NAME_LENGTH_MAX) {
       refuse(
         report,
         node,
-        `its full name ${full} is longer than ${NAME_LENGTH_MAX}: give it a name`,
+        `the full name ${full} is longer than ${NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
       );
     }
     names.set(key, { name: full, isExternal });
@@ -63,7 +63,7 @@ export function readData(
   return { names, models };
 }
 
-/** With the digest; what is too long for both is cut, and then the digest is of the name as well. */
+/** Appends the digest to the name. If the name must be truncated to fit, the digest also covers the original name. */
 function digestName(name: string, data: Buffer, templating: string | undefined): string {
   const room = NAME_LENGTH_MAX - DIGEST_LENGTH - 1;
   if (name.length <= room || name.length > NAME_LENGTH_MAX) {
@@ -92,33 +92,29 @@ function readContents(
     refuse(
       report,
       node,
-      `the ${kind} ${why}: give it one of ${SOURCES.join(", ")}, or external: true`,
+      `the ${kind} ${why}: set exactly one of ${SOURCES.join(", ")}, or set external: true`,
     );
     return undefined;
   }
   const text = readText(report, value);
   if (text === undefined) return undefined;
   if (source === "content" && kind === "secret") {
-    // The files are kept with the stack, and shown.
-    refuse(
-      report,
-      value,
-      "a secret's data must not stand in the file: give it a file, or a variable (environment)",
-    );
+    // Compose files are stored with the stack and can be displayed, which would expose the secret.
+    refuse(report, value, "inline content is not allowed for secrets: use `file` or `environment`");
     return undefined;
   }
   if (source === "content") return Buffer.from(text);
   if (source === "environment") {
     if (Object.hasOwn(env, text)) return Buffer.from(env[text] ?? "");
-    refuse(report, value, "there is no such variable: set it");
+    refuse(report, value, "the environment variable is not set");
     return undefined;
   }
   if (Object.hasOwn(contents, text)) return Buffer.from(contents[text] ?? "", "base64");
-  refuse(report, value, "there is no such file, or its contents were not sent");
+  refuse(report, value, "the file does not exist, or the client did not send it");
   return undefined;
 }
 
-/** In the shape of ContainerSpec.Secrets or Configs; the ids are for the cluster to find. */
+/** Builds ContainerSpec.Secrets or ContainerSpec.Configs. The IDs are left empty for the manager to resolve. */
 export function readReferences(
   context: Context,
   section: "secrets" | "configs",
@@ -133,8 +129,7 @@ export function readReferences(
     const source = readText(report, child(reference, "source"));
     const name = source === undefined ? undefined : context.dataName(section, source);
     if (source === undefined || name === undefined) {
-      const which =
-        source === undefined ? "its source is missing: add it" : missing(section, source);
+      const which = source === undefined ? "`source` is required" : missing(section, source);
       refuse(report, child(reference, "source") ?? reference, which);
       continue;
     }
@@ -149,7 +144,7 @@ export function readReferences(
       },
     });
   }
-  // By name, so that another order in the file changes nothing.
+  // Sort by name, so that reordering the file does not update the service.
   found.sort((a, b) => compareTexts(a.name, b.name));
   const [idField, nameField] =
     section === "secrets" ? ["SecretID", "SecretName"] : ["ConfigID", "ConfigName"];
@@ -157,7 +152,7 @@ export function readReferences(
 }
 
 function missing(section: string, source: string): string {
-  return `there is none of this name: add \`${source}:\` to the top-level ${section}`;
+  return `not defined: add \`${source}:\` to the top-level ${section}`;
 }
 
 function readMode(report: Report, reference: Mapping): number {
@@ -167,7 +162,7 @@ function readMode(report: Report, reference: Mapping): number {
   );
 }
 
-/** The paths that the sections name, for neededContents(). */
+/** Returns the `file:` paths in a secrets or configs section. */
 export function dataFiles(report: Report, section: Mapping | undefined): string[] {
   return [...(section?.entries.values() ?? [])].flatMap((node) => {
     const path = isNull(child(node, "file")) ? undefined : readText(report, child(node, "file"));

@@ -1,4 +1,4 @@
-/** `depends_on`: the label by which the cluster orders starts (core/objects/start-order.ts). */
+/** Converts `depends_on` to the label that controls start order (core/objects/start-order.ts). */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import {
   type Dependency,
@@ -18,11 +18,13 @@ const CONDITIONS = {
   service_healthy: "healthy",
   service_completed_successfully: "completed",
 } as const satisfies Record<string, StartCondition>;
-// Object.keys loses the keys' type; the table has no others.
+// Object.keys() returns string[], but CONDITIONS has no other keys.
 const WORDS = Object.keys(CONDITIONS) as (keyof typeof CONDITIONS)[];
-const RESTARTS = "ignored: a service is not restarted because another one was updated";
+const RESTARTS = "ignored: a service is not restarted when its dependencies are updated";
 
-/** None without the key. `services`: those of the file. */
+/**
+ * Returns the depends-on label, or no labels if there are no dependencies. `services` is the file's services section.
+ */
 export function dependsOnLabel(
   report: Report,
   stack: string,
@@ -40,14 +42,15 @@ export function dependsOnLabel(
       dependencies.push({ serviceName: `${stack}_${key}`, condition: CONDITIONS[word] });
     } else if (readFlag(report, child(map, "required")) ?? true) {
       const near = nearestName(key, [...services.entries.keys()]);
-      const hint = near === undefined ? "remove it, or add the service" : `did you mean ${near}?`;
-      refuse(report, item, `there is no service ${key} in the files: ${hint}`);
+      const hint =
+        near === undefined ? "remove the dependency, or add the service" : `did you mean ${near}?`;
+      refuse(report, item, `service ${key} is not defined: ${hint}`);
     }
   }
   return dependencies.length > 0 ? { [DEPENDS_ON_LABEL]: dependsOnText(dependencies) } : {};
 }
 
-/** Refuses what could never start; `specs` are those of the services. */
+/** Reports dependencies that could never be satisfied, such as cycles. `specs` are the converted `services`. */
 export function checkStartOrder(
   report: Report,
   stack: string,

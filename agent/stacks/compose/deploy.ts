@@ -1,4 +1,4 @@
-/** `deploy`: mode, updates, resources, restarts and placement, and the older keys that say the same. */
+/** Converts `deploy` (mode, updates, resources, restart policy, placement) and the equivalent service-level keys. */
 import type { DeviceRequest } from "../../../core/objects/container-options.ts";
 import type { RestartPolicy, TaskSpec } from "../../../core/objects/task.ts";
 import type { ServiceMode, UpdateConfig } from "../../../core/objects/service.ts";
@@ -23,7 +23,7 @@ import { type Report, refuse } from "./report.ts";
 const MODES = ["replicated", "global", "replicated-job", "global-job"] as const;
 const CONDITIONS = ["none", "on-failure", "any"] as const;
 
-/** A map of a service's, with its keys checked; `undefined` where it is not there. */
+/** Reads the map at the last segment of `path` and checks its keys. Returns `undefined` if it is absent. */
 function section(report: Report, parent: Node | undefined, path: string): Mapping | undefined {
   const map = readMap(report, child(parent, path.slice(path.lastIndexOf(".") + 1)));
   if (map) checkKeys(report, path, map);
@@ -44,7 +44,11 @@ export function readMode(
   const replicas = child(deploy, "replicas") ?? child(service, "scale");
   const count = readWhole(report, replicas, { min: 0 });
   if (replicas && count !== undefined && mode.startsWith("global")) {
-    refuse(report, replicas, `a ${mode} service has a task on each node: remove it`);
+    refuse(
+      report,
+      replicas,
+      `a ${mode} service runs one task per node and cannot set a replica count`,
+    );
   }
   const counted = count === undefined ? {} : { MaxConcurrent: count, TotalCompletions: count };
   if (mode === "global") return { Global: {} };
@@ -81,7 +85,7 @@ export function readUpdateConfig(
 
 type Resources = NonNullable<TaskSpec["Resources"]>;
 
-/** With `cpus`, `mem_limit` and `pids_limit` of the service, where `deploy` says nothing of them. */
+/** Reads `deploy.resources`, falling back to the service's `cpus`, `mem_limit` and `pids_limit`. */
 export function readResources(
   report: Report,
   service: Mapping,
@@ -98,7 +102,7 @@ export function readResources(
       child(limits, "cpus") ?? child(service, "cpus"),
       child(limits, "memory") ?? child(service, "mem_limit"),
     ),
-    // -1 is no limit, which is what none is.
+    // -1 means unlimited, which is the same as omitting the field.
     ...(pids && pids > 0 ? { Pids: pids } : {}),
   };
   const generic = genericResources(report, child(reservations, "generic_resources"));
@@ -135,12 +139,12 @@ function genericResources(report: Report, node: Node | undefined) {
     const Value = readWhole(report, child(spec, "value"), { min: 0 });
     if (Kind !== undefined && Value !== undefined)
       return [{ DiscreteResourceSpec: { Kind, ...(Value ? { Value } : {}) } }];
-    refuse(report, resource, "it must be discrete_resource_spec: {kind: …, value: …}");
+    refuse(report, resource, "must be discrete_resource_spec: {kind: …, value: …}");
     return [];
   });
 }
 
-/** Of `gpus` and of `deploy.resources.reservations.devices`. Source: compose specification, devices. */
+/** Reads `gpus` or `deploy.resources.reservations.devices`. Source: Compose specification, devices. */
 export function readDeviceRequests(
   report: Report,
   node: Node | undefined,
@@ -158,14 +162,14 @@ export function readDeviceRequests(
     const isAll = countNode?.kind === "scalar" && countNode.text === "all";
     const count = isAll ? -1 : readWhole(report, countNode, { min: -1 });
     if (count !== undefined && ids) {
-      refuse(report, device, "it has both count and device_ids: remove one of them");
+      refuse(report, device, "count and device_ids cannot be combined: remove one of them");
     }
     const isGpu = path === "service.gpus[]";
     const words = [
       ...(isGpu && !capabilities?.includes("gpu") ? ["gpu"] : []),
       ...(capabilities ?? []),
     ];
-    if (words.length === 0) refuse(report, device, "its capabilities are missing: such as [gpu]");
+    if (words.length === 0) refuse(report, device, "`capabilities` is required, for example [gpu]");
     return [
       {
         ...(driver ? { Driver: driver } : {}),
@@ -177,7 +181,7 @@ export function readDeviceRequests(
   });
 }
 
-/** That of `deploy`, or else what `restart` means. */
+/** Reads `deploy.restart_policy`, falling back to the service's `restart`. */
 export function readRestartPolicy(
   report: Report,
   service: Mapping,
@@ -198,7 +202,7 @@ export function readRestartPolicy(
 }
 
 function readRestart(report: Report, node: Node | undefined): RestartPolicy | undefined {
-  // YAML's `no` is the word here; a flag only if somebody wrote false.
+  // In YAML 1.2 `no` is a string, so the value is a boolean only if the user wrote `false`.
   if (node?.kind === "scalar" && node.value === false) return { Condition: "none" };
   const text = readText(report, node);
   if (!node || !text) return undefined;
@@ -210,7 +214,7 @@ function readRestart(report: Report, node: Node | undefined): RestartPolicy | un
   if (attempts === undefined && ["always", "unless-stopped"].includes(word)) {
     return { Condition: "any" };
   }
-  refuse(report, node, 'it must be "no", always, unless-stopped or on-failure[:attempts]');
+  refuse(report, node, 'must be "no", always, unless-stopped or on-failure[:attempts]');
   return undefined;
 }
 
@@ -225,7 +229,7 @@ export function readPlacement(
     (item) => {
       const SpreadDescriptor = readText(report, child(readMap(report, item), "spread"));
       if (SpreadDescriptor !== undefined) return [{ Spread: { SpreadDescriptor } }];
-      refuse(report, item, "it must be spread: node.labels.…");
+      refuse(report, item, "must be spread: node.labels.…");
       return [];
     },
   );

@@ -1,4 +1,4 @@
-/** Variables and labels of containers, from the file and from files that it names. */
+/** Reads a container's environment and labels, including `env_file` and `label_file`. */
 import { decodeText, NO_TEXT } from "../text-file.ts";
 import type { Context } from "./context.ts";
 import { checkKeys } from "./keys.ts";
@@ -9,12 +9,14 @@ import { NUL, NUL_PROBLEM, refuse, type Report, warn } from "./report.ts";
 
 type Variables = Map<string, string | null>;
 
-/** How large all files of env_file and label_file may be; one that several name counts each time, as it is stored. */
+/**
+ * The total size limit for env_file and label_file. A shared file counts once per service, as each spec stores a copy.
+ */
 export const NAMED_FILES_BYTES_MAX = 2 * 1024 * 1024;
 
 /**
- * `NAME=value`, ordered by name; `NAME` alone where there is no value, as docker has it. A variable without a
- * value, or with a blank one, takes that of the caller's environment.
+ * Returns sorted `NAME=value` entries, or just `NAME` for a variable without a value. As in the Docker CLI, a missing
+ * or empty value is filled in from the client's environment.
  * Source: docker/cli compose/loader, resolveEnvironment.
  */
 export function readEnvironment(context: Context, service: Node): string[] {
@@ -40,7 +42,7 @@ export function readEnvironment(context: Context, service: Node): string[] {
     .sort(compareTexts);
 }
 
-/** Labels of the files that `label_file` names. */
+/** Reads the labels from the files listed in `label_file`. */
 export function readLabelFiles(context: Context, node: Node | undefined): Record<string, string> {
   const labels = new Map<string, string>();
   for (const item of readList(context.report, node)?.items ?? []) {
@@ -55,14 +57,14 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
   const { report, contents, namedFiles } = context;
   const path = readText(report, node);
   if (path === undefined || !Object.hasOwn(contents, path)) {
-    if (isRequired) refuse(report, node, "there is no such file, or its contents were not sent");
+    if (isRequired) refuse(report, node, "the file does not exist, or the client did not send it");
     return undefined;
   }
   const base64 = contents[path] ?? "";
   namedFiles.bytes += Buffer.byteLength(base64, "base64");
   if (namedFiles.bytes > NAMED_FILES_BYTES_MAX) {
-    const why = `with it env_file and label_file of all services have more than ${NAMED_FILES_BYTES_MAX} bytes`;
-    refuse(report, node, `${why}: make them smaller, or make it several stacks`);
+    const why = `env_file and label_file contents exceed ${NAMED_FILES_BYTES_MAX} bytes across all services`;
+    refuse(report, node, `${why}: shrink the files or split the stack`);
     return undefined;
   }
   const text = decodeText(Buffer.from(base64, "base64"));
@@ -71,8 +73,8 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
 }
 
 /**
- * Lines `NAME=value`, and `NAME` for that of the caller's environment; `#` begins a comment line. Values are
- * taken as they are. Source: docker/cli pkg/kvfile.
+ * Parses `NAME=value` lines, without unquoting. A bare `NAME` takes its value from the client's environment, and `#`
+ * starts a comment line. Source: docker/cli pkg/kvfile.
  */
 function parseLines({ report, env }: Context, node: Node, text: string): Variables {
   const found: Variables = new Map();
@@ -83,15 +85,15 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
     const name = at < 0 ? line : line.slice(0, at);
     const value = at < 0 ? undefined : line.slice(at + 1);
     if (name === "" || /\s/.test(name)) {
-      refuse(report, node, `line ${index + 1} of it is not NAME=value`);
+      refuse(report, node, `line ${index + 1} of the file must be NAME=value`);
       continue;
     }
-    if (line.includes(NUL)) refuse(report, node, `line ${index + 1} of it: ${NUL_PROBLEM}`);
+    if (line.includes(NUL)) refuse(report, node, `line ${index + 1} of the file ${NUL_PROBLEM}`);
     if (value !== undefined && /^(["']).*\1$/.test(value)) {
       warn(
         report,
         node,
-        `the quotes around the value of ${name} are part of it: remove them there`,
+        `the quotes around the value of ${name} become part of the value: remove them from the file`,
       );
     }
     if (value !== undefined) found.set(name, value);
@@ -100,7 +102,7 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
   return found;
 }
 
-/** The paths that a service names, for neededContents(). */
+/** Returns the `env_file` and `label_file` paths of a service. */
 export function environmentFiles(report: Report, service: Node): string[] {
   const files = readList(report, child(service, "env_file"))?.items ?? [];
   const labels = readList(report, child(service, "label_file"))?.items ?? [];

@@ -1,28 +1,28 @@
 /**
- * `$NAME`, `${NAME}` and their forms with defaults, errors and alternatives, in the values of a tree; keys are
- * left as they are. Pure.
+ * Interpolates `$NAME`, `${NAME}` and the forms with a default, an error message or an alternative, which can be
+ * nested. Only values are interpolated, not keys.
  *
- * Source: compose specification, Interpolation; what is in the braces may have variables itself.
+ * Source: Compose specification, Interpolation.
  */
 import type { Mapping, Node } from "./node.ts";
 import { type Report, refuse } from "./report.ts";
 
 const NAME = /^[_a-zA-Z][_a-zA-Z0-9]*/;
 const DEPTH_MAX = 20;
-/** How long all texts may be together, with their variables put in. */
+/** The maximum total length of a file's interpolated values. */
 const LENGTH_MAX = 8 * 1024 * 1024;
 
-/** What one text means; `problem` says why it means nothing. */
+/** The interpolated string with the names of unset variables, or an error message in `problem`. */
 export type Interpolated = { text: string; unset: string[] } | { problem: string };
 
 type Interpolation = {
   report: Report;
   env: Readonly<Record<string, string>>;
-  /** What may still be made of variables. */
+  /** How many characters of LENGTH_MAX are still available. */
   lengthLeft: number;
 };
 
-/** The tree with its texts interpolated; sections that are extensions (`x-…`) are not looked at. */
+/** Interpolates all string values in the tree, except in top-level extension sections (`x-…`). */
 export function interpolateTree(
   report: Report,
   env: Readonly<Record<string, string>>,
@@ -55,12 +55,12 @@ function interpolateNode(state: Interpolation, node: Node): Node {
   }
   state.lengthLeft -= result.text.length;
   for (const name of result.unset) {
-    state.report.warnings.add(`The variable ${name} is not set: a blank text takes its place`);
+    state.report.warnings.add(`The variable ${name} is not set: using an empty string`);
   }
   return { ...node, value: result.text, text: result.text };
 }
 
-/** One text. */
+/** Interpolates a single string. */
 export function interpolate(
   text: string,
   env: Readonly<Record<string, string>>,
@@ -75,30 +75,28 @@ export function interpolate(
   }
 }
 
-/** Leaves the recursion; never leaves this file. */
+/** Aborts the recursive expansion. interpolate() catches it. */
 class Unreadable extends Error {}
 
 type Expansion = {
   env: Readonly<Record<string, string>>;
   unset: Set<string>;
   lengthMax: number;
-  /** A default has password hashes as they are (`$2y$05$…`), which stock takes too. */
+  /** Set inside a default value, where a password hash (`$2y$05$…`) is kept literally, as in the Docker CLI. */
   isDefault?: true;
 };
 
-/** How hashes of passwords begin. */
+/** Matches the prefixes of common password hashes. */
 const HASH = /\$(?:\d\w*|apr1|g?y|argon2\w+)\$/;
 
 function expand(text: string, expansion: Expansion, depth: number): string {
   const isHash = expansion.isDefault === true && HASH.test(text);
-  if (depth > DEPTH_MAX) throw new Unreadable(`variables in variables: at most ${DEPTH_MAX} deep`);
+  if (depth > DEPTH_MAX) throw new Unreadable(`variables are nested more than ${DEPTH_MAX} deep`);
   let out = "";
   let rest = text;
   for (;;) {
     if (out.length > expansion.lengthMax) {
-      throw new Unreadable(
-        `the files have more than ${LENGTH_MAX} characters with their variables`,
-      );
+      throw new Unreadable(`the files exceed ${LENGTH_MAX} characters after interpolation`);
     }
     const at = rest.indexOf("$");
     if (at < 0) return out + rest;
@@ -111,7 +109,8 @@ function expand(text: string, expansion: Expansion, depth: number): string {
     }
     if (rest.startsWith("{")) {
       const end = closingBrace(rest);
-      if (end < 0) throw new Unreadable("a ${ is not closed: add }, or write $$ for a dollar");
+      if (end < 0)
+        throw new Unreadable("unclosed ${: add }, or write $$ for a literal dollar sign");
       out += braced(rest.slice(1, end), expansion, depth);
       rest = rest.slice(end + 1);
       continue;
@@ -123,14 +122,16 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       continue;
     }
     if (name === undefined) {
-      throw new Unreadable("a $ is not followed by a variable: write $$ for a dollar");
+      throw new Unreadable(
+        "$ must be followed by a variable name: write $$ for a literal dollar sign",
+      );
     }
     out += valueOf(name, expansion);
     rest = rest.slice(name.length);
   }
 }
 
-/** Index of the brace that closes the one at 0, or -1. */
+/** Returns the index of the brace that closes the brace at index 0, or -1. */
 function closingBrace(text: string): number {
   let open = 0;
   for (let i = 0; i < text.length; i++) {
@@ -148,7 +149,7 @@ function braced(inner: string, expansion: Expansion, depth: number): string {
   const [, operator, word = ""] = match ?? [];
   if (name === undefined || (operator === undefined && word !== "")) {
     throw new Unreadable(
-      "a ${…} is not a variable: write ${NAME}, ${NAME:-default}, ${NAME:?message} or ${NAME:+other}",
+      "invalid interpolation format: use ${NAME}, ${NAME:-default}, ${NAME:?message} or ${NAME:+other}",
     );
   }
   if (operator === undefined) return valueOf(name, expansion);

@@ -1,8 +1,8 @@
-/** The keys of `deploy` and of the smaller maps of a service; see keys.ts. */
+/** The supported keys of `deploy` and of a service's other nested maps. The format is described in keys.ts. */
 import type { KeyRules } from "./keys.ts";
 
 const UPDATE_KEYS: KeyRules = {
-  parallelism: { to: "Parallelism; 1 unless given" },
+  parallelism: { to: "Parallelism (default 1)" },
   delay: { to: "Delay" },
   failure_action: { to: "FailureAction" },
   monitor: { to: "Monitor" },
@@ -11,11 +11,11 @@ const UPDATE_KEYS: KeyRules = {
 };
 
 const FILE_REFERENCE_KEYS: KeyRules = {
-  source: { to: "the name of what it is" },
-  target: { to: "File.Name; the source unless given" },
+  source: { to: "the name of the secret or config" },
+  target: { to: "File.Name (default: the source)" },
   uid: { to: "File.UID" },
   gid: { to: "File.GID" },
-  mode: { to: "File.Mode; 0444 unless given" },
+  mode: { to: "File.Mode (default 0444)" },
 };
 
 const DEVICE_REQUEST_KEYS: KeyRules = {
@@ -36,9 +36,9 @@ const BLKIO_RATES = Object.fromEntries(
 export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   "service.deploy": {
     mode: { to: "Mode" },
-    replicas: { to: "Mode.Replicated.Replicas; of a job: MaxConcurrent and TotalCompletions" },
+    replicas: { to: "Mode.Replicated.Replicas; for a job, MaxConcurrent and TotalCompletions" },
     endpoint_mode: { to: "EndpointSpec.Mode" },
-    labels: { to: "Labels of the service" },
+    labels: { to: "the service's Labels" },
     update_config: { to: "UpdateConfig" },
     rollback_config: { to: "RollbackConfig" },
     resources: { to: "Resources" },
@@ -79,7 +79,7 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
     max_replicas_per_node: { to: "MaxReplicas" },
   },
   "service.healthcheck": {
-    test: { to: "Test; one text is CMD-SHELL" },
+    test: { to: "Test; a string is run with CMD-SHELL" },
     interval: { to: "Interval" },
     timeout: { to: "Timeout" },
     retries: { to: "Retries" },
@@ -95,7 +95,7 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
     mode: { to: "PublishMode" },
     host_ip: { warning: "the port is published on all addresses" },
     name: { to: "Name" },
-    app_protocol: { warning: "it tells other programs about the port" },
+    app_protocol: { warning: "the value is only informational" },
   },
   "service.volumes[]": {
     type: { to: "Type" },
@@ -110,9 +110,9 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   },
   "service.volumes[].bind": {
     propagation: { to: "BindOptions.Propagation" },
-    create_host_path: { to: "Shoal.Binds in place of the mount, if true" },
-    selinux: { to: "Shoal.Binds in place of the mount" },
-    recursive: { warning: "mounts below the source are bound as the engine does it" },
+    create_host_path: { to: "if true, the mount becomes an entry in Shoal.Binds" },
+    selinux: { to: "the mount becomes an entry in Shoal.Binds" },
+    recursive: { warning: "submounts follow the Docker Engine's default behavior" },
   },
   "service.volumes[].volume": {
     nocopy: { to: "VolumeOptions.NoCopy" },
@@ -133,8 +133,10 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   },
   "service.env_file[]": {
     path: { to: "Env" },
-    required: { to: "nothing; if false, the file may be missing" },
-    format: { warning: "lines are KEY=value as they are, as in docker stack" },
+    required: { to: "if false, the file may be missing" },
+    format: {
+      warning: "the file is always read as literal KEY=value lines, as in docker stack deploy",
+    },
   },
   "service.devices[]": {
     source: { to: "PathOnHost" },

@@ -1,20 +1,20 @@
-/** The keys of a service; see keys.ts. */
+/** The supported keys of a service. The format is described in keys.ts. */
 import type { KeyRules } from "./keys.ts";
 
-const WINDOWS = "it is of Windows containers, nodes run Linux";
-const BY_NAME = "tasks find each other by the names of services on a common network";
+const WINDOWS = "the key applies only to Windows containers";
+const BY_NAME = "services on a shared network resolve each other by name";
 
-/** A key whose value goes to a field of ContainerSpec. */
+/** Describes a key that maps to a field of ContainerSpec. */
 const container = (field: string) => ({ to: `ContainerSpec.${field}` });
-/** A key that stock ignores: its value goes to a field of ContainerSpec.Shoal. */
+/** Describes a key that Docker Swarm ignores and shoal maps to a field of ContainerSpec.Shoal. */
 const shoal = (field: string) => ({ to: `Shoal.${field}` });
 
 export const SERVICE_KEYS: KeyRules = {
   annotations: shoal("Annotations"),
-  attach: { warning: "there is no client that the task is attached to" },
+  attach: { warning: "no client attaches to a task's output" },
   blkio_config: shoal("BlkioWeight, BlkioWeightDevice, BlkioDevice…"),
   build: {
-    warning: "images are built before a stack is deployed: that of `image` is used",
+    warning: "deploying a stack does not build images, so `image` is used",
   },
   cap_add: container("CapabilityAdd"),
   cap_drop: container("CapabilityDrop"),
@@ -24,7 +24,7 @@ export const SERVICE_KEYS: KeyRules = {
   command: container("Args"),
   configs: container("Configs"),
   container_name: {
-    warning: "a container has its task's name: a fixed one could be there only once",
+    warning: "containers are named after their tasks, because names must be unique",
   },
   cpu_count: { warning: WINDOWS },
   cpu_percent: { warning: WINDOWS },
@@ -33,23 +33,23 @@ export const SERVICE_KEYS: KeyRules = {
   cpu_rt_period: shoal("CpuRealtimePeriod"),
   cpu_rt_runtime: shoal("CpuRealtimeRuntime"),
   cpu_shares: shoal("CpuShares"),
-  cpus: { to: "Resources.Limits.NanoCPUs, unless deploy.resources says it" },
+  cpus: { to: "Resources.Limits.NanoCPUs, unless set in deploy.resources" },
   cpuset: shoal("CpusetCpus"),
   credential_spec: { warning: WINDOWS },
-  depends_on: { to: "label shoal.depends-on" },
-  deploy: { to: "see deploy" },
-  develop: { warning: "it is of the machine where the service is written" },
+  depends_on: { to: "the label shoal.depends-on" },
+  deploy: { to: "see the deploy keys" },
+  develop: { warning: "the key applies only to local development" },
   device_cgroup_rules: shoal("DeviceCgroupRules"),
-  devices: shoal("Devices; of CDI: DeviceRequests"),
+  devices: shoal("Devices; CDI devices become DeviceRequests"),
   dns: container("DNSConfig.Nameservers"),
   dns_opt: container("DNSConfig.Options"),
   dns_search: container("DNSConfig.Search"),
   domainname: shoal("Domainname"),
   entrypoint: container("Command"),
-  env_file: container("Env, before environment"),
+  env_file: container("Env; `environment` takes precedence"),
   environment: container("Env"),
   expose: shoal("ExposedPorts"),
-  extends: { error: "use an anchor (&a, <<: *a), or a second file that overrides the first" },
+  extends: { error: "not supported: use a YAML anchor (&a, <<: *a) or an override file" },
   external_links: { warning: BY_NAME },
   extra_hosts: container("Hosts"),
   gpus: shoal("DeviceRequests"),
@@ -60,35 +60,37 @@ export const SERVICE_KEYS: KeyRules = {
   init: container("Init"),
   ipc: shoal("IpcMode"),
   isolation: container("Isolation"),
-  label_file: container("Labels, before labels"),
+  label_file: container("Labels; `labels` takes precedence"),
   labels: container("Labels"),
   links: { warning: BY_NAME },
   logging: { to: "LogDriver" },
   mac_address: shoal("MacAddress"),
-  mem_limit: { to: "Resources.Limits.MemoryBytes, unless deploy.resources says it" },
+  mem_limit: { to: "Resources.Limits.MemoryBytes, unless set in deploy.resources" },
   mem_reservation: shoal("MemoryReservation"),
   mem_swappiness: shoal("MemorySwappiness"),
   memswap_limit: shoal("MemorySwap"),
-  models: { error: "the cluster runs no models: run one as a service" },
-  network_mode: shoal("NetworkMode, in place of networks"),
-  networks: { to: "Networks; the stack's default one if there are none" },
+  models: { error: "not supported: run the model as a service" },
+  network_mode: shoal("NetworkMode; cannot be combined with `networks`"),
+  networks: { to: "Networks (default: the stack's default network)" },
   oom_kill_disable: shoal("OomKillDisable"),
   oom_score_adj: container("OomScoreAdj"),
   pid: shoal("PidMode"),
-  pids_limit: { to: "Resources.Limits.Pids, unless deploy.resources says it" },
+  pids_limit: { to: "Resources.Limits.Pids, unless set in deploy.resources" },
   platform: { to: "Placement.Platforms" },
   ports: { to: "EndpointSpec.Ports" },
-  post_start: { warning: "the cluster runs no hooks: let the entrypoint do it" },
-  pre_stop: { warning: "the cluster runs no hooks: let the program do it on its stop signal" },
+  post_start: { warning: "lifecycle hooks are not supported: run the command from the entrypoint" },
+  pre_stop: {
+    warning: "lifecycle hooks are not supported: handle the stop signal in the container",
+  },
   privileged: shoal("Privileged"),
-  profiles: { warning: "every service of the files is deployed" },
-  provider: { error: "the cluster runs containers: give an image" },
+  profiles: { warning: "all services are deployed, regardless of profile" },
+  provider: { error: "not supported: specify an `image` instead" },
   pull_policy: shoal("PullPolicy"),
-  pull_refresh_after: { to: "nothing; the registry is asked whenever a task is prepared" },
+  pull_refresh_after: { to: "no effect; the registry is checked whenever a task is prepared" },
   read_only: container("ReadOnly"),
-  restart: { to: "RestartPolicy, unless deploy.restart_policy is there" },
+  restart: { to: "RestartPolicy, unless deploy.restart_policy is set" },
   runtime: shoal("Runtime"),
-  scale: { to: "Mode.Replicated.Replicas, unless deploy.replicas is there" },
+  scale: { to: "Mode.Replicated.Replicas, unless deploy.replicas is set" },
   secrets: container("Secrets"),
   security_opt: shoal("SecurityOpt"),
   shm_size: shoal("ShmSize"),
@@ -101,12 +103,12 @@ export const SERVICE_KEYS: KeyRules = {
   tty: container("TTY"),
   ulimits: container("Ulimits"),
   use_api_socket: {
-    warning: "credentials of the client are not handed on: mount the engine's socket",
+    warning: "client credentials are not forwarded: bind-mount the Docker socket instead",
   },
   user: container("User"),
   userns_mode: shoal("UsernsMode"),
   uts: shoal("UTSMode"),
-  volumes: container("Mounts; binds with create_host_path or selinux: Shoal.Binds"),
-  volumes_from: shoal("VolumesFrom, of container:<name>"),
+  volumes: container("Mounts; bind mounts with create_host_path or selinux become Shoal.Binds"),
+  volumes_from: shoal("VolumesFrom; only the form container:<name> is supported"),
   working_dir: container("Dir"),
 };

@@ -1,6 +1,6 @@
 /**
- * The keys of compose files: what each becomes, or why it becomes nothing. The table in DESIGN.md is this one
- * (test/agent/stacks/compose/keys.test.ts). Keys that begin with `x-` are for people and other programs.
+ * Lists every known Compose key and how it is handled. DESIGN.md and the manual are generated from these tables.
+ * Extension keys (`x-…`) are always allowed and ignored.
  */
 import type { Mapping } from "./node.ts";
 import { nearestName } from "../../specs/nearest-name.ts";
@@ -8,68 +8,72 @@ import { type Report, refuseKey, warn } from "./report.ts";
 import { DEPLOY_SECTIONS } from "./keys-deploy.ts";
 import { SERVICE_KEYS } from "./keys-service.ts";
 
-/** What a key comes to: where its value goes, or the warning, or the error, that it is. */
+/** How a key is handled: mapped to the field described by `to`, ignored with a warning, or rejected with an error. */
 export type KeyRule = { to: string } | { warning: string } | { error: string };
 export type KeyRules = Readonly<Record<string, KeyRule>>;
 
 const CREATE = "POST /networks/create";
 
 const FILE_KEYS: KeyRules = {
-  version: { to: "nothing; it says no more than that the file is one" },
-  name: { to: "nothing; a warning when it is not the stack's name" },
+  version: { to: "no effect" },
+  name: { to: "no effect; a warning if it differs from the stack's name" },
   services: { to: "services" },
-  networks: { to: "networks that a service is attached to" },
-  volumes: { to: "the mounts that name them" },
-  secrets: { to: "secrets, externals.secrets" },
-  configs: { to: "configs, externals.configs" },
-  include: { error: "name the files one after the other (-c a.yml -c b.yml)" },
-  models: { error: "the cluster runs no models: run one as a service" },
+  networks: { to: "networks; only networks that a service uses are created" },
+  volumes: { to: "options for the mounts that use each volume" },
+  secrets: { to: "secrets, created or external" },
+  configs: { to: "configs, created or external" },
+  include: { error: "not supported: pass each file with -c (-c a.yml -c b.yml)" },
+  models: { error: "not supported: run the model as a service" },
 };
 
 const LABELS = { labels: { to: "Labels" } } as const;
 const EXTERNAL = {
-  name: { to: "the name, as it is" },
-  external: { to: "it must be there already; the older `external: {name: …}` too" },
+  name: { to: "the exact name, without the stack prefix" },
+  external: {
+    to: "refers to an existing resource; the older `external: {name: …}` is also accepted",
+  },
 } as const;
 const DATA_KEYS: KeyRules = {
   ...EXTERNAL,
   ...LABELS,
   file: { to: "Data: the file's contents" },
-  content: { to: "Data: the text; of configs only" },
+  content: { to: "Data: the inline text (configs only)" },
   environment: { to: "Data: the variable's value" },
   template_driver: { to: "Templating.Name" },
 };
 
-/** The known keys, by the part of the file that has them. */
+/** The known keys of each section of a Compose file. */
 export const KEY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   file: FILE_KEYS,
   service: SERVICE_KEYS,
   ...DEPLOY_SECTIONS,
   "service.depends_on.*": {
     condition: { to: "started, healthy or completed" },
-    required: { to: "false: left out if there is no such service" },
-    restart: { to: "nothing; a warning when it is true" },
+    required: { to: "if false, a dependency on an undefined service is ignored" },
+    restart: { to: "no effect; a warning if true" },
   },
   "service.networks.*": {
     aliases: { to: "Networks[].Aliases" },
     ipv4_address: { to: "Shoal.Addresses" },
     driver_opts: { to: "Networks[].DriverOpts" },
-    ipv6_address: { warning: "it follows from the IPv4 address: set ipv4_address" },
-    link_local_ips: { warning: "link-local addresses end at the node, whose tasks come and go" },
-    mac_address: { warning: "set mac_address of the service: it is that of its first network" },
-    priority: { warning: "networks are attached in the order of their names" },
-    gw_priority: { warning: "the first network by name that is not internal is the way out" },
-    interface_name: { warning: "interfaces are named by the engine" },
+    ipv6_address: {
+      warning: "the IPv6 address is derived from the IPv4 address: set ipv4_address",
+    },
+    link_local_ips: { warning: "link-local addresses are not reachable from other nodes" },
+    mac_address: { warning: "set mac_address on the service, which applies to its first network" },
+    priority: { warning: "networks are attached in name order" },
+    gw_priority: { warning: "the default route uses the first non-internal network in name order" },
+    interface_name: { warning: "the Docker Engine chooses interface names" },
   },
   network: {
     ...EXTERNAL,
     ...LABELS,
-    driver: { to: `Driver of ${CREATE}; overlay unless given` },
+    driver: { to: `Driver in ${CREATE} (default overlay)` },
     driver_opts: { to: "Options" },
     internal: { to: "Internal" },
     attachable: { to: "Attachable" },
     enable_ipv6: { to: "EnableIPv6" },
-    enable_ipv4: { warning: "networks of the cluster always have IPv4" },
+    enable_ipv4: { warning: "cluster networks always have IPv4" },
     ipam: { to: "IPAM" },
   },
   "network.ipam": {
@@ -91,13 +95,13 @@ export const KEY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   },
   secret: {
     ...DATA_KEYS,
-    driver: { error: "there are no external secret drivers: give a file" },
-    driver_opts: { error: "there are no external secret drivers: give a file" },
+    driver: { error: "secret drivers are not supported: use `file`" },
+    driver_opts: { error: "secret drivers are not supported: use `file`" },
   },
   config: DATA_KEYS,
 };
 
-/** Reports the keys of a map that are not known, or that come to nothing. */
+/** Reports the keys of a map that are unknown, unsupported or ignored. */
 export function checkKeys(report: Report, section: string, map: Mapping): void {
   const rules = KEY_SECTIONS[section] ?? {};
   for (const [key, node] of map.entries) {
@@ -105,8 +109,8 @@ export function checkKeys(report: Report, section: string, map: Mapping): void {
     const rule = Object.hasOwn(rules, key) ? rules[key] : undefined;
     if (!rule) {
       const near = nearestName(key, Object.keys(rules));
-      const hint = near === undefined ? "remove it, or name it x-…" : `did you mean ${near}?`;
-      refuseKey(report, node, `there is no such key: ${hint}`);
+      const hint = near === undefined ? "remove it, or prefix it with x-" : `did you mean ${near}?`;
+      refuseKey(report, node, `unknown key: ${hint}`);
     } else if ("error" in rule) refuseKey(report, node, rule.error);
     else if ("warning" in rule) warn(report, node, `ignored: ${rule.warning}`);
   }

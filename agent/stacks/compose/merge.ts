@@ -1,24 +1,24 @@
 /**
- * Several files as one: a later file overrides an earlier one. Works on long notations (canonical.ts). Pure.
+ * Merges Compose files in long syntax (canonical.ts). Later files override earlier files.
  *
- * Maps are merged key by key, lists are joined without repetitions, other values are replaced. Items that
- * have a key of their own (a port, a mount's target, a secret's source) replace those of the same key.
- * `!override` replaces a value as a whole, `!reset` removes it. Merged with itself, a file stays as it is.
+ * Maps are merged by key, lists are concatenated without duplicates, and other values are replaced. A list item with an
+ * identity (a port, a mount's target, a secret's source) replaces the item with the same identity. `!override` replaces
+ * a whole value and `!reset` removes it. Merging a file with itself changes nothing.
  *
- * Source: compose specification, Merge.
+ * Source: Compose specification, Merge.
  */
 import { assert } from "../../../core/assert.ts";
 import { listNode, mapNode, type List, type Mapping, type Node, plain } from "./node.ts";
 import { compareTexts } from "./order.ts";
 
-/** What tells the items of a list apart, by the list's path, where names that users choose are `*`. */
+/** For each list path, the function that returns an item's identity. `*` stands for a user-defined name. */
 const KEYED_LISTS: Readonly<Record<string, (item: Mapping) => string>> = {
   "services.*.ports": portKey,
   "services.*.volumes": (item) => textOf(item, "target"),
   "services.*.secrets": (item) => textOf(item, "source"),
   "services.*.configs": (item) => textOf(item, "source"),
 };
-/** Lists and maps that mean something only as a whole. */
+/** Lists and maps that are replaced as a whole instead of merged. */
 const REPLACED = new Set([
   "services.*.command",
   "services.*.entrypoint",
@@ -26,16 +26,16 @@ const REPLACED = new Set([
   "services.*.ulimits.*",
   "services.*.networks.*.aliases",
 ]);
-/** Keys below these are names of users. */
+/** Sections whose keys are user-defined names. */
 const NAMED = new Set(["services", "networks", "volumes", "secrets", "configs"]);
 const NAMED_WITHIN = new Set(["services.*.networks", "services.*.ulimits"]);
-/** The key of things that are there already: they have nothing of one that is made. */
+/** An override that adds this key discards the earlier definition, whose settings apply only to created resources. */
 const EXTERNAL_KEY = "external";
 
-/** @param files of canonicalFile(); at least one. */
+/** Merges one or more files returned by canonicalFile(). */
 export function mergeFiles(files: readonly Mapping[]): Mapping {
   const [first, ...rest] = files;
-  assert(first, "There is a file to merge");
+  assert(first, "mergeFiles() needs at least one file");
   let merged: Mapping = resetFirst(first);
   for (const file of rest) merged = mergeMaps(merged, file, "");
   return sortMounts(merged, files.length > 1);
@@ -45,7 +45,7 @@ function mergeNodes(base: Node, over: Node, path: string): Node {
   if (over.tag === "override" || REPLACED.has(path)) return over;
   if (base.kind === "map" && over.kind === "map") return mergeMaps(base, over, path);
   if (base.kind === "list" && over.kind === "list") return mergeLists(base, over, path);
-  // `web:` alone says nothing of it.
+  // An empty value, such as a bare `web:`, keeps the earlier map.
   const saysNothing = over.kind === "scalar" && over.value === null && base.kind === "map";
   return saysNothing ? base : over;
 }
@@ -93,7 +93,7 @@ function isOtherDriver(base: Mapping, over: Mapping): boolean {
   return driver !== "" && driver !== textOf(base, "driver");
 }
 
-/** In the first file there is nothing to reset. */
+/** Drops the `!reset` entries of the first file, which has no earlier values to reset. */
 function resetFirst(map: Mapping): Mapping {
   const entries = [...map.entries]
     .filter(([, value]) => value.tag !== "reset")

@@ -1,10 +1,10 @@
 /**
- * What compose files mean to the cluster: by full names, without ids, as plain JSON that can be kept
- * as a revision of a stack. Only types.
+ * The types of a converted stack. The model refers to objects by full name, never by ID, and is plain JSON so that it
+ * can be stored as a stack revision.
  */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 
-/** A network to be made, in the shape of the body of POST /networks/create. */
+/** A network to create, in the format of the body of POST /networks/create. */
 export type NetworkModel = {
   Name: string;
   Driver: string;
@@ -25,25 +25,24 @@ export type NetworkModel = {
   };
 };
 
-/** A secret or config to be made. Its name has a digest of the data, unless the file names it. */
+/** A secret or config to create. Its name includes a digest of the data, unless the file sets `name`. */
 export type DataModel = {
   Name: string;
   Labels: Record<string, string>;
   Templating?: { Name: string };
-  /** base64 */
+  /** Encoded as base64. */
   Data: string;
 };
 
 export type StackModel = {
   /**
-   * In the Docker API's shape as `docker stack deploy` would send them, but: a network's Target is its
-   * full name; references to secrets and configs have the name and an empty id. What Docker's API lacks
-   * is in ContainerSpec.Shoal. Ordered by name.
+   * The specs that `docker stack deploy` would send, sorted by name. Networks, secrets and configs are referred to by
+   * name instead of ID. Options that Docker's API lacks are in ContainerSpec.Shoal.
    */
   services: ServiceSpec[];
   /** Networks to be created, ordered by name. */
   networks: NetworkModel[];
-  /** What must be there already, by name. */
+  /** The names of the external objects, which must already exist. */
   externals: { networks: string[]; secrets: string[]; configs: string[] };
   secrets: DataModel[];
   configs: DataModel[];
@@ -53,14 +52,11 @@ export type ComposeFile = { name: string; text: string };
 
 export type ComposeInput = {
   stack: string;
-  /** In the order in which they override each other. */
+  /** Later files override earlier files. */
   files: ComposeFile[];
-  /**
-   * For interpolation. `PWD` (or an absolute name of the first file) is what relative sources of binds
-   * are relative to, `HOME` is their `~`.
-   */
+  /** Variables for interpolation. Relative bind mount sources are resolved against `PWD`, and `~` expands to `HOME`. */
   env: Record<string, string>;
-  /** base64, by the path as the files write it. */
+  /** The base64 contents of referenced files, keyed by the path as written in the Compose file. */
   contents: Record<string, string>;
 };
 

@@ -1,4 +1,4 @@
-/** Networks of the stack, and those that each service is attached to. */
+/** Converts a stack's networks and each service's network attachments. */
 import type { TaskSpec } from "../../../core/objects/task.ts";
 import type { Context, Declared } from "./context.ts";
 import { checkKeys } from "./keys.ts";
@@ -10,15 +10,15 @@ import { refuse } from "./report.ts";
 
 export const DEFAULT_NETWORK = "default";
 const DEFAULT_DRIVER = "overlay";
-/** Networks of the engine's own; names of services mean nothing there. */
+/** The Docker Engine's predefined networks, which do not resolve service names. */
 const PREDEFINED = new Set(["host", "bridge", "none", "default"]);
 
 type Attachment = NonNullable<TaskSpec["Networks"]>[number];
 export type Attachments = {
   networks: Attachment[];
-  /** By the network's full name. */
+  /** Static IPv4 addresses, keyed by the network's full name. */
   addresses: Record<string, string>;
-  /** As in the file. */
+  /** The networks' keys in the Compose file. */
   keys: string[];
 };
 
@@ -38,7 +38,7 @@ export function readAttachments(
   for (const [key, value] of entries) {
     const declared = context.declared("networks", key);
     if (!declared) {
-      const why = `there is no network of this name: add \`${key}:\` to the top-level networks`;
+      const why = `undefined network: add \`${key}:\` to the top-level networks`;
       if (value) refuse(report, value, why);
       continue;
     }
@@ -100,18 +100,22 @@ function readIpam({ report }: Context, node: Node | undefined): NetworkModel["IP
   };
 }
 
-/** Why a service can have no networks beside its `network_mode`; or the mode. */
+/** Reads `network_mode`. Reports `service:` modes and a mode that is combined with `networks`. */
 export function readNetworkMode(context: Context, service: Mapping): string | undefined {
   const { report } = context;
   const node = child(service, "network_mode");
   const mode = readText(report, node);
   if (!node || mode === undefined) return undefined;
   if (mode.startsWith("service:")) {
-    refuse(report, node, "tasks of two services may be on different nodes: use a common network");
+    refuse(
+      report,
+      node,
+      "service:<name> is not supported, because the tasks may run on different nodes: use a shared network",
+    );
     return undefined;
   }
   if (service.entries.has("networks")) {
-    refuse(report, node, "a service has networks or a network mode: remove one of them");
+    refuse(report, node, "network_mode and networks cannot be combined: remove one of them");
   }
   return mode === DEFAULT_NETWORK ? undefined : mode;
 }

@@ -1,30 +1,30 @@
 /**
- * The tree of a compose file: plain values that know where they stand, so that every refusal can say it.
- * Aliases and merge keys are resolved; keys are texts. Pure.
+ * The parsed tree of a Compose file. Each value records its position for error messages. YAML aliases and merge keys
+ * are already resolved, and all keys are strings.
  */
 export type Place = { file: string; line: number; column: number };
 
 type Common = {
   at: Place;
-  /** As a reader writes it: `services.web.ports[0]`. */
+  /** The path shown in messages, such as `services.web.ports[0]`. */
   path: string;
-  /** Where its key stands, of values in maps. */
+  /** For a value in a map, the position of its key. */
   keyAt?: Place;
-  /** What a later file's value does with an earlier one: `!override` takes its place, `!reset` removes it. */
+  /** When files are merged, `!override` replaces the earlier value and `!reset` removes it. */
   tag?: "override" | "reset";
 };
 
 export type Scalar = Common & {
   kind: "scalar";
   value: string | number | boolean | null;
-  /** As it is written, without quotes. */
+  /** The source text, without quotes. */
   text: string;
 };
 export type List = Common & { kind: "list"; items: Node[] };
 export type Mapping = Common & { kind: "map"; entries: Map<string, Node> };
 export type Node = Scalar | List | Mapping;
 
-/** A text in the place of another value. */
+/** Creates a string node at the position of `like`. */
 export function textNode(like: Node, text: string, path = like.path): Scalar {
   return { kind: "scalar", value: text, text, at: like.at, path };
 }
@@ -41,7 +41,7 @@ export function mapNode(like: Node, entries: Iterable<[string, Node]>): Mapping 
   return { ...placeOf(like), kind: "map", entries: new Map(entries) };
 }
 
-/** A map of texts, in the place of a shorter notation. */
+/** Creates a map of strings at the position of `like`, omitting undefined fields. */
 export function textsNode(like: Node, fields: Record<string, string | undefined>): Mapping {
   const given = Object.entries(fields).filter((field) => field[1] !== undefined);
   return mapNode(
@@ -54,7 +54,7 @@ export function isNull(node: Node | undefined): boolean {
   return node === undefined || (node.kind === "scalar" && node.value === null);
 }
 
-/** The value without its places, for comparison. */
+/** Strips the positions from a tree, so that values can be compared. */
 export function plain(node: Node): unknown {
   if (node.kind === "scalar") return node.value;
   if (node.kind === "list") return node.items.map(plain);

@@ -1,4 +1,4 @@
-/** Keys of the compose specification that services lack in stock, as ContainerSpec.Shoal. */
+/** Converts the Compose keys that Docker Swarm does not support to ContainerSpec.Shoal. */
 import type {
   ContainerOptions,
   DeviceMapping,
@@ -29,7 +29,7 @@ type Read = (report: Report, node: Node) => unknown;
 
 const RATE_MAX = Number.MAX_SAFE_INTEGER;
 const whole: Read = (report, node) => readWhole(report, node, { min: -1_000, max: RATE_MAX });
-/** Pull policies that ask the registry now and then; tasks do so by themselves whenever one is prepared. */
+/** Periodic pull policies. They need no option, because by default the registry is checked for every new task. */
 const REFRESH_POLICY = /^(?:daily|weekly|refresh|every_(?:\d+[wdhms])+)$/;
 
 const PULL_POLICIES: Readonly<Record<string, string>> = {
@@ -39,7 +39,7 @@ const PULL_POLICIES: Readonly<Record<string, string>> = {
   never: "never",
 };
 
-/** Keys that are one option each: the option's name, and how the value is read. */
+/** The keys that map to a single option, with the option's name and the function that reads the value. */
 const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   annotations: ["Annotations", readTextMap],
   cgroup: ["CgroupnsMode", readText],
@@ -73,7 +73,7 @@ const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   volumes_from: ["VolumesFrom", readVolumesFrom],
 };
 
-/** What other parts of the conversion found. */
+/** Options that were derived while reading volumes, networks and resources. */
 export type FoundOptions = {
   binds: string[];
   addresses: Record<string, string>;
@@ -81,7 +81,7 @@ export type FoundOptions = {
   deviceRequests: DeviceRequest[];
 };
 
-/** `undefined` where the service has none. What the options say together is checked by the cluster. */
+/** Returns the service's container options, or `undefined` if it has none. The manager later checks for conflicts. */
 export function readOptions(
   report: Report,
   service: Mapping,
@@ -94,7 +94,7 @@ export function readOptions(
     if (!node || value === undefined || isNothing(value)) continue;
     const { kind } = CONTAINER_OPTIONS[name];
     if (kind.accepts(value)) options.set(name, value);
-    else refuse(report, node, `it must be ${kind.words}`);
+    else refuse(report, node, `must be ${kind.words}`);
   }
   readBlkio(report, service, options);
   const gpus = child(service, "gpus");
@@ -112,11 +112,11 @@ export function readOptions(
   if (found.binds.length > 0) options.set("Binds", found.binds);
   if (Object.keys(found.addresses).length > 0) options.set("Addresses", found.addresses);
   if (found.networkMode !== undefined) options.set("NetworkMode", found.networkMode);
-  // Each value was read as its option's type.
+  // The cast is safe because each value was validated against its option's type.
   return options.size === 0 ? undefined : (Object.fromEntries(options) as ContainerOptions);
 }
 
-/** `false`, and empty lists and maps, say what is so anyway. */
+/** Returns true for `false` and for empty lists and maps, which equal the defaults. */
 function isNothing(value: unknown): boolean {
   return value === false || (typeof value === "object" && Object.keys(value ?? {}).length === 0);
 }
@@ -133,8 +133,8 @@ function readPullPolicy(report: Report, node: Node): string | undefined {
   if (REFRESH_POLICY.test(text)) return undefined;
   const why =
     text === "build"
-      ? "nodes build no images: build it, push it, and use always or missing"
-      : "it must be always, missing, never, daily, weekly, every_ and a time such as 12h, or refresh";
+      ? "nodes do not build images: build and push the image, then use always or missing"
+      : "must be always, missing, never, daily, weekly, every_<duration> (such as every_12h) or refresh";
   refuse(report, node, why);
   return undefined;
 }
@@ -156,7 +156,7 @@ function readVolumesFrom(report: Report, node: Node): string[] {
     refuse(
       report,
       item,
-      "tasks of two services may be on different nodes: mount a named volume in both, or name a container of the node by container:<name>",
+      "mounting another service's volumes is not supported, because the tasks may run on different nodes: use a named volume in both services, or container:<name> for a container on the node",
     );
     return [];
   });
@@ -185,7 +185,7 @@ function readDevices(
       CgroupPermissions: rights || "rwm",
     };
     if (CONTAINER_OPTIONS.Devices.kind.accepts([device])) devices.push(device);
-    else refuse(report, item, `it must be ${CONTAINER_OPTIONS.Devices.kind.words}`);
+    else refuse(report, item, `must be ${CONTAINER_OPTIONS.Devices.kind.words}`);
   }
   return { devices, cdi };
 }
@@ -209,7 +209,7 @@ function readBlkio(report: Report, service: Mapping, options: Map<OptionName, un
       const node = child(item, field);
       const value = node && read(report, node);
       if (Path !== undefined && typeof value === "number") return [{ Path, value }];
-      refuse(report, item, `it must have a path and a ${field}`);
+      refuse(report, item, `must have a path and a ${field}`);
       return [];
     });
   const weights = devicesOf("weight_device", "weight", whole);

@@ -1,7 +1,7 @@
-/** One order for what has none in the file, so that the same stack is the same JSON, and docker's. Pure. */
+/** Sorts unordered values as the Docker CLI does, so that the same stack always produces the same JSON. */
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 
-/** By code units, as Go sorts. */
+/** Compares strings by code unit, independently of the locale, to match Go's sort order. */
 export function compareTexts(a: string, b: string): number {
   return a < b ? -1 : Number(a > b);
 }
@@ -10,7 +10,7 @@ export function sortKeys<T>(map: Readonly<Record<string, T>>): Record<string, T>
   return Object.fromEntries(Object.entries(map).sort(([a], [b]) => compareTexts(a, b)));
 }
 
-/** The labels, and that of the stack. */
+/** Adds the stack's namespace label and sorts the labels. */
 export function stackLabels(
   stack: string,
   labels: Readonly<Record<string, string>> | undefined,

@@ -1,9 +1,8 @@
 /**
- * YAML 1.2 with merge keys (`<<`) to nodes with places. Texts such as `22:22` and `yes` stay texts; numbers
- * are read as docker's YAML reads them, so that `0440` is octal. Pure.
+ * Parses YAML 1.2 with merge keys (`<<`) into nodes with positions. `22:22` and `yes` stay strings. Numbers follow
+ * Docker's YAML parser, so `0440` is octal.
  *
- * Bounds: depth, and the number of nodes after aliases were expanded, so that a small file cannot become a
- * huge tree.
+ * Depth and node count are limited after alias expansion, so that a small file cannot produce a huge tree.
  */
 import {
   type Alias,
@@ -21,9 +20,9 @@ import { NUL, NUL_PROBLEM, type Report, refuseText } from "./report.ts";
 
 const DEPTH_MAX = 60;
 const NODES_MAX = 200_000;
-/** How long all values of a file may be together; aliases count each time. */
+/** The maximum total length of a file's values. An aliased value counts once per use. */
 const TEXT_LENGTH_MAX = 8 * 1024 * 1024;
-/** How many errors of YAML are told of a file: the first one makes others. */
+/** Only the first few YAML errors are reported, because later errors are usually caused by the first. */
 const YAML_ERRORS_MAX = 3;
 const MERGE_KEY = "<<";
 
@@ -33,16 +32,16 @@ type Parsing = {
   placeOf(offset: number | undefined): Place;
   nodeCount: number;
   textLength: number;
-  /** Told once; the rest of the file is not read then. */
+  /** Set once a limit is exceeded, so that the error is reported once and parsing stops. */
   isTooLarge: boolean;
 };
 
-/** The file's top map; `undefined` when it is none, which is reported. */
+/** Returns the file's top-level map. If the file is invalid, reports the problem and returns `undefined`. */
 export function parseFile(report: Report, { name: file, text }: ComposeFile): Mapping | undefined {
   const lines = new LineCounter();
   const document = parseText(text, lines);
   if (!document) {
-    refuseText(report, undefined, `${file}: not readable as YAML: it is nested too deep`);
+    refuseText(report, undefined, `${file}: invalid YAML: the document is nested too deeply`);
     return undefined;
   }
   const placeOf = (offset = 0): Place => {
@@ -56,7 +55,7 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
     ({ message }) => oddBlanks.length === 0 || !message.startsWith("Tabs are not allowed"),
   );
   for (const error of errors.slice(0, YAML_ERRORS_MAX)) {
-    refuseText(report, placeOf(error.pos[0]), `not readable as YAML: ${error.message}`);
+    refuseText(report, placeOf(error.pos[0]), `invalid YAML: ${error.message}`);
   }
   if (document.errors.length > 0) return undefined;
   const parsing: Parsing = {
@@ -70,15 +69,15 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
   const top = toNode(parsing, document.contents, "", 0);
   if (parsing.isTooLarge) return undefined;
   if (top?.kind === "map") return top;
-  refuseText(report, placeOf(0), "there is no map with services: write `services:` at its top");
+  refuseText(report, placeOf(0), "the top level must be a map: start the file with `services:`");
   return undefined;
 }
 
-/** Blanks of editors and web pages that YAML takes for a part of the text, but for tabs, which it refuses. */
+/** Whitespace that often comes from editors and web pages. YAML rejects tabs and treats the others as ordinary text. */
 const ODD_BLANKS = /[\t\u00a0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff]/;
 const ODD_BLANKS_MAX = 3;
 
-/** In indents, and behind the dash or colon that wants a blank. */
+/** Finds unusual whitespace in indentation and directly after a `-` or `key:`. */
 function findOddBlanks(file: string, text: string): Report["oddBlanks"] {
   if (!ODD_BLANKS.test(text)) return [];
   const found: Report["oddBlanks"] = [];
@@ -90,18 +89,18 @@ function findOddBlanks(file: string, text: string): Report["oddBlanks"] {
     const column = inIndent >= 0 ? inIndent : behind;
     if (column < 0) continue;
     const code = line.charCodeAt(column);
-    const name = { 9: "a tab", 0xa0: "a non-breaking space" }[code] ?? "a special space";
+    const name = { 9: "a tab", 0xa0: "a non-breaking space" }[code] ?? "a Unicode space";
     const number = code === 9 ? "" : ` (U+${code.toString(16).toUpperCase().padStart(4, "0")})`;
-    const where = inIndent >= 0 ? "in the indent" : "before the value";
+    const where = inIndent >= 0 ? "in the indentation" : "before the value";
     const at = { file, line: index + 1, column: column + 1 };
-    found.push({ at, text: `there is ${name}${number} ${where}: write plain spaces` });
+    found.push({ at, text: `found ${name}${number} ${where}: use plain spaces` });
     if (found.length >= ODD_BLANKS_MAX) break;
   }
   return found;
 }
 
 function parseText(text: string, lineCounter: LineCounter): Document | undefined {
-  // The library compares each key with all before it; toNode() has a set.
+  // The library's duplicate key check is quadratic, so it is disabled and toNode() checks instead.
   const options = {
     merge: true,
     version: "1.2",
@@ -111,15 +110,15 @@ function parseText(text: string, lineCounter: LineCounter): Document | undefined
   try {
     return parseDocument(text, { ...options, lineCounter });
   } catch (error) {
-    // Of the stack: the parser is recursive.
+    // The parser is recursive, so deep nesting overflows the stack.
     if (error instanceof RangeError) return undefined;
     throw error;
   }
 }
 
 /**
- * Found once, in the order of the file, since an anchor may be given again: the library looks through the whole
- * file for each alias, and copies the path to each node that it visits.
+ * Resolves all aliases in one pass, in file order because an anchor can be redefined. The library's own lookup is too
+ * slow: it searches the whole file for each alias and copies the path to every node that it visits.
  */
 function aliasTargets(document: Document): Map<Alias, unknown> {
   const anchored = new Map<string, unknown>();
@@ -148,8 +147,15 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   const place = parsing.placeOf(rangeOf(given));
   if (depth > DEPTH_MAX || ++parsing.nodeCount > NODES_MAX) {
     if (!parsing.isTooLarge) {
-      const why = depth > DEPTH_MAX ? `deeper than ${DEPTH_MAX}` : `more than ${NODES_MAX} values`;
-      refuseText(parsing.report, place, `${path}: ${why}, with its aliases: make it smaller`);
+      const why =
+        depth > DEPTH_MAX
+          ? `nested more than ${DEPTH_MAX} levels deep`
+          : `more than ${NODES_MAX} values`;
+      refuseText(
+        parsing.report,
+        place,
+        `${path}: ${why} after expanding aliases: simplify the file`,
+      );
     }
     parsing.isTooLarge = true;
     return undefined;
@@ -157,7 +163,11 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   if (isAlias(given)) {
     const target = parsing.targets.get(given);
     if (target) return toNode(parsing, target, path, depth + 1);
-    refuseText(parsing.report, place, `${path}: there is no anchor &${given.source} before it`);
+    refuseText(
+      parsing.report,
+      place,
+      `${path}: anchor &${given.source} is not defined before this alias`,
+    );
     return undefined;
   }
   const common = { at: place, path, ...tagOf(given) };
@@ -169,19 +179,20 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
       const keyAt = parsing.placeOf(rangeOf(pair.key));
       const key = keyText(parsing, pair.key);
       if (key === undefined) {
-        refuseText(parsing.report, keyAt, `${path}: a key is a map or a list: write a text`);
+        refuseText(parsing.report, keyAt, `${path}: a key must be a string, not a map or a list`);
         continue;
       }
       if (key.includes(NUL))
-        refuseText(parsing.report, keyAt, `${path}: a key has a NUL: remove it`);
+        refuseText(parsing.report, keyAt, `${path}: a key contains a NUL character: remove it`);
       if (isPlain(pair.key) && /^\s/.test(key)) {
         const name = path === "" ? key.trim() : `${path}.${key.trim()}`;
-        const why = "a space that is none to YAML is part of this key: write plain spaces";
+        const why =
+          "the key starts with a Unicode space, which YAML does not treat as indentation: use plain spaces";
         refuseText(parsing.report, keyAt, `${name}: ${why}`);
       }
       const firstLine = lines.get(key);
       if (firstLine !== undefined) {
-        const why = `${path === "" ? key : `${path}.${key}`}: it is there twice, first in line ${firstLine}: keep one`;
+        const why = `${path === "" ? key : `${path}.${key}`}: duplicate key, first defined on line ${firstLine}: remove one`;
         refuseText(parsing.report, keyAt, why);
         continue;
       }
@@ -211,7 +222,7 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   const value = isScalar(given) ? given.value : null;
   if (typeof value === "object" && value !== null) {
     const tag = isScalar(given) ? given.tag : "";
-    refuseText(parsing.report, place, `${path}: ${tag} has no meaning here: remove the tag`);
+    refuseText(parsing.report, place, `${path}: the tag ${tag} is not supported: remove it`);
   }
   const source = isScalar(given) && isPlain(given) ? (given.source ?? "") : undefined;
   const scalar = scalarValue(value, source);
@@ -222,7 +233,11 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   if (parsing.textLength > TEXT_LENGTH_MAX) {
     if (!parsing.isTooLarge) {
       const why = `more than ${TEXT_LENGTH_MAX} characters of values`;
-      refuseText(parsing.report, place, `${path}: ${why}, with its aliases: make it smaller`);
+      refuseText(
+        parsing.report,
+        place,
+        `${path}: ${why} after expanding aliases: simplify the file`,
+      );
     }
     parsing.isTooLarge = true;
     return undefined;
@@ -230,7 +245,7 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   return { ...common, kind: "scalar", ...scalar };
 }
 
-/** What a merge key brings: of one map, or of several, the first of which wins. */
+/** Returns the entries that a merge key (`<<`) imports from a map or a list of maps. Earlier maps take precedence. */
 function mergedEntries(
   parsing: Parsing,
   given: unknown,
@@ -261,7 +276,7 @@ function scalarValue(value: unknown, source: string | undefined) {
   return { value: null, text: "" };
 }
 
-/** Whole numbers that YAML 1.2 does not know and docker's parser does. Source: go-yaml v3, resolve. */
+/** Parses the YAML 1.1 integer forms that Docker accepts and YAML 1.2 does not. Source: go-yaml v3, resolve. */
 function yaml11Number(source: string): number | undefined {
   const text = source.replaceAll("_", "");
   const octal = /^([-+]?)0o?([0-7]+)$/.exec(text);
@@ -282,7 +297,7 @@ function rangeOf(given: unknown): number | undefined {
   return Array.isArray(range) && typeof range[0] === "number" ? range[0] : undefined;
 }
 
-/** `undefined` for a map or list, which is not read: as a text, nested ones would have no end. */
+/** Returns a key as a string, or `undefined` for a map or list, whose aliases could expand without limit. */
 function keyText({ targets }: Parsing, given: unknown): string | undefined {
   const key = isAlias(given) ? targets.get(given) : given;
   if (!isScalar(key)) return undefined;

@@ -1,4 +1,4 @@
-/** Ports of services: short notation to long, and long ones to EndpointSpec.Ports. */
+/** Expands the short port syntax, and converts the long syntax to EndpointSpec.Ports. */
 import type { PortConfig } from "../../../core/objects/service.ts";
 import { checkKeys } from "./keys.ts";
 import { mapNode, type Mapping, type Node, textNode, textsNode } from "./node.ts";
@@ -6,11 +6,11 @@ import { child, readList, readMap, readText, readWhole, readWord } from "./read.
 import { type Report, refuse, warn } from "./report.ts";
 
 const PORT_MAX = 65_535;
-/** How many ports one range may have. */
+/** The maximum number of ports in one range. */
 const RANGE_MAX = 1_000;
 const PROTOCOLS = ["tcp", "udp", "sctp"] as const;
 const GRAMMAR =
-  "it must be [published:]target[/protocol], each a port or a range such as 8000-8010 of the same length, of 1000 ports at most";
+  "must be [published:]target[/protocol], with single ports or equally long ranges (such as 8000-8010) of at most 1000 ports";
 /** `[address:][published:]target[/protocol]`; an IPv6 address is in brackets. */
 const SHORT =
   /^(?:(?:(?<ip>\[[0-9a-fA-F:.]*\]|\d+\.\d+\.\d+\.\d+):)?(?<published>\d+(?:-\d+)?)?:)?(?<target>\d+(?:-\d+)?)(?:\/(?<protocol>[a-z]+))?$/i;
@@ -18,8 +18,8 @@ const SHORT =
 type PortRange = { first: number; count: number };
 
 /**
- * A short notation as one map for each port; long ones with a range of published ports likewise. In one of
- * several published ports for one target each of them leads there. Source: docker/cli, toServicePortConfigs.
+ * Expands a port entry into one long-syntax map per port. If a range is published for a single target, every port in
+ * the range forwards to that target. Source: docker/cli, toServicePortConfigs.
  */
 export function expandPort(report: Report, node: Node): Node[] {
   if (node.kind === "map") return expandLong(report, node);
@@ -40,7 +40,7 @@ export function expandPort(report: Report, node: Node): Node[] {
     warn(
       report,
       node,
-      `the address ${found["ip"]} is ignored: the port is published on all of them`,
+      `the address ${found["ip"]} is ignored: the port is published on all addresses`,
     );
   }
   return range(Math.max(target.count, published?.count ?? 1)).map((i) =>
@@ -58,7 +58,7 @@ function expandLong(report: Report, node: Mapping): Node[] {
   if (given?.kind !== "scalar" || !given.text.includes("-")) return [node];
   const published = parseRange(given.text);
   if (!published) {
-    refuse(report, given, "it must be a port, or a range such as 8000-8010 of 1000 at most");
+    refuse(report, given, "must be a port, or a range (such as 8000-8010) of at most 1000 ports");
     return [];
   }
   return range(published.count).map((i) =>
@@ -81,7 +81,7 @@ export function readPorts(report: Report, node: Node | undefined): PortConfig[] 
     const mode = readWord(report, child(port, "mode"), ["ingress", "host"]);
     const name = readText(report, child(port, "name"));
     if (target === undefined) {
-      if (!port.entries.has("target")) refuse(report, port, "its target is missing: add it");
+      if (!port.entries.has("target")) refuse(report, port, "`target` is required");
       continue;
     }
     ports.push({
@@ -95,13 +95,13 @@ export function readPorts(report: Report, node: Node | undefined): PortConfig[] 
   return ports.sort((a, b) => (a.PublishedPort ?? 0) - (b.PublishedPort ?? 0));
 }
 
-/** `80`, `80-82/udp`: ports beside those of the image, as the engine has them. */
+/** Converts `expose` entries, such as `80` or `80-82/udp`, to the Engine API's ExposedPorts format. */
 export function readExposed(report: Report, node: Node | undefined) {
   const exposed: Record<string, Record<string, never>> = {};
   for (const item of readList(report, node)?.items ?? []) {
     const text = readText(report, item) ?? "";
     if (!/^\d{1,5}(?:-\d{1,5})?(?:\/(?:tcp|udp|sctp))?$/.test(text)) {
-      refuse(report, item, "it must be a port such as 80 or 53/udp");
+      refuse(report, item, "must be a port such as 80 or 53/udp");
       continue;
     }
     exposed[text.includes("/") ? text : `${text}/tcp`] = {};

@@ -1,6 +1,6 @@
 /**
- * Values of the tree as the types that they must have. What has another one is reported, and read as absent.
- * Numbers and flags may be texts, since variables are.
+ * Typed readers for tree nodes. A value of the wrong type is reported and treated as absent. Numbers and booleans may
+ * be written as strings, because interpolation always produces strings.
  */
 import { isNull, type List, type Mapping, type Node, type Scalar } from "./node.ts";
 import { sortKeys } from "./order.ts";
@@ -15,30 +15,30 @@ export function child(node: Node | undefined, key: string): Node | undefined {
 export function readMap(report: Report, node: Node | undefined): Mapping | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "map") return node;
-  refuse(report, node, "it must be a map: `key: value`");
+  refuse(report, node, "must be a map (`key: value`)");
   return undefined;
 }
 
 export function readList(report: Report, node: Node | undefined): List | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "list") return node;
-  refuse(report, node, "it must be a list: `- value`");
+  refuse(report, node, "must be a list (`- value`)");
   return undefined;
 }
 
 function readScalar(report: Report, node: Node | undefined, words: string): Scalar | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "scalar") return node;
-  refuse(report, node, `it must be ${words}`);
+  refuse(report, node, `must be ${words}`);
   return undefined;
 }
 
-/** As it is written: a number or flag is a text too. */
+/** Reads a scalar's source text, so numbers and booleans are accepted as strings. */
 export function readText(report: Report, node: Node | undefined): string | undefined {
-  return readScalar(report, node, "a text")?.text;
+  return readScalar(report, node, "a string")?.text;
 }
 
-/** One of the words, whatever its case. */
+/** Reads one of the allowed `words`, ignoring case. */
 export function readWord<W extends string>(
   report: Report,
   node: Node | undefined,
@@ -47,7 +47,7 @@ export function readWord<W extends string>(
   const text = readText(report, node);
   const found = words.find((word) => word === text?.toLowerCase());
   if (node && text !== undefined && found === undefined) {
-    refuse(report, node, `it must be ${words.join(" or ")}`);
+    refuse(report, node, `must be ${words.join(" or ")}`);
   }
   return found;
 }
@@ -57,16 +57,16 @@ export function readFlag(report: Report, node: Node | undefined): boolean | unde
   if (!scalar) return undefined;
   if (typeof scalar.value === "boolean") return scalar.value;
   if (/^(?:true|yes|on|y|1)$/i.test(scalar.text)) return true;
-  if (!/^(?:false|no|off|n|0)$/i.test(scalar.text)) refuse(report, scalar, "use true or false");
+  if (!/^(?:false|no|off|n|0)$/i.test(scalar.text)) refuse(report, scalar, "must be true or false");
   return false;
 }
 
-/** A flag of a map; absent is false. */
+/** Reads a boolean entry of a map, defaulting to false. */
 export function isSet(report: Report, map: Mapping, key: string): boolean {
   return readFlag(report, child(map, key)) ?? false;
 }
 
-/** What a whole number may be. `isMode`: of a file, so that a text of digits is octal. */
+/** The allowed range of an integer. With `isMode`, the value is a file mode and a string of digits is read as octal. */
 export type Range = { min: number; max?: number; isMode?: boolean };
 
 export function readWhole(
@@ -74,7 +74,7 @@ export function readWhole(
   node: Node | undefined,
   { min, max = Number.MAX_SAFE_INTEGER, isMode = false }: Range,
 ): number | undefined {
-  const scalar = readScalar(report, node, "a whole number");
+  const scalar = readScalar(report, node, "an integer");
   if (!scalar) return undefined;
   const isOctal = isMode && typeof scalar.value === "string" && /^[0-7]+$/.test(scalar.text);
   const value = isOctal ? Number.parseInt(scalar.text, 8) : numberOf(scalar);
@@ -82,7 +82,7 @@ export function readWhole(
     return value;
   }
   const bounds = max === Number.MAX_SAFE_INTEGER ? `of at least ${min}` : `from ${min} to ${max}`;
-  refuse(report, scalar, `it must be a whole number ${bounds}`);
+  refuse(report, scalar, `must be an integer ${bounds}`);
   return undefined;
 }
 
@@ -91,17 +91,17 @@ export function readRatio(report: Report, node: Node | undefined): number | unde
   if (!scalar) return undefined;
   const value = numberOf(scalar);
   if (value !== undefined && value >= 0 && value <= 1) return value;
-  refuse(report, scalar, "it must be a number from 0 to 1");
+  refuse(report, scalar, "must be a number from 0 to 1");
   return undefined;
 }
 
-/** Of a text only if it is one of digits: from a variable, or in quotes. */
+/** Returns a scalar's numeric value. Also accepts decimal strings, which come from quotes or interpolation. */
 function numberOf({ value, text }: Scalar): number | undefined {
   if (typeof value === "number") return value;
   return typeof value === "string" && /^-?\d+(?:\.\d+)?$/.test(text) ? Number(text) : undefined;
 }
 
-/** A text that `parse` understands. */
+/** Reads a value with `parse`. `words` describes the expected format for the error message. */
 function readUnit(
   report: Report,
   node: Node | undefined,
@@ -111,12 +111,12 @@ function readUnit(
   const scalar = readScalar(report, node, words);
   if (!scalar) return undefined;
   const value = parse(typeof scalar.value === "number" ? goNumber(scalar.value) : scalar.text);
-  if (value === undefined) refuse(report, scalar, `it must be ${words}`);
+  if (value === undefined) refuse(report, scalar, `must be ${words}`);
   return value;
 }
 
 export function readDurationNs(report: Report, node: Node | undefined): number | undefined {
-  return readUnit(report, node, "a duration with its unit, such as 1m30s", parseDurationNs);
+  return readUnit(report, node, "a duration with a unit, such as 1m30s", parseDurationNs);
 }
 
 export function readSizeBytes(report: Report, node: Node | undefined): number | undefined {
@@ -127,7 +127,7 @@ export function readNanoCpus(report: Report, node: Node | undefined): number | u
   return readUnit(report, node, "a number of CPUs such as 0.5", parseNanoCpus);
 }
 
-/** A number of µs, or a duration. */
+/** Reads a number of microseconds, or a duration converted to microseconds. */
 export function readMicroseconds(report: Report, node: Node | undefined): number | undefined {
   const parse = (text: string) => {
     if (/^\d+$/.test(text)) return Number(text);
@@ -137,7 +137,7 @@ export function readMicroseconds(report: Report, node: Node | undefined): number
   return readUnit(report, node, "a number of microseconds, or a duration such as 400ms", parse);
 }
 
-/** A list of texts, or one of them alone. */
+/** Reads a list of strings, or a single string as a one-item list. */
 export function readTexts(report: Report, node: Node | undefined): string[] | undefined {
   if (!node || isNull(node)) return undefined;
   const items = node.kind === "list" ? node.items : [node];
@@ -147,18 +147,18 @@ export function readTexts(report: Report, node: Node | undefined): string[] | un
   });
 }
 
-/** Words, as a list or as one text that is split as by a shell. */
+/** Reads a command, given as a list of arguments or as a string that is split with shell quoting rules. */
 export function readCommand(report: Report, node: Node | undefined): string[] | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "list") return readTexts(report, node);
   const text = readText(report, node);
   if (text === undefined) return undefined;
   const words = splitWords(text);
-  if (!words) refuse(report, node, "a quote is not closed: close it, or write a list of words");
+  if (!words) refuse(report, node, "unclosed quote: close it, or write the command as a list");
   return words;
 }
 
-/** A map of texts, ordered by key; no value is the blank text. */
+/** Reads a map of strings, sorted by key. A null value becomes "". */
 export function readTextMap(
   report: Report,
   node: Node | undefined,
@@ -168,7 +168,7 @@ export function readTextMap(
   return sortKeys(Object.fromEntries([...found].map(([key, value]) => [key, value ?? ""])));
 }
 
-/** A map of texts, where no value is a value of its own. Numbers become what docker makes of them. */
+/** Reads a map of strings, keeping null values. Numbers are formatted as the Docker CLI formats them. */
 export function readNullableMap(
   report: Report,
   node: Node | undefined,
@@ -177,7 +177,7 @@ export function readNullableMap(
   if (!map) return undefined;
   const found = new Map<string, string | null>();
   for (const [key, value] of map.entries) {
-    const scalar = readScalar(report, value, "a text");
+    const scalar = readScalar(report, value, "a string");
     if (scalar) found.set(key, valueText(report, scalar));
     else if (isNull(value)) found.set(key, null);
   }
@@ -188,7 +188,7 @@ const isInteger64 = (value: bigint) => value >= -(2n ** 63n) && value < 2n ** 64
 
 function valueText(report: Report, scalar: Scalar): string {
   if (typeof scalar.value !== "number" || !Number.isFinite(scalar.value)) return scalar.text;
-  // Beyond what a number holds exactly, docker has integers: of 64 bits, with or without a sign.
+  // Docker keeps signed and unsigned 64-bit integers exact, but a JavaScript number would round them.
   const isWhole = /^-?[1-9]\d{15,19}$/.test(scalar.text) && isInteger64(BigInt(scalar.text));
   const isFloat =
     /^[-+]?[\d_]*(?:\.[\d_]*)?(?:e[-+]?\d+)?$/i.test(scalar.text) && /[.e]/i.test(scalar.text);
@@ -197,7 +197,7 @@ function valueText(report: Report, scalar: Scalar): string {
     warn(
       report,
       scalar,
-      `${scalar.text} is the number ${text}: put it in quotes to have it as it is`,
+      `${scalar.text} is read as the number ${text}: quote the value to keep it unchanged`,
     );
   }
   return text;

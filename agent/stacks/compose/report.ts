@@ -1,21 +1,23 @@
-/** What is wrong with compose files, and what is to be known about them: collected, so that it is told at once. */
+/** Collects the errors and warnings for a set of Compose files, so that the user sees them all at once. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Node, Place } from "./node.ts";
 
-/** The character that ends the engine's texts: what is behind it would be lost, or the container not made. */
+/** NUL terminates C strings, so a value that contains it would be truncated or fail container creation. */
 export const NUL = "\0";
-export const NUL_PROBLEM = "it has a NUL, which no program can be given: remove it";
+export const NUL_PROBLEM = "contains a NUL character: remove it";
 const PROBLEMS_SHOWN_MAX = 20;
-/** How much of a value a message shows. */
+/** Values longer than this are truncated in messages. */
 const VALUE_LENGTH_MAX = 80;
 
 export type Report = {
-  /** Their names, in order. */
+  /** The file names in merge order, used to sort the problems. */
   files: string[];
   problems: { at: Place | undefined; text: string }[];
-  /** Where a file has blanks that are none to YAML: told only with problems, of which they are the cause then. */
+  /**
+   * Unusual whitespace in files that parsed. It is reported only together with other problems, as their likely cause.
+   */
   oddBlanks: { at: Place; text: string }[];
-  /** A set: the same service in two files is warned of once. */
+  /** A set, so that a warning is not repeated when the same value is read twice. */
   warnings: Set<string>;
 };
 
@@ -23,13 +25,13 @@ export function newReport(files: readonly { name: string }[] = []): Report {
   return { files: files.map(({ name }) => name), problems: [], oddBlanks: [], warnings: new Set() };
 }
 
-/** A value that cannot stand: `why` says what is wrong with it and what to do. */
+/** Reports an invalid value. `why` explains the problem and the remedy. */
 export function refuse(report: Report, node: Node, why: string): void {
   const shown = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
   report.problems.push({ at: node.at, text: `${node.path}${shown}: ${why}` });
 }
 
-/** A key that cannot stand. */
+/** Reports an invalid key. */
 export function refuseKey(report: Report, node: Node, why: string): void {
   report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${why}` });
 }
@@ -43,8 +45,8 @@ export function warn(report: Report, node: Node, why: string): void {
 }
 
 /**
- * @throws {ClusterError} invalid-argument, with all problems in the order of the files, one a line. Of a value
- * that several parts read it is the first.
+ * Throws if any problems were reported. If a value has several problems, only the first is shown.
+ * @throws {ClusterError} invalid-argument, with one problem per line, in file order.
  */
 export function throwProblems({ files, problems, oddBlanks }: Report): void {
   if (problems.length === 0) return;
@@ -57,7 +59,7 @@ export function throwProblems({ files, problems, oddBlanks }: Report): void {
   const lines = [...texts.values()].slice(0, PROBLEMS_SHOWN_MAX);
   const more = texts.size - lines.length;
   if (more > 0)
-    lines[PROBLEMS_SHOWN_MAX - 1] = `… and ${more + 1} more problems: solve these first`;
+    lines[PROBLEMS_SHOWN_MAX - 1] = `… and ${more + 1} more problems: fix the problems above first`;
   throw new ClusterError("invalid-argument", lines.join("\n"));
 }
 

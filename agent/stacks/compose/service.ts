@@ -1,4 +1,4 @@
-/** One service of a compose file as the spec that `docker stack deploy` would send for it. */
+/** Converts a Compose service to the spec that `docker stack deploy` would send for it. */
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
@@ -43,7 +43,7 @@ const OOM_SCORE_MAX = 1_000;
 const LIMIT_MIN = -1;
 const ALL_CAPABILITIES = "ALL";
 
-/** With the keys of the networks that it is attached to. `services`: those of the file. */
+/** Returns the service's spec and the keys of its networks. `services` is the file's whole services section. */
 export function readService(
   context: Context,
   key: string,
@@ -103,13 +103,13 @@ export function readService(
   return { spec, networkKeys: keys };
 }
 
-/** A field that is left out when it is not there. */
+/** Returns `{ [name]: value }`, or an empty object if the value is undefined. */
 function field<K extends string, V>(name: K, value: V | undefined): { [k in K]?: V } {
-  // A computed key is any text for the compiler.
+  // TypeScript widens a computed key to string.
   return value === undefined ? {} : ({ [name]: value } as { [k in K]: V });
 }
 
-/** A list, if it has something. */
+/** Returns the list, or `undefined` if it is empty. */
 function some<T>(list: readonly T[] | undefined): readonly T[] | undefined {
   return list?.length ? list : undefined;
 }
@@ -118,8 +118,8 @@ function readImage(report: Report, service: Mapping): string {
   const image = readText(report, child(service, "image"));
   if (image) return image;
   const why = service.entries.has("build")
-    ? "it has `build` and no `image`: build the image, push it to a registry that the nodes reach, and name it by `image`"
-    : "its image is missing: add `image`";
+    ? "`build` is not supported without `image`: build the image, push it to a registry that the nodes can reach, and set `image`"
+    : "`image` is required";
   refuse(report, service, why);
   return "";
 }
@@ -142,7 +142,7 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
     Dir: text("working_dir"),
     User: text("user"),
     Groups: some(readTexts(report, at("group_add"))),
-    // As the CLI sends it, so that a stack that it deployed before is not rolled.
+    // The Docker CLI sends this empty object. Matching it avoids restarting the tasks of a stack that the CLI deployed.
     Privileges: {},
     Init: readFlag(report, at("init")),
     StopSignal: text("stop_signal"),
@@ -165,7 +165,7 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
       undefined,
   };
   const given = Object.entries(spec).filter(([, value]) => value !== undefined);
-  // Only what is absent was left out.
+  // The cast is safe because only undefined fields were removed.
   return Object.fromEntries(given) as ContainerSpec;
 }
 
@@ -195,11 +195,12 @@ function readHealthcheck(
   const test = child(check, "test");
   const words = test?.kind === "list" ? readTexts(report, test) : shellTest(readText(report, test));
   if (isSet(report, check, "disable")) {
-    if (words?.length) refuse(report, check, "it has a test and is disabled: remove one of them");
+    if (words?.length)
+      refuse(report, check, "test and disable cannot be combined: remove one of them");
     return { Test: ["NONE"] };
   }
   const isKnown = !words?.length || ["NONE", "CMD", "CMD-SHELL"].includes(words[0] ?? "");
-  if (test && !isKnown) refuse(report, test, "it must begin with NONE, CMD or CMD-SHELL");
+  if (test && !isKnown) refuse(report, test, "must start with NONE, CMD or CMD-SHELL");
   const duration = (key: string) => readDurationNs(report, child(check, key));
   const [interval, timeout] = [duration("interval"), duration("timeout")];
   const [period, startInterval] = [duration("start_period"), duration("start_interval")];
@@ -243,14 +244,14 @@ function readDns(report: Report, service: Mapping): ContainerSpec["DNSConfig"] |
   };
 }
 
-/** `host:address` as `address host`, which is SwarmKit's notation. */
+/** Converts `host:address` entries to SwarmKit's `address host` format. */
 function readHosts(report: Report, node: Node | undefined): string[] {
   return (readList(report, node)?.items ?? []).flatMap((item) => {
     const [, host, address] = /^([^:=]+)[:=](.+)$/.exec(readText(report, item) ?? "") ?? [];
     if (host !== undefined && address !== undefined) {
       return [`${address.replace(/^\[(.*)\]$/, "$1")} ${host}`];
     }
-    refuse(report, item, "it must be host:address");
+    refuse(report, item, "must be host:address");
     return [];
   });
 }
@@ -262,7 +263,7 @@ function readCapabilities(report: Report, service: Mapping): { add: string[]; dr
     return names.includes(ALL_CAPABILITIES) ? [ALL_CAPABILITIES] : [...new Set(names)].sort();
   };
   const add = read("cap_add");
-  // What is both is added.
+  // A capability that is in both lists is added.
   return { add, drop: read("cap_drop").filter((name) => !add.includes(name)) };
 }
 
@@ -282,7 +283,7 @@ function readUlimits(
       readWhole(report, isOne ? value : child(value, key), { min: LIMIT_MIN });
     const [Soft, Hard] = [read("soft"), read("hard")];
     if (Soft !== undefined && Hard !== undefined) limits.push({ Name, Hard, Soft });
-    else if (!isOne) refuse(report, value, "it must be a number, or a map with soft and hard");
+    else if (!isOne) refuse(report, value, "must be a number, or a map with soft and hard");
   }
   return limits.sort((a, b) => compareTexts(a.Name, b.Name));
 }

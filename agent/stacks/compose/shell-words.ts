@@ -1,8 +1,8 @@
-/** Words of a command that is one text, as a shell would split it; nothing is expanded. Pure. */
+/** Splits a command string into arguments with shell quoting rules, without any expansion. */
 
 /**
- * `undefined` when a quote or a backslash is not closed. A `#` at the start of a word begins a comment.
- * Source: google/shlex, which docker uses.
+ * Returns `undefined` for an unclosed quote or a trailing backslash. A `#` at the start of a word begins a comment.
+ * Source: google/shlex, which Docker uses.
  */
 export function splitWords(text: string): string[] | undefined {
   const words: string[] = [];

@@ -1,8 +1,8 @@
-/** Durations, sizes and CPUs as docker reads them, and numbers as Go prints them. Pure; unreadable is `undefined`. */
+/** Parses durations, sizes and CPU counts as Docker does. The parsers return `undefined` for invalid input. */
 import { parseGoDurationMs } from "../../../core/objects/go-duration.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 
-/** Of `1m30s`, in nanoseconds. Source: Go, time.ParseDuration. */
+/** Parses a duration such as `1m30s` into nanoseconds. Source: Go, time.ParseDuration. */
 export function parseDurationNs(text: string): number | undefined {
   const ms = parseGoDurationMs(text.replace(/(^|[a-zµ])\./g, "$10."));
   return ms === undefined ? undefined : Math.round(ms * NS_PER_MS);
@@ -10,7 +10,7 @@ export function parseDurationNs(text: string): number | undefined {
 
 const SIZE = /^(\d+(?:\.\d+)*) ?([kmgtp])?i?b?$/i;
 
-/** Of `50m` or `1gb`: powers of 1024. Source: docker/go-units, RAMInBytes. */
+/** Parses a size such as `50m` or `1gb`, in powers of 1024. Source: docker/go-units, RAMInBytes. */
 export function parseSizeBytes(text: string): number | undefined {
   const match = SIZE.exec(text);
   const amount = Number(match?.[1]);
@@ -22,7 +22,7 @@ export function parseSizeBytes(text: string): number | undefined {
 
 const NANO_DIGITS = 9;
 
-/** Of `0.5`, in billionths; not finer. Source: docker/cli opts.ParseCPUs. */
+/** Parses a CPU count such as `0.5`, with at most nine decimals, into nano-CPUs. Source: docker/cli opts.ParseCPUs. */
 export function parseNanoCpus(text: string): number | undefined {
   const match = /^(\d*)(?:\.(\d*))?$/.exec(text);
   const [, whole = "", fraction = ""] = match ?? [];
@@ -34,12 +34,12 @@ export function parseNanoCpus(text: string): number | undefined {
 
 const GO_FIXED_MIN = 1e-4;
 const GO_FIXED_MAX = 1e6;
-/** Whole numbers from here on have an exponent in JavaScript's own text. */
+/** JavaScript prints integers of this size or larger with an exponent. */
 const EXPONENT_MIN = 1e21;
 
 /**
- * A number as Go's `%v` has it, which is what a number in `environment` becomes. `isFloat`: it was written with a point
- * or an exponent, though it may be whole.
+ * Formats a number like Go's `%v`, as the Docker CLI does for numbers in `environment`. `isFloat` is true if the number
+ * was written with a decimal point or an exponent, even if its value is an integer.
  */
 export function goNumber(value: number, isFloat = !Number.isInteger(value)): string {
   if (value === 0 || (!isFloat && Math.abs(value) < EXPONENT_MIN)) return String(value);

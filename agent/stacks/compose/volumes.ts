@@ -1,4 +1,4 @@
-/** Mounts of services: short notation to long, and long ones to ContainerSpec.Mounts (or Shoal.Binds). */
+/** Expands the short volume syntax, and converts the long syntax to ContainerSpec.Mounts or Shoal.Binds. */
 import { posix } from "node:path";
 import type { Context } from "./context.ts";
 import { checkKeys } from "./keys.ts";
@@ -21,29 +21,28 @@ type Mount = Record<string, unknown>;
 
 const TYPES = ["volume", "bind", "tmpfs", "image", "npipe", "cluster"] as const;
 const NO_SUCH_MOUNTS = {
-  cluster: "there are no cluster volumes (CSI): use a volume driver",
-  npipe: "pipes of this kind are of Windows, nodes run Linux: use a bind",
+  cluster: "cluster volumes (CSI) are not supported: use a volume driver",
+  npipe: "named pipes exist only on Windows: use a bind mount",
 } as const;
 const PROPAGATIONS = ["rprivate", "private", "rshared", "shared", "rslave", "slave"] as const;
 const CONSISTENCIES = ["consistent", "cached", "delegated"];
 const MODE_MAX = 0o7777;
 
-/** `[source:]target[:options]` as a map. Source: docker/cli compose/loader/volume.go. */
+/** Expands `[source:]target[:options]` to the long syntax. Source: docker/cli compose/loader/volume.go. */
 export function expandVolume(report: Report, node: Node): Node[] {
   if (node.kind !== "scalar") return [node];
   const [first = "", second, options = "", ...more] = node.text.split(":");
   const target = second ?? first;
   const source = second === undefined ? undefined : first;
   if (source === "" || !target.startsWith("/") || more.length > 0) {
-    refuse(report, node, "it must be [source:]/target[:options]");
+    refuse(report, node, "must be [source:]/target[:options]");
     return [];
   }
   const isBind = source !== undefined && /^[./~]/.test(source);
   const long = textsNode(node, { type: isBind ? "bind" : "volume", source, target });
   for (const option of options.split(",").filter(Boolean)) {
     const parts = optionFields(option, isBind);
-    if (!parts)
-      refuse(report, node, `the option ${option} is not known: use ro, rw, nocopy, z or Z`);
+    if (!parts) refuse(report, node, `unknown option ${option}: use ro, rw, nocopy, z or Z`);
     for (const [key, value] of parts ?? []) {
       if (typeof value === "string") long.entries.set(key, textNode(node, value));
       else long.entries.set(key, withFields(long.entries.get(key) ?? mapNode(node, []), value));
@@ -57,7 +56,7 @@ type Field = [string, string | Record<string, string>];
 function optionFields(option: string, isBind: boolean): Field[] | undefined {
   if (option === "ro") return [["read_only", "true"]];
   if (option === "rw") return [];
-  // For the desktop only: stock's short notation leaves them out.
+  // These options apply only to Docker Desktop, and the Docker CLI also drops them from the short syntax.
   if (CONSISTENCIES.includes(option)) return [];
   if (option === "nocopy") return isBind ? [] : [["volume", { nocopy: "true" }]];
   if (/^z$/i.test(option)) return isBind ? [["bind", { selinux: option }]] : [];
@@ -70,7 +69,7 @@ function withFields(node: Node, fields: Record<string, string>): Mapping {
   return mapNode(node, [...before, ...textsNode(node, fields).entries]);
 }
 
-/** What a service mounts. */
+/** Converts a service's `volumes`. `binds` holds the bind mounts that need options which the Mounts API lacks. */
 export function readVolumes(
   context: Context,
   node: Node | undefined,
@@ -96,13 +95,17 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
   const target = readText(report, child(volume, "target")) ?? "";
   if (type === undefined || target === "") {
     const lacking = target === "" ? "target" : "type";
-    if (!volume.entries.has(lacking)) refuse(report, volume, `its ${lacking} is missing: add it`);
+    if (!volume.entries.has(lacking)) refuse(report, volume, `\`${lacking}\` is required`);
     return undefined;
   }
   const options = ["bind", "volume", "tmpfs", "image"].filter((key) => !isNull(child(volume, key)));
   const foreign = options.find((key) => key !== type);
   if (foreign !== undefined) {
-    refuse(report, volume, `it is of type ${type} and has options of ${foreign}: remove them`);
+    refuse(
+      report,
+      volume,
+      `${foreign} options do not apply to a mount of type ${type}: remove them`,
+    );
     return undefined;
   }
   const isReadOnly = readFlag(report, child(volume, "read_only")) ?? false;
@@ -117,7 +120,7 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
   if (type === "bind") return readBind(context, volume, { mount, source, target, isReadOnly });
   if (type === "volume") return readNamed(context, volume, mount, source);
   if (type === "tmpfs") {
-    if (source !== "") refuse(report, volume, "a tmpfs has no source: remove it");
+    if (source !== "") refuse(report, volume, "a tmpfs mount cannot have a source: remove it");
     return { ...mount, ...tmpfsOptions(report, child(volume, "tmpfs")) };
   }
   if (type === "image") {
@@ -137,7 +140,7 @@ function readBind(
 ): Mount | string | undefined {
   const { report } = context;
   if (given.source === "") {
-    refuse(report, volume, "a bind has a source: add the path on the node");
+    refuse(report, volume, "a bind mount requires a source: add the path on the node");
     return undefined;
   }
   const source = absolute(context, volume, given.source);
@@ -157,7 +160,9 @@ function readBind(
   };
 }
 
-/** Relative to the directory of the first file. */
+/**
+ * Resolves a bind mount's source: `~` against `HOME`, and a relative path against `PWD` (the first file's directory).
+ */
 function absolute({ report, env }: Context, volume: Mapping, source: string): string {
   if (/^~(?:\/|$)/.test(source) && env["HOME"]) return posix.join(env["HOME"], source.slice(1));
   if (source.startsWith("/")) return source;
@@ -166,7 +171,7 @@ function absolute({ report, env }: Context, volume: Mapping, source: string): st
     refuse(
       report,
       child(volume, "source") ?? volume,
-      "the node knows no such path: make it absolute",
+      "cannot resolve the path: use an absolute path",
     );
     return source;
   }
@@ -191,7 +196,7 @@ function readNamed(context: Context, volume: Mapping, mount: Mount, source: stri
     refuse(
       report,
       child(volume, "source") ?? volume,
-      `there is no volume of this name: add \`${source}:\` to the top-level volumes`,
+      `undefined volume: add \`${source}:\` to the top-level volumes`,
     );
     return mount;
   }

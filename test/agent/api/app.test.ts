@@ -280,8 +280,8 @@ describe("filters", () => {
   test.each([
     ['{"nope":{"x":true}}', "invalid filter 'nope'"],
     ["[", "invalid filter: "],
-    ["[]", "invalid filter: it is not a JSON object"],
-    ['{"id":"x"}', "invalid filter 'id': its values are no list"],
+    ["[]", "invalid filter: expected a JSON object"],
+    ['{"id":"x"}', "invalid filter 'id': expected a list of strings"],
   ])("%s is rejected", async (filters, message) => {
     for (const root of ["nodes", "services", "tasks", "secrets", "configs", "networks"]) {
       const path = `/${root}?filters=${encodeURIComponent(filters)}`;

@@ -124,10 +124,10 @@ describe("specs", () => {
     [{ container: { Hostname: "{{.Node.ID" } }, "expanding hostname failed"],
     [{ container: { Privileges: { CredentialSpec: {} } } }, "invalid CredentialSpec"],
     [{ EndpointSpec: { Mode: "x" } }, 'invalid resolution mode: "x"'],
-    [{ Mode: { Replicated: { Replicas: 1e9 } } }, "1000000000 tasks are too many"],
-    [{ Mode: { ReplicatedJob: { TotalCompletions: 1e9 } } }, "1000000000 tasks are too many"],
+    [{ Mode: { Replicated: { Replicas: 1e9 } } }, "too many tasks: 1000000000"],
+    [{ Mode: { ReplicatedJob: { TotalCompletions: 1e9 } } }, "too many tasks: 1000000000"],
     [{ template: { RestartPolicy: { Condition: "x" } } }, 'invalid RestartCondition: "x"'],
-    [{ container: { DNSConfig: { Nameservers: ["dns.example"] } } }, "give its IP address"],
+    [{ container: { DNSConfig: { Nameservers: ["dns.example"] } } }, "use an IP address"],
   ])("%j is rejected: %s", async (set, message) => {
     const answer = await lab.call("POST", "/services/create", serviceSpec(set));
     expect([answer.status, field(answer.body, "message")]).toEqual([

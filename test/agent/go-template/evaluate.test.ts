@@ -41,7 +41,7 @@ describe("runTemplate()", () => {
   });
 
   test("a missing entry of a map is an error, as in Docker Swarm", () => {
-    expect(() => run("{{.Labels.none}}")).toThrow("no such field");
+    expect(() => run("{{.Labels.none}}")).toThrow("unknown field");
   });
 
   test.each([
@@ -70,10 +70,10 @@ describe("runTemplate()", () => {
 
 describe("readTemplate()", () => {
   test.each([
-    ["{{if false}}{{.Nam}}{{end}}", "no such field"],
-    ["{{with 1}}{{$.Nam}}{{end}}", "no such field"],
-    ["{{if false}}{{upper 1}}{{end}}", "no such function"],
-    ["{{if true}}", "{{end}} is missing"],
+    ["{{if false}}{{.Nam}}{{end}}", "unknown field"],
+    ["{{with 1}}{{$.Nam}}{{end}}", "unknown field"],
+    ["{{if false}}{{upper 1}}{{end}}", "unknown function"],
+    ["{{if true}}", "missing {{end}}"],
   ])("finds what is wrong in %j without running it", (text, why) => {
     expect(() => readTemplate(text, data)).toThrow(why);
   });

@@ -227,7 +227,7 @@ describe("containerPlan()", () => {
     });
     expect(on("25.0.0").body.HostConfig.Mounts).toEqual([made]);
     made.BindOptions = { ...made.BindOptions, ReadOnlyForceRecursive: true } as never;
-    expect(() => on("24.0.0")).toThrow("ReadOnlyForceRecursive of mount /a: it needs Docker");
+    expect(() => on("24.0.0")).toThrow("ReadOnlyForceRecursive of mount /a: it requires Docker");
   });
 
   test("options of the storage driver are refused where the engine would leave them out", () => {
@@ -323,7 +323,7 @@ describe("containerPlan()", () => {
     const Aliases = ["web", "tasks.web"];
     expect(legs("mv", "20.10.24")).toEqual([{ IPAMConfig }, { Aliases }]);
     expect(legs("br", "28.1.0")).toEqual([{ Aliases }, { IPAMConfig, GwPriority: 1 }]);
-    expect(() => legs("br", "20.10.24")).toThrow('"br" comes before "ingress"');
+    expect(() => legs("br", "20.10.24")).toThrow('"br" sorts before "ingress"');
   });
 
   test("ndots above 0 brings a resolv.conf of our own", () => {

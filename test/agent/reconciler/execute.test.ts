@@ -114,7 +114,7 @@ describe("executeStep()", () => {
     expect(outcome).toMatchObject({
       type: "done",
       warning: expect.stringContaining(
-        "volume data is used as it is: its driver options (device, o) are not those of the service",
+        "existing volume data is used unchanged, although its driver options (device, o) differ from the service's",
       ),
     });
     expect(JSON.stringify(outcome)).not.toContain("hunter2");

@@ -10,11 +10,11 @@ function noticeOf(status: Pick<TaskRecord["status"], "state"> & { err?: string }
   return { notice, statusOf: () => all.get("t")?.status };
 }
 
-test("a task says that its image is being fetched, and since when it waits", async () => {
+test("a task says that pulling image, and since when it waits", async () => {
   const { notice, statusOf } = noticeOf({ state: "preparing" });
   notice.begin();
   while (statusOf()?.err === undefined) await Bun.sleep(1);
-  expect(statusOf()).toMatchObject({ atMs: 7, err: "its image is being fetched" });
+  expect(statusOf()).toMatchObject({ atMs: 7, err: "pulling image" });
 });
 
 test("nothing is said when the image has come, or when there is more to say", async () => {

@@ -47,7 +47,7 @@ describe("images.ensure()", () => {
     await by("always", `nginx@sha256:${"a".repeat(64)}`);
     expect(pulled).toEqual([]);
     expect(by("always")).rejects.toThrow(
-      "Cannot pull nginx:latest, as shoal.pull=always asks: denied",
+      "Cannot pull nginx:latest (required by shoal.pull=always): denied",
     );
     const absent = createImages(
       engineWith({
@@ -60,7 +60,7 @@ describe("images.ensure()", () => {
     expect(
       absent.ensure({ Image: "nginx", EngineOptions: { PullPolicy: "never" } }),
     ).rejects.toThrow(
-      "No such image: nginx:latest (this node does not have it, and shoal.pull is never)",
+      "No such image: nginx:latest (the image is not on this node, and shoal.pull is never)",
     );
   });
 

@@ -142,7 +142,7 @@ describe("a task that starts", () => {
     const task = web({ portsSeenBefore: [{ port: "80/tcp", isOpen: true }] });
     const { runningAtMs, record, errors } = follow(task, 30_000, 60_000);
     expect(runningAtMs).toBeGreaterThanOrEqual(30_000);
-    expect(errors).toEqual(["does not listen on 80/tcp yet"]);
+    expect(errors).toEqual(["not listening on 80/tcp yet"]);
     expect(record.status.err).toBeUndefined();
   });
 

@@ -40,7 +40,10 @@ describe("startAgain()", () => {
     });
     const begun = startAgain(job, record, at(dueMs, aheadMs));
     expect(begun).toMatchObject({
-      record: { again: { runAtMs: dueMs }, status: { startedAgain: { why: "its time had come" } } },
+      record: {
+        again: { runAtMs: dueMs },
+        status: { startedAgain: { why: "the scheduled run was due" } },
+      },
     });
     // Until it is over again.
     expect(begun).not.toHaveProperty("record.overAtMs");
@@ -58,7 +61,7 @@ describe("startAgain()", () => {
     expect(again).toMatchObject({
       record: {
         again: { startsMs: [] },
-        status: { startedAgain: { why: "its host had gone down" } },
+        status: { startedAgain: { why: "the host rebooted" } },
       },
     });
     expect(again).not.toHaveProperty("record.hasEndedWithHost");

@@ -71,7 +71,7 @@ test("a node without the configuration says what is missing and what to do", asy
       .networks.ensure(network, "cluster1")
       .then(() => "made", String);
   expect(await refusal({})).toContain(
-    'configuration network "cfg" does not exist on this node: create it here',
+    'configuration network "cfg" does not exist on this node: create it with docker network create',
   );
   expect(await refusal({ cfg: { ConfigOnly: false } })).toContain(
     '"cfg" is not a configuration network on this node',

@@ -140,6 +140,6 @@ describe("preparePlugin()", () => {
   test("leaves a plugin of the user's own, and grants what the spec names only", async () => {
     expect(await prepare([plugin()], false)).toContain("plugin already exists: driver:latest");
     const ungranted = await prepare([], true, { ...spec, privileges: [] });
-    expect(ungranted).toContain("also wants network [host]");
+    expect(ungranted).toContain("also requires network [host]");
   });
 });

@@ -154,7 +154,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     const other = volume("local", { ...options, o: "size=1m" });
     node.assign([items.task(aTask("v2", { slot: 2, container: other }))]);
     const { err } = await node.untilState("v2", "running");
-    expect(err).toContain("its driver options (o) are not those of the service");
+    expect(err).toContain("its driver options (o) differ from the service's");
     node.assign([items.task(aTask("v3", { slot: 3, container: volume("nfs", {}) }))]);
     expect((await node.untilState("v3", "rejected")).err).toContain("vol1");
     node.assign([], { isComplete: true });
@@ -206,7 +206,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     await waitFor("it says why it waits", () => node.last("listens")?.err);
     expect(node.last("listens")).toMatchObject({
       state: "starting",
-      err: "does not listen on 80/tcp yet",
+      err: "not listening on 80/tcp yet",
     });
     engine.docker("exec", taskName(task), "touch", "/tmp/go");
     const status = await node.untilState("listens", "running");
@@ -353,7 +353,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(again.container?.id).toBe(id);
     expect(again.startedAgain).toMatchObject({
       count: 1,
-      why: "it had ended by task: non-zero exit (137)",
+      why: "the task exited (task: non-zero exit (137))",
     });
     expect(node.last("once")?.state).toBe("failed");
     // It has no attempt left, the other one as many as it takes.
@@ -407,7 +407,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     await waitFor("the question for others", () => node.awaited().join() === "base");
     node.reconciler.runsElsewhere([]);
     const { startedAgain } = await node.untilState("shop", "running");
-    expect(startedAgain).toMatchObject({ count: 1, why: "its host had gone down" });
+    expect(startedAgain).toMatchObject({ count: 1, why: "the host rebooted" });
     const startedMs = (task: Task) =>
       Date.parse(engine.docker("inspect", "-f", "{{.State.StartedAt}}", taskName(task)));
     expect(startedMs(shop) - startedMs(base)).toBeGreaterThan(2_000);
@@ -442,11 +442,14 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     node.reconciler.managersLost();
     // Managers hear of the last run: to them that is the one before, until this one is over.
     await waitFor("the second run", () => node.last(due.id)?.state === "running");
-    await waitFor("its word", () => node.sent.get(due.id)?.message === "finished, and runs again");
+    await waitFor(
+      "its word",
+      () => node.sent.get(due.id)?.message === "finished; the next run has started",
+    );
     expect(node.sent.get(due.id)?.state).toBe("complete");
     await waitFor("its end", () => node.last(due.id)?.state === "complete");
     const second = node.last(due.id);
-    expect(second?.startedAgain).toMatchObject({ count: 1, why: "its time had come" });
+    expect(second?.startedAgain).toMatchObject({ count: 1, why: "the scheduled run was due" });
     expect(second?.container?.id).toBe(first?.container?.id ?? "");
     expect(engine.docker("logs", taskName(due)).split("\n")).toHaveLength(2);
     expect(node.last(once.id)?.startedAgain).toBeUndefined();
@@ -465,7 +468,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(node.last("alone")?.state).toBe("running");
     clock.aheadMs = 61_000;
     const { err } = await node.untilState("alone", "failed");
-    expect(err).toBe("stopped by its node, as no manager was in reach");
+    expect(err).toBe("stopped by the node because no manager was reachable");
     expect(engine.docker("ps", "-q")).toBe("");
     clock.aheadMs = 600_000;
     node.reconciler.managersLost();

@@ -260,7 +260,7 @@ export const NETWORK_OUTCOMES: Record<string, Outcome> = {
   Ingress: read("core/allocator/allocate.ts"),
   ConfigOnly: NETWORK_PLAN,
   // Networks of local drivers support it.
-  "ConfigFrom.Network": error("cfg", "not made from a node's cfg"),
+  "ConfigFrom.Network": error("cfg", "cannot use the node-local configuration cfg"),
   "IPAM.Driver": error("other", 'IPAM driver "other"'),
   "IPAM.Config.Subnet": NETWORK_PLAN,
   "IPAM.Config.IPRange": read("core/allocator/ipam.ts"),

@@ -31,13 +31,13 @@ describe("expandTemplate()", () => {
   });
 
   test.each([
-    ["{{.Service.Nam}}", "no such field: Nam"],
-    ["a\nb{{.Service.Name", "at line 2, column 2: {{ is never closed"],
-    ["{{if .Service.Name}}x", "{{end}} is missing"],
-    ["{{upper .Service.Name}}", "no such function: upper"],
-    ["{{}}", "is empty"],
-    ["{{.constructor.name}}", "no such field: constructor"],
-    ["{{toString .Service.Name}}", "no such function: toString"],
+    ["{{.Service.Nam}}", "unknown field: Nam"],
+    ["a\nb{{.Service.Name", "at line 2, column 2: unclosed action"],
+    ["{{if .Service.Name}}x", "missing {{end}}"],
+    ["{{upper .Service.Name}}", "unknown function: upper"],
+    ["{{}}", "empty command"],
+    ["{{.constructor.name}}", "unknown field: constructor"],
+    ["{{toString .Service.Name}}", "unknown function: toString"],
   ])("refuses %p: %s", (text, why) => {
     expect(() => expandTemplate(text, context)).toThrow(why);
   });
@@ -72,7 +72,7 @@ describe("expandTemplate()", () => {
     const own = taskTemplateContext(task, node);
     const expand = () => expandVariable("A={{range 400000}}{{end}}", own);
     expect([expand(), expand()]).toEqual(["A=", "A="]);
-    expect(expand).toThrow("of variable A: it goes on for too long");
+    expect(expand).toThrow("of variable A: the template exceeds the execution limit");
   });
 
   test("names the variable that has the wrong template", () => {

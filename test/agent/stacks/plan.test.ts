@@ -283,7 +283,7 @@ describe("planStack()", () => {
     expect((await deploy(two(1, 2))).warnings).toEqual([]);
     expect((await deploy(two(1, 3))).warnings).toEqual([]);
     expect((await deploy(two(4, 1))).warnings).toEqual([
-      expect.stringContaining("service shop_a gives a published port to another service"),
+      expect.stringContaining("a published port moves from service shop_a to another service"),
     ]);
   });
 
@@ -324,7 +324,7 @@ describe("planStack()", () => {
     const data = { secrets: new Map(), configs: new Map([["motd", btoa("hi")]]) };
     await deploy(templated({}), { data });
     expect(refusal(templated({ Templating: { Name: "golang" } }), { data })).toContain(
-      'config motd: its template_driver is "" where "golang" is wanted, and cannot be changed',
+      'config motd: cannot change template_driver from "" to "golang"',
     );
   });
 
@@ -346,7 +346,7 @@ describe("planStack()", () => {
     const made = await deploy(other);
     expect([made.warnings, told(made)]).toEqual([
       [
-        'network shop_n is never changed and keeps Labels.a nothing, not "b"; Gateway "10.99.7.1", not "10.99.7.9"; IPRange nothing, not "10.99.7.128/25": give it another name (name: …) in the file to have it made anew',
+        'network shop_n cannot be changed and keeps Labels.a nothing instead of "b"; Gateway "10.99.7.1" instead of "10.99.7.9"; IPRange nothing instead of "10.99.7.128/25": set a new name (name: …) in the file to create a new network',
       ],
       ["keep network shop_n"],
     ]);
@@ -385,7 +385,7 @@ describe("planStack()", () => {
       [3, 1],
     ]);
     expect(refusal(revision("9"))).toContain(
-      "secret shop_key-9: it was removed since that revision",
+      "secret shop_key-9: the object was removed after that revision",
     );
   });
 
@@ -403,7 +403,9 @@ describe("planStack()", () => {
     await ports.propose([
       { type: "update", table: "service", id, set: { spec: { ...spec, Labels: {} } } },
     ]);
-    expect(refusal(model())).toContain("service shop_web: it is there and not of stack shop");
+    expect(refusal(model())).toContain(
+      "service shop_web: already exists and does not belong to stack shop",
+    );
   });
 
   test("the token stands for what is done and what it was planned from", async () => {
@@ -465,7 +467,7 @@ describe("planStack()", () => {
     expect(plan(withIpam(first)).isChange).toBe(false);
     expect(refusal(withIpam(second))).toBeUndefined();
     expect(refusal(withIpam({ Config: [{ Subnet: "10.99.8.0/24" }] }))).toContain(
-      "a network is never changed, and Subnets is",
+      "cannot change Subnets of an existing network from",
     );
   });
 
@@ -509,7 +511,7 @@ describe("planStack()", () => {
     [
       "externals that are not there",
       model({ externals: { networks: ["far"], secrets: ["s"], configs: [] } }),
-      "declared as external and not there: network far, secret s",
+      "these external resources do not exist: network far, secret s",
     ],
     [
       "a bad constraint",
@@ -525,7 +527,7 @@ describe("planStack()", () => {
     [
       "a node's own driver",
       model({ networks: [{ Name: "shop_default", Driver: "bridge", Labels }] }),
-      'network shop_default: driver "bridge" is a node\'s own',
+      'network shop_default: driver "bridge" has local scope',
     ],
   ])("refuses %s and proposes nothing", (_, given, text) => {
     expect(refusal(given)).toContain(text);
@@ -535,9 +537,7 @@ describe("planStack()", () => {
     const old = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "older", { role: "manager" });
     delete old.description?.knows;
     ports.put("node", old);
-    expect(refusal(model())).toContain(
-      "managers older run a version of shoal that knows no stacks",
-    );
+    expect(refusal(model())).toContain("managers older run a shoal version without stack support");
   });
 
   test("refuses to change a network, or the data of a secret that the file names", async () => {
@@ -548,8 +548,10 @@ describe("planStack()", () => {
     await deploy(wanted, data("a"));
     const internal = [{ Name: "shop_default", Driver: "overlay", Internal: true, Labels }];
     expect(refusal({ ...wanted, networks: internal }, data("a"))).toContain(
-      "network shop_default: a network is never changed, and Internal is null where true is wanted",
+      "network shop_default: cannot change Internal of an existing network from null to true",
     );
-    expect(refusal(wanted, data("b"))).toContain("secret fixed: its data is other");
+    expect(refusal(wanted, data("b"))).toContain(
+      "secret fixed: cannot change the data of an existing object",
+    );
   });
 });

@@ -79,8 +79,8 @@ describe.each(KINDS)("/$root", ({ root, kind, golden, max, showsData }) => {
     // Errors never quote a secret, even to its owner, because responses may be logged.
     expect(field(wrong.body, "message")).toContain(
       kind === "secret"
-        ? "in secret wrong at line 2, column 15: there is no such function"
-        : '"{{hunter2 1}}" of config wrong: there is no such function: hunter2',
+        ? "in secret wrong at line 2, column 15: unknown function"
+        : '"{{hunter2 1}}" of config wrong: unknown function: hunter2',
     );
     expect(wrong.text.includes("hunter2")).toBe(kind === "config");
   });

@@ -303,9 +303,9 @@ describe("POST /networks/create", () => {
     [
       { Options: { encrypted: "" } },
       400,
-      "cannot create encrypted network new: the node of this cluster cannot encrypt (it has not said that it can)",
+      "cannot create encrypted network new: the cluster's only node cannot encrypt (it has not said that it can)",
     ],
-    [{ ConfigFrom: { Network: "cfg" } }, 400, "not made from a node's cfg"],
+    [{ ConfigFrom: { Network: "cfg" } }, 400, "cannot use the node-local configuration cfg"],
     [{ Driver: "nosuch", Scope: "swarm" }, 404, 'plugin "nosuch" not found'],
     [{ Driver: "", Scope: "swarm" }, 400, "if driver is specified name is required"],
     [local({ Labels: { a: "b" } }), 403, "user specified configurations are not supported"],
@@ -314,7 +314,7 @@ describe("POST /networks/create", () => {
     [
       { Driver: "macvlan", Scope: "swarm", ...subnet("10.9.0.0/24") },
       400,
-      "would give out the same addresses of 10.9.0.0/24",
+      "would assign duplicate addresses from 10.9.0.0/24",
     ],
     [{ Driver: "macvlan", Ingress: true, Scope: "swarm" }, 403, "can only be global scope"],
     [{ Labels: { "com.docker.swarm.predefined": "" } }, 403, "internally created predefined"],
@@ -337,7 +337,7 @@ describe("POST /networks/create", () => {
     lab.ports.put("node", makeNode("node2", "beta", encryption(lacks[1])));
     const refused = await create({ Options: { encrypted: "true" } });
     expect(field(refused.body, "message")).toContain(
-      `no node of this cluster can encrypt (${lacks.join("; ")}). Load these modules`,
+      `no node in the cluster can encrypt (${lacks.join("; ")}). Load these modules`,
     );
     lab.ports.put("node", makeNode("node2", "beta", encryption()));
     const created = await create({ Options: { encrypted: "true" }, EnableIPv6: true });

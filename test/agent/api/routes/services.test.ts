@@ -265,13 +265,18 @@ describe("POST /services/create", () => {
       "mismatched Runtime and *Spec fields",
     ],
     ["a plugin with replicas", plugin({ remote: "lab" }, {}), 400, "must not use replicated mode"],
-    ["a plugin as a job", plugin({ remote: "lab" }, { Mode: { GlobalJob: {} } }), 400, "no job"],
+    [
+      "a plugin as a job",
+      plugin({ remote: "lab" }, { Mode: { GlobalJob: {} } }),
+      400,
+      "cannot be a job",
+    ],
     ["a plugin from nowhere", plugin({ name: "x" }, { Mode: {} }), 400, "remote must be provided"],
     [
       "a plugin with ports",
       plugin({ remote: "lab" }, { Mode: { Global: {} }, ...ports(8080) }),
       400,
-      "a plugin publishes no ports",
+      "a plugin service cannot publish ports",
     ],
     [
       "a container that is a plugin too",
@@ -596,29 +601,26 @@ describe("validation of settings that cannot start or have no effect", () => {
   const impossible: [Record<string, unknown>, string][] = [
     [mounts(volume("/foo"), volume("/foo/", "other")), "/foo/ is the same as /foo"],
     [mounts(volume("/a//b"), volume("/a/c/../b", "other")), "/a/c/../b is the same as /a//b"],
-    [
-      mounts(volume("foo")),
-      'invalid mount target "foo": begin at the container\'s root, as in /foo',
-    ],
-    [mounts(volume("/a/..")), "the root itself"],
+    [mounts(volume("foo")), 'invalid mount target "foo": must be an absolute path, such as /foo'],
+    [mounts(volume("/a/..")), "cannot mount over the container's root"],
     [mounts({ Type: "bind", Source: "data", Target: "/a" }), "use type=volume"],
     [mounts(volume("/a", "/srv/data")), "use type=bind"],
     [mounts({ Type: "tmpfs", Target: "/a", TmpfsOptions: { SizeBytes: -1 } }), "tmpfs size -1"],
-    [limits({ NanoCPUs: 1_000_000 }), "invalid cpu limit 0.001: no kernel gives"],
+    [limits({ NanoCPUs: 1_000_000 }), "invalid cpu limit 0.001: must be at least 0.01"],
     [limits({ MemoryBytes: 5_000_000 }), "invalid memory limit 5000000: "],
     [container({ Env: [`A=${"x".repeat(131_070)}`] }), "variable A: it has 131072 bytes"],
     [container({ Args: ["sh", "-c", "x".repeat(131_072)] }), "it has 131072 bytes"],
-    [container({ Env: ["=x"] }), "it has no name"],
-    [container({ Env: ["A=secret\0"] }), "environment variable A: it has a zero byte"],
+    [container({ Env: ["=x"] }), "the name is empty"],
+    [container({ Env: ["A=secret\0"] }), "environment variable A: contains a NUL byte"],
     [container({ Dir: "app" }), 'invalid working directory "app"'],
-    [container({ Hostname: "h".repeat(65) }), "it has 65 characters, 64 are possible"],
+    [container({ Hostname: "h".repeat(65) }), "it has 65 characters, more than the limit of 64"],
     [container({ StopSignal: "SIGNOPE" }), 'invalid stop signal "SIGNOPE"'],
     [container({ Healthcheck: { Test: ["curl", "x"] } }), "CMD, CMD-SHELL or NONE"],
-    [container({ Ulimits: [{ Name: "nofile", Soft: 9, Hard: 3 }] }), "soft limit 9 is above"],
-    [container({ Hosts: ["db 10.0.0.1"] }), '"db" is no IP address'],
+    [container({ Ulimits: [{ Name: "nofile", Soft: 9, Hard: 3 }] }), "soft limit 9 exceeds"],
+    [container({ Hosts: ["db 10.0.0.1"] }), '"db" is not an IP address'],
     [
       container({ Env: [`A=${"x".repeat(1_600_000)}`] }),
-      "1600006 of them in its environment: 1572864",
+      "(1600006 in its environment), more than the limit of 1572864",
     ],
     [{ Labels: { a: "x".repeat(1_600_000) } }, "in its labels"],
   ];
@@ -648,20 +650,20 @@ describe("validation of settings that cannot start or have no effect", () => {
   const pointless: [Record<string, unknown>, string][] = [
     [
       { template: { RestartPolicy: { MaxAttempts: 3, Delay: 5e9, Window: 10e9 } } },
-      "restart-max-attempts is never reached: 3 attempts take 15s at least, restart-window is 10s",
+      "restart-max-attempts is never reached: 3 attempts take at least 15s, but restart-window is 10s",
     ],
     [
       container({ Sysctls: { "vm.max_map_count": "262144" } }),
-      "sysctl vm.max_map_count is the host's",
+      "sysctl vm.max_map_count applies to the whole host",
     ],
-    [limits({ NanoCPUs: 64e9 }), "no node has 64 CPUs, 2 at most"],
+    [limits({ NanoCPUs: 64e9 }), "no node has 64 CPUs (the largest has 2)"],
     [
       container({ Healthcheck: { Test: ["CMD", "true"], StartInterval: 1e9 } }),
       "start interval has no effect without a start period",
     ],
     [
       container({ Healthcheck: { Test: ["CMD", "true"], StartInterval: 1e9, StartPeriod: 9e9 } }),
-      "start interval needs Docker Engine 25; 1 node has an older one",
+      "start interval needs Docker Engine 25; 1 node has an older engine",
     ],
   ];
   test.each(pointless)("warns about %.80j", async (set, warning) => {

@@ -241,7 +241,7 @@ test("reports an encrypted network with tasks on both sides of a NAT", () => {
   };
   const shop = at("n2", "192.0.2.1", "shop");
   expect(notesOf(secret, at("n1", ""), shop)).toEqual([
-    expect.stringContaining("its tasks on host-n1 and those on host-n2 do not reach each other"),
+    expect.stringContaining("its tasks on host-n1 cannot reach its tasks on host-n2"),
   ]);
   expect(notesOf(secret, at("n1", "192.0.2.2", "ship"), shop)).toHaveLength(1);
   expect(notesOf(secret, at("n1", "192.0.2.2"), shop)).toEqual([]);

@@ -46,7 +46,10 @@ describe("parseEnvFile()", () => {
   test.each([
     ["A=b\nB C=d", "line 2: expected NAME=value"],
     ["A=b\n\nB='hunter2", "line 3: the value of B has no closing '"],
-    ["A=b\nB=hunter2$", "line 2: B: a $ is not followed by a variable: write $$ for a dollar"],
+    [
+      "A=b\nB=hunter2$",
+      "line 2: B: $ must be followed by a variable name: write $$ for a literal dollar sign",
+    ],
     ["A=b\n=hunter2", "line 2: expected NAME=value"],
   ])("rejects %j with its line number and without its value", (text, why) => {
     let message = "";

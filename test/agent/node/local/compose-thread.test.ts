@@ -42,7 +42,7 @@ describe("createComposeThread()", () => {
     ]);
     expect(results[0].model.services.map(({ Name }) => Name)).toEqual(["s_a"]);
     expect(results[1]).toMatchObject({ code: "invalid-argument" });
-    expect(results[1].message).toStartWith("compose.yaml:2:1: not readable as YAML: ");
+    expect(results[1].message).toStartWith("compose.yaml:2:1: invalid YAML: ");
     expect(results[2]).toEqual(results[0]);
     expect(spawned).toHaveLength(1);
   });

@@ -103,15 +103,15 @@ describe("labels", () => {
 
   test.each<[string, Given, string]>([
     ["a name", { labels: { "shoal.privleged": "1" } }, "did you mean shoal.privileged?"],
-    ["a name like none", { labels: { "shoal.zzzzzzzzzz": "1" } }, "none of this name"],
+    ["a name like none", { labels: { "shoal.zzzzzzzzzz": "1" } }, "unknown option"],
     ["a flag of docker run that services have", { labels: { "shoal.cap-add": "X" } }, "--cap-add"],
-    ["what means nothing", { labels: { "shoal.name": "x" } }, "could be there only once"],
-    ["a value", { labels: { "shoal.pid": "hots" } }, 'shoal.pid="hots": it must be host or'],
+    ["what means nothing", { labels: { "shoal.name": "x" } }, "names must be unique"],
+    ["a value", { labels: { "shoal.pid": "hots" } }, 'shoal.pid="hots": the value must be host or'],
     ["a range", { labels: { "shoal.memory-swappiness": "101" } }, "from 0 to 100"],
     ["an empty list", { labels: { "shoal.device": "" } }, "/dev/host[:/dev/container][:rwm]"],
     ["a broken item", { labels: { "shoal.gpus": 'device="0' } }, "all, a count, or fields"],
-    ["a suffix of one value", { labels: { "shoal.pid.1": "host" } }, "name it shoal.pid"],
-    ["our own labels", { labels: { "shoal.task.id": "x" } }, "none of this name"],
+    ["a suffix of one value", { labels: { "shoal.pid.1": "host" } }, "use shoal.pid"],
+    ["our own labels", { labels: { "shoal.task.id": "x" } }, "unknown option"],
     [
       "a field of no option",
       { container: { Shoal: { Privlieged: true } as ContainerOptions } },
@@ -120,12 +120,12 @@ describe("labels", () => {
     [
       "a field of another form",
       { container: { Shoal: { Devices: "/dev/x" as never } } },
-      'ContainerSpec.Shoal.Devices="/dev/x": it must be',
+      'ContainerSpec.Shoal.Devices="/dev/x": the value must be',
     ],
     [
       "label and field",
       { labels: { "shoal.pid": "host" }, container: { Shoal: { PidMode: "host" } } },
-      "keep one of them",
+      "remove one of them",
     ],
     [
       "two labels that differ",
@@ -135,7 +135,7 @@ describe("labels", () => {
     [
       "label and twin",
       { labels: { "shoal.oom-score-adj": "5" }, container: { OomScoreAdj: 6 } },
-      "ContainerSpec.OomScoreAdj says 6",
+      "ContainerSpec.OomScoreAdj=6",
     ],
     [
       "quota beside a limit",
@@ -157,7 +157,7 @@ describe("labels", () => {
     [
       "a mode beside networks",
       { labels: { "shoal.network": "none" }, template: { Networks: [{ Target: "n" }] } },
-      "attached to networks",
+      "cannot be combined with networks",
     ],
     [
       "a mode beside ports",
@@ -170,18 +170,22 @@ describe("labels", () => {
     [
       "an address for two tasks",
       { labels: { "shoal.ip": "10.0.0.9" }, spec: { Mode: { Replicated: { Replicas: 2 } } } },
-      "mode replicated and one replica",
+      "replicated mode with one replica",
     ],
     [
       "an address for old and new task",
       { labels: { "shoal.ip": "10.0.0.9" }, spec: { UpdateConfig: { Order: "start-first" } } },
       "use order stop-first",
     ],
-    ["no address", { labels: { "shoal.ip": "net=10.0.0" } }, "an IPv4 address, or network=address"],
+    [
+      "no address",
+      { labels: { "shoal.ip": "net=10.0.0" } },
+      "an IPv4 address, or comma-separated network=address",
+    ],
     [
       "a label of the service at its containers",
       { container: { Labels: { "shoal.drain": "1s" } } },
-      "it is of the service",
+      "this must be a service label",
     ],
     ["a label of the service, misspelt", { labels: { "shoal.drian": "1s" } }, "shoal.drain?"],
     [
@@ -235,7 +239,7 @@ describe("applyContainerOptions()", () => {
   test("refuses what an old engine would drop", () => {
     const options = { Annotations: { a: "b" } };
     const apply = (version: string) => applyContainerOptions({ HostConfig: {} }, options, version);
-    expect(() => apply("20.10.24+dfsg1")).toThrow("needs Docker Engine 24");
+    expect(() => apply("20.10.24+dfsg1")).toThrow("requires Docker Engine 24");
     expect(() => apply("24.0.1")).not.toThrow();
   });
 });

@@ -33,7 +33,7 @@ test("withoutNulls() drops nulls of objects at every depth", () => {
 });
 
 test("withoutNulls() refuses more values than a request can mean", () => {
-  expect(() => withoutNulls({ a: [1, 2, 3] }, 4)).toThrow("it has more than 4 values");
+  expect(() => withoutNulls({ a: [1, 2, 3] }, 4)).toThrow("the body has more than 4 values");
   expect(withoutNulls({ a: [1, 2, 3] }, 5)).toEqual({ a: [1, 2, 3] });
 });
 

@@ -40,9 +40,9 @@ test("a template driver is part of the digest; a name of the user's is taken as 
   ]);
 });
 
-test("a secret's data must not stand in the file, which is kept and shown", () => {
+test("inline content is not allowed for secrets, which is kept and shown", () => {
   expect(problemsOf(fileOf("secrets: [a]", "secrets:\n  a: {content: hush}\n")).join()).toContain(
-    "a secret's data must not stand in the file",
+    "inline content is not allowed for secrets",
   );
 });
 
@@ -83,14 +83,14 @@ test("variables of files come before those of the file, blank ones from the call
     "G=called",
   ]);
   expect(compose(fileOf(lines), { contents, env }).warnings[0]).toContain(
-    "the quotes around the value of A are part of it",
+    "the quotes around the value of A become part of the value",
   );
 });
 
 test.each([
-  ["is not UTF-8", btoa("A=\xff"), /env_file.path is "one": it is not text in UTF-8/],
-  ["has a NUL", btoa("A=1\nB=\0"), /line 2 of it: it has a NUL/],
-  ["is larger than all may be", "A".repeat(NAMED_FILES_BYTES_MAX * 2), /more than 2097152 bytes/],
+  ["is not UTF-8", btoa("A=\xff"), /env_file.path is "one": the file is not valid UTF-8/],
+  ["has a NUL", btoa("A=1\nB=\0"), /line 2 of the file contains a NUL/],
+  ["is larger than all may be", "A".repeat(NAMED_FILES_BYTES_MAX * 2), /exceed 2097152 bytes/],
 ])("a file of variables that %s is refused", (_what, one, problem) => {
   expect(problemsOf(fileOf("env_file: one"), { contents: { one } })[0]).toMatch(problem);
 });
@@ -99,7 +99,7 @@ test("files of variables count for each service that names them", () => {
   const one = base64(`A=${"x".repeat(NAMED_FILES_BYTES_MAX / 2)}`);
   const twice = "services:\n  a: {image: x, env_file: one}\n  b: {image: x, env_file: one}\n";
   expect(problemsOf(twice, { contents: { one } })[0]).toMatch(
-    /services\.b\.env_file.* with it env_file and label_file of all services have more than/,
+    /services\.b\.env_file.* env_file and label_file contents exceed/,
   );
   expect(containerOf("env_file: one", "", { contents: { one } }).Env).toHaveLength(1);
 });
@@ -125,13 +125,22 @@ test("what is needed are the files of env_file, label_file, secrets and configs,
 });
 
 test.each([
-  ["secrets: {a: {file: ./no}}", 'secrets.a.file is "./no": there is no such file'],
-  ["secrets: {a: {environment: NO}}", 'secrets.a.environment is "NO": there is no such variable'],
-  ["secrets: {a: }", "secrets.a: the secret has no data: give it one of file"],
+  ["secrets: {a: {file: ./no}}", 'secrets.a.file is "./no": the file does not exist'],
+  [
+    "secrets: {a: {environment: NO}}",
+    'secrets.a.environment is "NO": the environment variable is not set',
+  ],
+  ["secrets: {a: }", "secrets.a: the secret has no data: set exactly one of file"],
   ["configs: {a: {file: x, content: y}}", "configs.a: the config has both file and content"],
-  ["configs: {a: {file: x, external: true}}", "configs.a: it is external, so file means nothing"],
-  ["secrets: {a: {driver: x}}", "secrets.a.driver: there are no external secret drivers"],
-  [`configs: {a${"b".repeat(70)}: {content: x}}`, "is longer than 64: give it a name"],
+  [
+    "configs: {a: {file: x, external: true}}",
+    "configs.a: file has no effect on an external resource",
+  ],
+  ["secrets: {a: {driver: x}}", "secrets.a.driver: secret drivers are not supported"],
+  [
+    `configs: {a${"b".repeat(70)}: {content: x}}`,
+    "is longer than 64 characters: set a shorter one",
+  ],
 ])("%s is refused", (top, problem) => {
   expect(problemsOf(fileOf("", top)).join("\n")).toContain(problem);
 });

@@ -31,17 +31,17 @@ test.each([
 test.each([
   [
     "depends_on: [dbb]",
-    "services.web.depends_on.dbb: there is no service dbb in the files: did you mean db?",
+    "services.web.depends_on.dbb: service dbb is not defined: did you mean db?",
   ],
   ["depends_on: [web]", "services.web.depends_on: s_web waits for s_web, so that none of them"],
-  ["depends_on: [db, db]", 'services.web.depends_on[1] is "db": it is listed twice: remove one'],
-  ["depends_on: [{db: x}]", "services.web.depends_on[0]: it must be the name of a service"],
-  ["depends_on: db", 'services.web.depends_on is "db": it must be a map'],
+  ["depends_on: [db, db]", 'services.web.depends_on[1] is "db": duplicate entry: remove it'],
+  ["depends_on: [{db: x}]", "services.web.depends_on[0]: must be the name of a service"],
+  ["depends_on: db", 'services.web.depends_on is "db": must be a map'],
   [
     "depends_on: {db: {condition: service_ready}}",
-    'services.web.depends_on.db.condition is "service_ready": it must be service_started or service_healthy or service_completed_successfully',
+    'services.web.depends_on.db.condition is "service_ready": must be service_started or service_healthy or service_completed_successfully',
   ],
-  ["depends_on: {db: {when: now}}", "services.web.depends_on.db.when: there is no such key"],
+  ["depends_on: {db: {when: now}}", "services.web.depends_on.db.when: unknown key"],
   [
     "depends_on: {db: {condition: service_completed_successfully}}",
     "services.web.depends_on: s_db is no job, and never completes: make it one (mode replicated-job)",
@@ -64,7 +64,7 @@ test("services that wait for each other are refused, each with its place", () =>
 
 test("restart is a warning", () => {
   expect(compose(fileOf("depends_on: {db: {restart: true}}")).warnings).toEqual([
-    "a.yml:7:23: services.web.depends_on.db.restart: ignored: a service is not restarted because another one was updated",
+    "a.yml:7:23: services.web.depends_on.db.restart: ignored: a service is not restarted when its dependencies are updated",
   ]);
 });
 

@@ -35,9 +35,9 @@ test.each([
 });
 
 test.each([
-  ["$", "a $ is not followed by a variable: write $$ for a dollar"],
-  ["a $1", "a $ is not followed by a variable: write $$ for a dollar"],
-  ["${SET", "a ${ is not closed: add }, or write $$ for a dollar"],
+  ["$", "$ must be followed by a variable name: write $$ for a literal dollar sign"],
+  ["a $1", "$ must be followed by a variable name: write $$ for a literal dollar sign"],
+  ["${SET", "unclosed ${: add }, or write $$ for a literal dollar sign"],
   ["${EMPTY:?set it}", "the variable EMPTY is required: set it"],
   ["${NONE?}", "the variable NONE is required"],
   ["${NONE:?see $SET}", "the variable NONE is required: see value"],
@@ -55,14 +55,14 @@ test("names in the prototype of objects are not set", () => {
 test("values that would be too large together are refused", () => {
   const lines = Array.from({ length: 20 }, (_, i) => `  L${i}: "\${BIG}"`).join("\n");
   const env = { BIG: "x".repeat(1024 * 1024) };
-  expect(problemsOf(fileOf(`labels:\n${lines}`), { env })[0]).toContain("more than 8388608");
+  expect(problemsOf(fileOf(`labels:\n${lines}`), { env })[0]).toContain("exceed 8388608");
 });
 
 test("variables are replaced in values and not in keys, and an unset one is warned of once", () => {
   const text = fileOf("labels:\n  $SET: $SET$NONE$NONE\n  x: $NONE", "x-own: ${NOT CLOSED\n");
   const { model, warnings } = compose(text, { env: ENV });
   expect(model.services[0]?.TaskTemplate.ContainerSpec.Labels).toMatchObject({ $SET: "value" });
-  expect(warnings).toEqual(["The variable NONE is not set: a blank text takes its place"]);
+  expect(warnings).toEqual(["The variable NONE is not set: using an empty string"]);
 });
 
 test("any text is either interpolated or refused in words", () => {

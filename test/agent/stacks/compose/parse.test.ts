@@ -60,32 +60,32 @@ test.each([
   [
     "tabs as its indent",
     INDENTED.replaceAll("  ", "\t"),
-    "a.yml:2:1: there is a tab in the indent: write plain spaces",
+    "a.yml:2:1: found a tab in the indentation: use plain spaces",
   ],
   [
     "one tab among spaces",
     INDENTED.replace("    ports", "  \tports"),
-    "a.yml:4:3: there is a tab in the indent: write plain spaces",
+    "a.yml:4:3: found a tab in the indentation: use plain spaces",
   ],
   [
     "non-breaking spaces as its indent",
     INDENTED.replaceAll("  ", "\u00a0\u00a0"),
-    "a.yml:2:1: there is a non-breaking space (U+00A0) in the indent: write plain spaces",
+    "a.yml:2:1: found a non-breaking space (U+00A0) in the indentation: use plain spaces",
   ],
   [
     "one of them",
     INDENTED.replace("      -", "\u00a0     -"),
-    "a.yml:5:1: there is a non-breaking space (U+00A0) in the indent: write plain spaces",
+    "a.yml:5:1: found a non-breaking space (U+00A0) in the indentation: use plain spaces",
   ],
   [
     "one behind a colon",
     INDENTED.replace("image: x", "image:\u00a0x"),
-    "a.yml:3:11: there is a non-breaking space (U+00A0) before the value: write plain spaces",
+    "a.yml:3:11: found a non-breaking space (U+00A0) before the value: use plain spaces",
   ],
   [
     "one behind a dash",
     INDENTED.replace("- 80", "-\u00a080"),
-    "a.yml:5:8: there is a non-breaking space (U+00A0) before the value: write plain spaces",
+    "a.yml:5:8: found a non-breaking space (U+00A0) before the value: use plain spaces",
   ],
 ])("a file with %s is told so", (_what, text, problem) => {
   expect(problemsOf(text)).toContain(problem);
@@ -99,25 +99,37 @@ test("tabs and non-breaking spaces where they mean nothing are no problem", () =
 });
 
 test.each([
-  ["a list", "- a", /^a\.yml:1:1: there is no map with services/],
-  ["nothing", "", /^a\.yml:1:1: there is no map with services/],
+  ["a list", "- a", /^a\.yml:1:1: the top level must be a map/],
+  ["nothing", "", /^a\.yml:1:1: the top level must be a map/],
   [
     "a key twice",
     "services:\n  a: {image: x, image: y}",
-    /^a\.yml:2:17: services\.a\.image: it is there twice, first in line 2: keep one$/,
+    /^a\.yml:2:17: services\.a\.image: duplicate key, first defined on line 2: remove one$/,
   ],
-  ["an open list", "services: [", /not readable as YAML/],
+  ["an open list", "services: [", /invalid YAML/],
   ["an unknown tag", "services: !x a", /Unresolved tag/],
   ["a missing anchor", "services: *a", /anchor|alias/i],
-  ["aliases that multiply", bomb, /more than 200000 values, with its aliases: make it smaller/],
+  [
+    "aliases that multiply",
+    bomb,
+    /more than 200000 values after expanding aliases: simplify the file/,
+  ],
   ["two documents", "services: {}\n---\nservices: {}", /contains multiple documents/],
-  ["a tag that makes bytes of a text", "a: !!binary aGk=", /a: tag:.*binary has no meaning here/],
-  ["a NUL", 'a: "x\\0"', /a: it has a NUL/],
-  ["a NUL in a key", '"x\\0": 1', /a key has a NUL/],
-  ["keys that are maps, nested", "? ".repeat(50), /a key is a map or a list: write a text/],
-  ["an alias in its own anchor", "a: &a\n  b: *a", /deeper than 60, with its aliases/],
-  ["deep lists", `a: ${"[".repeat(20_000)}`, /not readable as YAML/],
-  ["too much text", `# ${"x".repeat(1024 * 1024)}`, /^The compose files have 1048578 characters/],
+  [
+    "a tag that makes bytes of a text",
+    "a: !!binary aGk=",
+    /a: the tag tag:.*binary is not supported/,
+  ],
+  ["a NUL", 'a: "x\\0"', /a: contains a NUL/],
+  ["a NUL in a key", '"x\\0": 1', /a key contains a NUL/],
+  ["keys that are maps, nested", "? ".repeat(50), /a key must be a string, not a map or a list/],
+  [
+    "an alias in its own anchor",
+    "a: &a\n  b: *a",
+    /nested more than 60 levels deep after expanding aliases/,
+  ],
+  ["deep lists", `a: ${"[".repeat(20_000)}`, /invalid YAML/],
+  ["too much text", `# ${"x".repeat(1024 * 1024)}`, /^The Compose files have 1048578 characters/],
 ])("a file with %s is refused", (_what, text, problem) => {
   expect(problemsOf(text)[0]).toMatch(problem);
 });

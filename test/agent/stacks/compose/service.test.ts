@@ -456,7 +456,7 @@ test("what an external network has beside its name is of no use, and no error", 
   const top = "networks:\n  proxy: {external: true, driver: overlay}\n";
   const { model, warnings } = compose(fileOf("networks: [proxy]", top));
   expect(model.externals.networks).toEqual(["proxy"]);
-  expect(warnings.join()).toContain("networks.proxy: it is external, so driver means nothing");
+  expect(warnings.join()).toContain("networks.proxy: driver has no effect on an external resource");
 });
 
 test("an empty command warns when the image's default command would still run", () => {
