@@ -209,7 +209,7 @@ test("the rendered report has tables and the closest fix", () => {
   expect(line("host-n2")).toMatch(
     /^host-n2 +constraint +node\.labels\.zone==a: it has none +docker node update --label-add zone=a host-n2$/,
   );
-  expect(line("Nearest")).toBe(
+  expect(line("Closest match")).toBe(
     "Closest match is host-n1: docker node update --label-add zone=a host-n1.",
   );
   expect(line("web.2.new")).toMatch(/host-n1 +failed +10 s ago +task: non-zero exit \(3\)$/);
