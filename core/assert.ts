@@ -1,4 +1,4 @@
-/** Broken invariants: nobody catches these, the thread dies and systemd starts the agent again. */
+/** Signals a broken invariant. It is never caught: the thread dies, and systemd restarts the agent. */
 export class AssertionError extends Error {
   override name = "AssertionError";
 }
@@ -8,7 +8,7 @@ export function assert(condition: unknown, message: string): asserts condition {
   if (!condition) throw new AssertionError(message);
 }
 
-/** Ends a switch over a union: the compiler proves that it cannot be reached. */
+/** Marks the default case of an exhaustive switch, so that the compiler rejects unhandled union members. */
 export function unreachable(value: never): never {
   throw new AssertionError(`Unreachable: ${JSON.stringify(value)}`);
 }

@@ -1,6 +1,6 @@
 /**
- * Every refusal and failure that a caller may act on. `code` decides the HTTP status
- * (`agent/specs/request/problem.ts`), `retry` whether trying again can help.
+ * Classifies the errors that a caller can act on. The code determines the HTTP status of an API response, and
+ * `ClusterError.retry` says whether a retry can succeed.
  */
 export type ErrorCode =
   | "invalid-argument"
@@ -45,7 +45,7 @@ export type ClusterErrorOptions = {
   cause?: unknown;
 };
 
-/** The plain form in which an error crosses a thread or the network. */
+/** The serializable form of an error, for sending to another thread or over the network. */
 export type ErrorBody = { code: ErrorCode; message: string; details?: Record<string, unknown> };
 
 export class ClusterError extends Error {
@@ -62,17 +62,17 @@ export class ClusterError extends Error {
   }
 }
 
-/** Whether the host has refused something (a file, a socket, room on its disk), as against a fault of the program. */
+/** Reports whether the error comes from the operating system (it has an `errno`), as opposed to a bug. */
 export function isSystemError(error: unknown): error is Error {
   return error instanceof Error && "errno" in error;
 }
 
-/** What a thrown value says, whatever it is. */
+/** Returns the message of any thrown value. */
 export function reasonOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** Any thrown value as the plain form; unknown kinds become `internal`. */
+/** Converts any thrown value to its serializable form. Values other than a ClusterError get the code `internal`. */
 export function toErrorBody(error: unknown): ErrorBody {
   if (error instanceof ClusterError) {
     return { code: error.code, message: error.message, details: error.details };

@@ -7,14 +7,14 @@ export type NetworkId = string;
 export type SecretId = string;
 export type ConfigId = string;
 
-/** Raft log index, counted from 1; 0 means "before the first entry". Also every object's version. */
+/** A Raft log index, starting at 1; 0 means "before the first entry". Object versions are Raft indexes too. */
 export type RaftIndex = number;
 /** Milliseconds since 1970-01-01 UTC. */
 export type UnixMs = number;
 
 const ID_LENGTH = 25;
 
-/** 25 characters of base 36 from 17 random bytes. Source: SwarmKit identity/randomid.go. */
+/** Returns a random ID: 25 base-36 characters from 17 random bytes. Source: SwarmKit identity/randomid.go. */
 export function newId(random: Random): string {
   let value = 0n;
   for (const byte of random.bytes(17)) value = (value << 8n) | BigInt(byte);

@@ -1,13 +1,13 @@
-/** IPv4 text and numbers; IPv6 has store/cidr6.ts. Malformed text gives undefined, never an exception. */
+/** Parses and formats IPv4 addresses (for IPv6, see store/cidr6.ts). Malformed input returns undefined. */
 
-/** Addresses from the first to the last, as unsigned 32-bit numbers. */
+/** An inclusive range of addresses, as unsigned 32-bit numbers. */
 export type Ipv4Range = { first: number; last: number };
-/** All addresses of a CIDR. */
+/** The address range of a CIDR block. */
 export type Ipv4Block = Ipv4Range & { prefixLength: number };
 
 /**
- * The address as an unsigned 32-bit number; undefined for anything that is not dotted IPv4. By hand
- * and not by a pattern: a plan of ten thousand services reads some hundred thousand of them.
+ * Parses a dotted IPv4 address into an unsigned 32-bit number, or returns undefined. It avoids a regular expression for
+ * speed: planning 10,000 services parses several hundred thousand addresses.
  */
 export function parseIpv4(text: string): number | undefined {
   let value = 0;
@@ -40,7 +40,7 @@ export function formatIpv4(value: number): string {
   return `${value >>> 24}.${(value >>> 16) & 0xff}.${(value >>> 8) & 0xff}.${value & 0xff}`;
 }
 
-/** Addresses of `a.b.c.d/n`; undefined when malformed. */
+/** Parses `a.b.c.d/n` into its address range, or returns undefined if it is malformed. */
 export function parseIpv4Block(text: string): Ipv4Block | undefined {
   const slash = text.indexOf("/");
   const value = parseIpv4(text.slice(0, Math.max(slash, 0)));
@@ -62,7 +62,7 @@ export function blocksOverlap(one: Ipv4Range, other: Ipv4Range): boolean {
   return one.first <= other.last && other.first <= one.last;
 }
 
-/** True when both are IPv4 CIDRs with an address in common. */
+/** Reports whether both strings are IPv4 CIDR blocks that share an address. */
 export function cidrsOverlap(one: string, other: string): boolean {
   const [a, b] = [parseIpv4Block(one), parseIpv4Block(other)];
   return a !== undefined && b !== undefined && blocksOverlap(a, b);

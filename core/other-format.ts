@@ -1,6 +1,6 @@
 /**
- * Files in a format that this program does not know: another version of shoal wrote them and can read them. They are
- * left as they are, and the agent says so to whoever asks it (agent/node/node.ts).
+ * Creates the error for a data file whose format belongs to another version of shoal. The file is left untouched, and
+ * the agent responds to API requests with this message.
  */
 import { ClusterError } from "./errors.ts";
 
@@ -8,7 +8,7 @@ export function otherFormat(message: string): ClusterError {
   return new ClusterError("failed-precondition", message, { details: { isOtherFormat: true } });
 }
 
-/** Also of an error that came from another thread. */
+/** Recognizes the errors of `otherFormat`, including those received from another thread. */
 export function isOtherFormat(error: unknown): error is ClusterError {
   return error instanceof ClusterError && error.details["isOtherFormat"] === true;
 }

@@ -1,4 +1,4 @@
-/** The value of a JSON text from outside; undefined, which no schema takes, when it is none. */
+/** Parses untrusted JSON. Invalid input returns undefined, which then fails schema validation. */
 export function parseJson(text: unknown): unknown {
   try {
     return JSON.parse(String(text));

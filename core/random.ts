@@ -1,8 +1,8 @@
-/** Source of randomness, passed in so that the simulator can decide it. */
+/** A source of randomness. It is injected so that the simulator can make runs deterministic. */
 export type Random = {
-  /** Uniform in [0, 1). */
+  /** Returns a uniformly distributed number in [0, 1). */
   next(): number;
-  /** `count` uniform bytes. */
+  /** Returns `count` random bytes. */
   bytes(count: number): Uint8Array;
 };
 

@@ -1,34 +1,33 @@
 /**
- * Writes that find the disk full wait for room, on the thread that wanted them, instead of ending it.
+ * Makes a write that finds the disk full block its thread until space is available, instead of crashing.
  *
- * A full disk is no damage: SQLite has rolled the transaction back, nothing was promised, and the same
- * write passes when there is room. To the others a thread that waits is one that stands still, which
- * consensus lives with anyway: it gives no vote and no acknowledgement until then.
+ * A full disk causes no corruption: SQLite has rolled the transaction back, nothing was acknowledged, and the write can
+ * be repeated. To its peers, a blocked manager looks like a paused one, which Raft tolerates.
  *
- *   1. The ballast, if there is one, is removed and the write tried again at once.
- *   2. Else the owner is told, and the write tried again every RETRY_MS while there are ROOM_BYTES.
+ * 1. If there is a ballast file (reserved disk space), it is deleted and the write is retried immediately.
+ * 2. Otherwise `onFull` is called, and the write is retried every RETRY_MS whenever ROOM_BYTES are free.
  *
- * It waits without end, since no write is given up; the thread may be terminated meanwhile. Errors
- * other than a full disk pass: after a failed fsync nobody knows what is on the disk.
+ * The wait has no timeout, because a write cannot be abandoned, but the thread can be terminated. Other errors are
+ * rethrown: after a failed fsync, the disk's contents are unknown.
  */
 import { SQLiteError } from "bun:sqlite";
 import { existsSync, rmSync, statfsSync } from "node:fs";
 
 const RETRY_MS = 250;
-/** Free disk at which a write is tried again: enough for it and for what others want to write at the same time. */
+/** The free space required before a write is retried. It leaves headroom for other writers. */
 export const ROOM_BYTES = 4 * 1024 * 1024;
 
 export type Room = {
-  /** A file on the file system of `dir` that is removed when a write finds that full. */
+  /** A file on the same file system that is deleted to free space when the disk is full. */
   ballastPath?: string;
-  /** Called with true before the thread stands still, and with false when the write has passed. */
+  /** Called with true before the thread blocks, and with false when it resumes. */
   onFull?: (isFull: boolean) => void;
-  /** Tells the free bytes in place of the file system, in tests. */
+  /** Lets tests replace the query for free disk space. */
   freeBytes?: (dir: string) => number;
   wait?: (ms: number) => void;
 };
 
-/** Does `write` as soon as there is room in `dir`. `write` leaves nothing behind when it throws. */
+/** Runs `write`, retrying for as long as the file system of `dir` is full. A failed `write` must have no effect. */
 export function writeWithRoom<T>(dir: string, room: Room, write: () => T): T {
   try {
     return write();
@@ -56,15 +55,15 @@ export function writeWithRoom<T>(dir: string, room: Room, write: () => T): T {
   }
 }
 
-/** Whether a plain file could not grow: the disk is full, or what its owner may have of it. */
+/** Reports whether a file operation failed because the disk is full or the quota is exhausted. */
 export function isOutOfRoom(error: unknown): boolean {
   return ["ENOSPC", "EDQUOT"].includes((error as NodeJS.ErrnoException).code ?? "");
 }
 
-/** Error codes of a full disk. The second one: the file that readers and writers of a database share cannot grow. */
+/** SQLite's error codes for a full disk. The second means that the shared-memory (-shm) file cannot grow. */
 const FULL_CODES = new Set(["SQLITE_FULL", "SQLITE_IOERR_SHMSIZE"]);
 
-/** Whether a write failed for want of room alone. */
+/** Reports whether a SQLite write failed because the disk is full. */
 export function isDiskFull(error: unknown): boolean {
   return error instanceof SQLiteError && FULL_CODES.has(error.code ?? "");
 }

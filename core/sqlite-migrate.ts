@@ -1,21 +1,20 @@
 /**
- * Brings a file of an older format to the one of this program, step by step: each version knows only
- * how to become the next. All steps and the new version are one transaction, so a crash on the way
- * leaves the old file.
+ * Migrates a SQLite file from an older format, one version at a time. All steps and the new version number are written
+ * in one transaction, so a crash leaves the old file intact.
  */
 import type { Database } from "bun:sqlite";
 import { assert } from "./assert.ts";
 import { otherFormat } from "./other-format.ts";
 
 export type MigrationStep = {
-  /** The version it begins from; it ends at the next. */
+  /** The version that this step migrates from. The result has the next version. */
   from: number;
   change(db: Database): void;
 };
 
 /**
- * The file's `user_version` afterwards is `version`. Steps are gone through from the file's version on.
- * @throws {ClusterError} failed-precondition when the file is newer, or older than the first step.
+ * Runs the steps needed to bring the file's `user_version` up to `version`.
+ * @throws {ClusterError} failed-precondition if the file is newer than `version`, or older than the first step.
  */
 export function migrate(
   db: Database,
@@ -28,14 +27,14 @@ export function migrate(
   if (found > version || found < oldest) {
     const known = oldest === version ? `${version}` : `${oldest} to ${version}`;
     throw otherFormat(
-      `Cannot open "${path}": its format is version ${found}, this program reads ${known}; start the version that wrote it`,
+      `Cannot open "${path}": its format is version ${found}, but this version of shoal reads ${known}; start the version that wrote it`,
     );
   }
   db.run("BEGIN IMMEDIATE");
   try {
     for (let at = found; at < version; at++) {
       const step = steps.find(({ from }) => from === at);
-      assert(step, `There is a step from version ${at} of "${path}"`);
+      assert(step, `No migration from version ${at} of "${path}"`);
       step.change(db);
     }
     db.run(`PRAGMA user_version = ${version}`);
@@ -46,9 +45,9 @@ export function migrate(
   }
 }
 
-/** The version in the file's header; 0 for a new file. */
+/** Returns the format version in the file's header, which is 0 for a new file. */
 export function readUserVersion(db: Database): number {
-  // Finalized: a statement left open would keep the file locked after close().
+  // Finalize the statement, or it would keep the file locked after close().
   const statement = db.prepare<{ user_version: number }, []>("PRAGMA user_version");
   try {
     return statement.get()?.user_version ?? 0;

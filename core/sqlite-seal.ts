@@ -1,12 +1,11 @@
 /**
- * Sealing of what a manager's databases hold, by a key of this manager's own (agent/sealing/storage-key.ts): log
- * entries, snapshots and rows lie on the disk encrypted, and whoever has the disk without the key learns sizes,
- * numbers, ids and when what was written, nothing of the content. What a row is (`context`) is authenticated with
- * it, so that one cannot be put in another's place.
+ * Encryption at rest for a manager's log entries, snapshots and rows, with the manager's own storage key
+ * (agent/sealing/storage-key.ts). Without the key, the disk reveals only sizes, counts, IDs and the order of writes.
+ * Each value is authenticated together with a `context` that identifies it, so values cannot be swapped.
  *
- * AES-256-GCM. No nonce may come twice under one key, and a log has more rows than random nonces are safe for: each
- * opening of a file makes a key of its own from the manager's and a random salt, and counts its nonces. Sealed form:
- * version (1), salt (16), counter (8), ciphertext, tag (16).
+ * The cipher is AES-256-GCM. A nonce must never repeat under one key, and a log has too many rows for random nonces. So
+ * each time a file is opened, a fresh key is derived from the storage key and a random salt, and nonces are counted.
+ * The format is: version (1 byte), salt (16), counter (8), ciphertext, tag (16).
  */
 import { createCipheriv, createDecipheriv, createHmac, hkdfSync, randomBytes } from "node:crypto";
 import { ClusterError } from "./errors.ts";
@@ -19,21 +18,21 @@ const COUNTER_BYTES = 8;
 const HEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
-/** Keys kept of salts that were met: one for each start of which something is left. */
+/** The size of the cache of derived keys. There is one salt for each earlier start whose data is still stored. */
 const SALTS_MAX = 256;
-/** How a sealed text begins. JSON, which is what is in clear, begins otherwise. */
+/** The prefix of encrypted text. Plaintext values are JSON, which never starts with it. */
 const TEXT_MARK = FORMAT_MARKERS.sealedRow;
 
 export type RowSealer = {
-  /** Names the key without telling it. */
+  /** Identifies the key without revealing it. */
   readonly keyId: string;
   seal(context: string, plain: Uint8Array): Uint8Array;
-  /** @throws {ClusterError} internal when it is damaged, or sealed by another key or as something else. */
+  /** @throws {ClusterError} internal if the data is corrupt, or was encrypted with another key or context. */
   open(context: string, sealed: Uint8Array): Uint8Array;
   sealText(context: string, text: string): string;
-  /** @throws {ClusterError} as open; also for what is in clear. */
+  /** @throws {ClusterError} in the same cases as `open`, and if the text is not encrypted. */
   openText(context: string, stored: string): string;
-  /** What stands for a name that is looked for: the same for the same name. */
+  /** Returns a keyed hash of a name, so that rows can be looked up by name without storing the name. */
   tokenOf(name: string): string;
 };
 
@@ -41,7 +40,7 @@ export function isSealedText(stored: string): boolean {
   return stored.startsWith(TEXT_MARK);
 }
 
-/** A sealer for one opening of a file. `key`: 32 bytes. */
+/** Creates a sealer with a fresh salt from a 32-byte key. Create one each time a file is opened. */
 export function createRowSealer(key: Uint8Array): RowSealer {
   const derive = (salt: Uint8Array, label: string) =>
     Buffer.from(hkdfSync("sha256", key, salt, label, KEY_BYTES));

@@ -1,12 +1,10 @@
 /**
- * IPv6 of overlay networks: the subnet of a network, and the addresses within it.
+ * IPv6 subnets and addresses for overlay networks.
  *
- * An address is not chosen but follows from the IPv4 address on the same network: the n-th of one
- * subnet has the n-th of the other. The IPv6 subnet has at least as many addresses, so two holders of
- * different IPv4 addresses have different IPv6 addresses, and everything that is true of the first
- * (who holds it, how long it rests, which one a user has fixed) is true of the second. One exception
- * keeps the gateway free: whoever would have it gets the one in the place of the IPv4 gateway, which
- * nobody can have.
+ * IPv6 addresses are derived, not allocated: the holder of the n-th IPv4 address gets the n-th IPv6 address. The IPv6
+ * subnet is at least as large, so derived addresses are unique, and are held, reused and pinned together with their
+ * IPv4 counterparts. An address that would collide with the IPv6 gateway is mapped to the IPv4 gateway's offset
+ * instead, which is never allocated.
  */
 import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
@@ -16,19 +14,19 @@ import { cidrs6Overlap, formatAddress6, parseAddress6, parseCidr6 } from "../sto
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** The pool of the nodes' own mesh addresses (net/mesh/plan/names.ts): no network may lie in it. */
+/** The prefix of the nodes' mesh addresses. No network may overlap it. */
 export const MESH_POOL6 = "fd73:686f:616c::/48";
-/** A user's own subnet has at least this prefix length, and at most one that leaves room for the IPv4 subnet. */
+/** The shortest prefix allowed for a user-specified subnet. The longest depends on the size of the IPv4 subnet. */
 const PREFIX_LENGTH_MIN = 48;
-/** How many subnets a cluster's own /48 holds. */
+/** The number of /64 subnets in the cluster's /48 prefix. */
 const SUBNETS_MAX = 2 ** 16;
 
 export type ChosenSubnet6 = { subnet6: string; gateway6: string };
 
-/** The /48 that networks without a subnet of the user's own are cut from. Source: RFC 4193 §3.2. */
+/** Returns the cluster's unique local /48 prefix, from which default subnets are allocated. Source: RFC 4193 §3.2. */
 export function clusterPrefix6(clusterId: string): string {
   let bits = 0;
-  // Ids are random, so 40 bits of one are: no random choice is needed, and none has to be stored.
+  // The cluster ID is random, so 40 bits derived from it serve as the global ID, and nothing has to be stored.
   for (let place = 0; place < clusterId.length; place += 1) {
     bits = (bits * 36 + (clusterId.codePointAt(place) ?? 0)) % 2 ** 40;
   }
@@ -36,15 +34,15 @@ export function clusterPrefix6(clusterId: string): string {
 }
 
 /**
- * The lowest free /64 of the cluster's own prefix, with its first address as gateway.
- * @throws {ClusterError} failed-precondition when all are used.
+ * Returns the lowest free /64 in the cluster's prefix, with its first address as the gateway.
+ * @throws {ClusterError} failed-precondition if all subnets are in use.
  */
 export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
   const cluster = view.cluster();
-  assert(cluster !== undefined, "Subnets are chosen within a cluster");
+  assert(cluster !== undefined, "Cannot choose a subnet without a cluster object");
   const prefix = clusterPrefix6(cluster.id);
   const range = parseCidr6(prefix);
-  assert(range !== undefined, `"${prefix}" is an IPv6 prefix`);
+  assert(range !== undefined, `"${prefix}" is not an IPv6 prefix`);
   const taken = [MESH_POOL6, ...usedSubnets6(view).map(({ subnet }) => subnet), ...orphans6(view)]
     .flatMap((text) => parseCidr6(text) ?? [])
     .filter(({ first, last }) => first <= range.last && last >= range.first);
@@ -56,15 +54,15 @@ export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
   }
   throw new ClusterError(
     "failed-precondition",
-    `Cannot find a free /64 subnet in ${prefix}: remove unused networks, or name a subnet with --subnet`,
+    `Cannot find a free /64 subnet in ${prefix}: remove unused networks, or specify a subnet with --subnet`,
   );
 }
 
 /**
- * A user's own subnet in canonical form, with its gateway (the first address unless given). `subnet`:
- * the network's IPv4 subnet, whose addresses must all have their place in it.
- * @throws {ClusterError} invalid-argument when it is no usable IPv6 subnet, or the gateway lies
- * outside; failed-precondition when it overlaps a network or the nodes' own prefix.
+ * Validates a user-specified IPv6 subnet, and returns it in canonical form with its gateway (by default, the first
+ * address). It must be at least as large as `subnet`, the network's IPv4 subnet.
+ * @throws {ClusterError} invalid-argument if the subnet is unusable or does not contain the gateway;
+ * failed-precondition if it overlaps another network or the mesh prefix.
  */
 export function validateSubnet6(
   view: ClusterView,
@@ -78,15 +76,15 @@ export function validateSubnet6(
   const lengthMax = prefixLengthMax(wish.subnet);
   if (prefixLength < PREFIX_LENGTH_MIN || prefixLength > lengthMax) {
     refuse(
-      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (each address of the IPv4 subnet ${wish.subnet} has one)`,
+      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (it must be at least as large as the IPv4 subnet ${wish.subnet})`,
     );
   }
   const isIn = (block: string) => cidrs6Overlap(wish.subnet6, block);
   if (isIn("fe80::/10") || isIn("ff00::/8") || isIn("::/96")) {
-    refuse("link-local, multicast and loopback addresses are not for networks");
+    refuse("link-local, multicast and loopback addresses cannot be used for a network");
   }
   const subnet6 = `${formatAddress6(range.first)}/${prefixLength}`;
-  const others = [...usedSubnets6(view), { name: "the nodes' own prefix", subnet: MESH_POOL6 }];
+  const others = [...usedSubnets6(view), { name: "the mesh prefix", subnet: MESH_POOL6 }];
   for (const other of others) {
     if (!cidrs6Overlap(subnet6, other.subnet)) continue;
     throw new ClusterError(
@@ -111,7 +109,7 @@ function usedSubnets6(view: ClusterView): { name: string; subnet: string }[] {
     .flatMap(({ spec, subnet6 }) => (subnet6 ? [{ name: spec.Name, subnet: subnet6 }] : []));
 }
 
-/** Addresses that tasks hold on removed networks: as for IPv4, a node may have the bridge of such a network yet. */
+/** Returns the IPv6 addresses that tasks still hold on removed networks, whose bridges may still exist on nodes. */
 function orphans6(view: ClusterView): string[] {
   return view
     .tasks()
@@ -126,15 +124,18 @@ function prefixLengthMax(subnet: string): number {
   return 128 - (range ? Math.log2(range.last - range.first + 1) : 32);
 }
 
-/** The address that belongs to this IPv4 address of the network; undefined where it has no IPv6. */
+/** Derives the IPv6 address from an IPv4 address on the network. Returns undefined if the network has no IPv6. */
 export function address6Of(network: Network, address: string): string | undefined {
   const { subnet, gateway, subnet6, gateway6 } = network;
   if (subnet === undefined || subnet6 === undefined) return undefined;
   const range = parseIpv4Block(subnet);
   const range6 = parseCidr6(subnet6);
   const value = parseIpv4(address);
-  assert(range !== undefined && range6 !== undefined && value !== undefined, "checked when stored");
-  assert(value >= range.first && value <= range.last, `${address} lies in ${subnet}`);
+  assert(
+    range !== undefined && range6 !== undefined && value !== undefined,
+    "Invalid stored address",
+  );
+  assert(value >= range.first && value <= range.last, `${address} is outside ${subnet}`);
   const own = range6.first + BigInt(value - range.first);
   const isGateway = gateway6 !== undefined && parseAddress6(gateway6) === own;
   if (!isGateway) return formatAddress6(own);
@@ -142,7 +143,7 @@ export function address6Of(network: Network, address: string): string | undefine
   return formatAddress6(range6.first + BigInt(place - range.first));
 }
 
-/** `{ address6 }` or nothing, to spread into an object with addresses. */
+/** Returns `{ address6 }`, or an empty object if the network has no IPv6, for spreading into another object. */
 export function address6Part(network: Network | undefined, address: string): { address6?: string } {
   const address6 = network && address6Of(network, address);
   return address6 === undefined ? {} : { address6 };

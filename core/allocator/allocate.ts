@@ -1,15 +1,13 @@
 /**
- * Gives services their published ports and virtual IPs, and new tasks their addresses.
+ * The allocator, which assigns published ports and virtual IPs (VIPs) to services, and addresses to new tasks.
  *
- * 1. Existing VIPs and dynamic ports of a service are kept over updates.
- * 2. A task leaves `new` only with all its addresses, and only after or together with its service's
- *    endpoint for the current spec.
- * 3. A task is attached to the ingress network only when its service publishes ingress ports and no
- *    other network gives it a way out of the host: overlay networks that are not internal do.
- * 4. Task addresses are free again when the task is dead (claims.ts, holdsAddresses), never before:
- *    a down node may still run it.
+ * 1. A service keeps its VIPs and dynamic ports across updates.
+ * 2. A task leaves the state `new` only once it has all of its addresses and its service's endpoint is up to date.
+ * 3. A task joins the ingress network only if its service publishes ingress ports and no other network connects it to
+ *    the outside. Any overlay network that is not internal provides such a connection.
+ * 4. A task's addresses are released only when it is dead (`holdsAddresses`), because a down node may still run it.
  *
- * What cannot be had is said in the task's `status.err`, and tried again in every round.
+ * An allocation failure is reported in the task's `status.err` and retried in every round.
  */
 import type { Network } from "../objects/network.ts";
 import type { Service, ServiceEndpoint } from "../objects/service.ts";
@@ -70,7 +68,7 @@ export const planAllocation: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** The planned endpoint, or why it cannot be had. */
+/** Allocates the service's ports and VIPs. Returns the endpoint, or an error message. */
 function allocateService(
   draft: PlanDraft,
   service: Service,
@@ -112,7 +110,7 @@ function allocateService(
   return endpoint;
 }
 
-/** Why it cannot be done, or `undefined` when it was planned. */
+/** Allocates the task's addresses. Returns an error message, or undefined on success. */
 function allocateTask(
   draft: PlanDraft,
   task: Task,
@@ -160,7 +158,7 @@ function legOf(network: Network, address: string, aliases: string[]): TaskNetwor
 
 type Attachment = { network: Network; aliases: string[] };
 
-/** The networks that the task joins, or why that cannot be told. */
+/** Returns the networks that the task joins, or an error message if one does not exist. */
 function attachmentsOf(
   view: ClusterView,
   task: Task,
@@ -183,7 +181,7 @@ function attachmentsOf(
   const hasWayOut = attachments.some(
     ({ network }) =>
       (isOverlay(network) && !network.spec.Internal) ||
-      // A container in the host's namespace, or with none, cannot join other networks.
+      // A container on the `host` or `none` network cannot join other networks.
       (network.predefined && network.spec.Driver !== "bridge"),
   );
   const ingress = isPublished && !hasWayOut ? ingressOf(view) : undefined;
@@ -193,7 +191,7 @@ function attachmentsOf(
   return attachments;
 }
 
-/** The overlay networks that a spec names, without doubles; a text when one does not exist. */
+/** Returns the spec's overlay networks without duplicates, or an error message if a network does not exist. */
 function overlaysOf(view: ClusterView, spec: TaskSpec): Network[] | string {
   const networks = new Set<Network>();
   for (const { Target } of spec.Networks ?? []) {
@@ -213,7 +211,7 @@ function ingressOf(view: ClusterView): Network | undefined {
 }
 
 function notFound(target: string): string {
-  return `network ${target} not found: create it, or update the service to leave it out`;
+  return `network ${target} not found: create it, or remove it from the service`;
 }
 
 function withoutSubnet(network: Network): string {

@@ -1,7 +1,7 @@
 /**
- * Addresses of the containers that users put on overlay networks themselves: one is taken when its
- * node asks (`planAttachment`, on the leader), and given back when its node says that no container has
- * it any more, or when the node is gone (`planDetachment`).
+ * Allocates addresses for standalone containers on attachable networks. The leader allocates an address when a node
+ * requests one (`planAttachment`). It is released when the node reports that no container uses it, or when the node is
+ * removed (`planDetachment`).
  */
 import { encryptionLack } from "../encryption/mesh-keys.ts";
 import { ClusterError } from "../errors.ts";
@@ -15,26 +15,26 @@ import { address6Part } from "./address6.ts";
 import { explainExhaustion, openAddressPools, takeAddress, takeGivenAddress } from "./ipam.ts";
 import { keepAddresses } from "./slot-addresses.ts";
 
-/** How many addresses the containers of one node may hold: more are a loop that creates containers. */
+/** The maximum number of attachments per node. It guards against a runaway loop that creates containers. */
 export const ATTACHMENTS_PER_NODE_MAX = 1_000;
 
 export type AttachmentRequest = {
   nodeId: NodeId;
-  /** Name or id. */
+  /** The network's name or ID. */
   network: string;
   name: string;
   aliases: string[];
-  /** The one that the user wants. @default the next free one */
+  /** A specific address requested by the user. By default, the next free address is used. */
   address?: string;
 };
 
 /**
- * The network and the attachment to create; two at one time may choose the same address, which apply
- * refuses to the second (failed-precondition). On a network of a local driver one stands for all
- * containers of the node: then `object` may be one that is there already (`isNew` false).
- * @throws {ClusterError} not-found for an unknown network; forbidden for one that is not attachable;
- * failed-precondition when it has no address left, or not the wanted one; invalid-argument for an
- * address that it cannot have; busy for a node that has too many.
+ * Returns the network and the attachment to create. Concurrent requests may choose the same address, in which case
+ * `apply` rejects the second. On a local-scope network, one attachment covers all of a node's containers, so an
+ * existing one may be returned (`isNew` is false).
+ * @throws {ClusterError} not-found for an unknown network; forbidden if it is not attachable; failed-precondition if
+ * the address is taken or none is left; invalid-argument for an invalid address; busy if the node has too many
+ * attachments.
  */
 export function planAttachment(
   view: ClusterView,
@@ -49,7 +49,7 @@ export function planAttachment(
   if (!spec.Attachable) {
     throw new ClusterError(
       "forbidden",
-      // Docker's words, and what to do.
+      // Docker's message, followed by a hint.
       `Could not attach to network ${spec.Name}: network ${spec.Name} not manually attachable: create it with --attachable`,
     );
   }
@@ -65,7 +65,7 @@ export function planAttachment(
   if (held >= ATTACHMENTS_PER_NODE_MAX) {
     throw new ClusterError(
       "busy",
-      `Cannot attach to network ${spec.Name}: containers of this node hold ${held} addresses already, ${ATTACHMENTS_PER_NODE_MAX} are possible; remove containers`,
+      `Cannot attach to network ${spec.Name}: this node's containers already hold ${held} addresses, and the limit is ${ATTACHMENTS_PER_NODE_MAX}; remove unused containers`,
     );
   }
   const { nodeId, name, aliases } = request;
@@ -100,7 +100,7 @@ export function planAttachment(
   return { network, object, isNew: true };
 }
 
-/** What a node that does not manage is told of: a network by id, by name, or by the beginning of one id. */
+/** Looks up a network for a worker's request by ID, name or unique ID prefix, ignoring predefined networks. */
 export function findForWorker(view: ClusterView, ref: string): Network | undefined {
   const networks = view.networks().filter(({ predefined }) => !predefined);
   const exact =
@@ -110,7 +110,7 @@ export function findForWorker(view: ClusterView, ref: string): Network | undefin
   return begun.length === 1 ? begun[0] : undefined;
 }
 
-/** Takes back what containers of nodes hold that are no longer in the cluster. */
+/** Removes the attachments of nodes that are no longer in the cluster. */
 export function planDetachment({ view }: PlanInput): Plan {
   const actions = view
     .attachments()

@@ -1,10 +1,9 @@
 /**
- * Addresses that a service has asked for (ContainerOptions.Addresses).
+ * Static addresses that a service requests (ContainerOptions.Addresses).
  *
- * 1. While no task has it, such an address is kept free for its service: a restart gets it back.
- * 2. It is never taken from another: who has it first keeps it until that task is dead, or that service's
- *    VIP is gone. A task on a node that is down is not dead: it may run, unseen; until the node is back
- *    or removed the address is not given out again.
+ * 1. While no task holds such an address, it stays reserved for the service, so a restarted task gets it back.
+ * 2. An address is never taken away from its holder, whether a task or a VIP. A task on a down node may still be
+ *    running, so its address is not reused until the node returns or is removed.
  */
 import { ClusterError } from "../errors.ts";
 import type { Network } from "../objects/network.ts";
@@ -15,12 +14,12 @@ import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { AddressPool } from "./ipam.ts";
 
-/** `<network id>/<address>` of those that are kept free and not given out in this plan. */
+/** The reserved addresses that the current plan has not yet assigned, as `<network id>/<address>`. */
 export type KeptAddresses = Set<string>;
 
 type Fixed = { network: Network; address: string };
 
-/** The addresses that the spec asks for; a text when they fit no network of it. */
+/** Returns the spec's static addresses, or an error message if one is for a network that the service is not on. */
 function fixedAddresses(view: ClusterView, spec: TaskSpec): Fixed[] | string {
   const fixed: Fixed[] = [];
   const wanted = spec.ContainerSpec.EngineOptions?.Addresses;
@@ -33,14 +32,14 @@ function fixedAddresses(view: ClusterView, spec: TaskSpec): Fixed[] | string {
       (one) => name === "" || one?.id === name || one?.spec.Name === name,
     );
     if (!network) {
-      return `Cannot give the task address ${address}: the service is not attached to ${name === "" ? "an overlay network" : `network "${name}"`}`;
+      return `Cannot assign address ${address}: the service is not attached to ${name === "" ? "an overlay network" : `network "${name}"`}`;
     }
     fixed.push({ network, address });
   }
   return fixed;
 }
 
-/** Keeps what services have asked for out of what is given to others. */
+/** Reserves all services' static addresses, so that they are not allocated dynamically. */
 export function keepFixedAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
@@ -56,7 +55,7 @@ export function keepFixedAddresses(
   return kept;
 }
 
-/** Keeps one address, if nobody has it. */
+/** Reserves an address in the pool, unless it is invalid or already in use. */
 export function keepAddress(
   pool: AddressPool | undefined,
   address: string,
@@ -68,7 +67,7 @@ export function keepAddress(
   kept.add(`${pool.network.id}/${address}`);
 }
 
-/** By network id, the addresses that a task of this spec gets; a text when it cannot have them now. */
+/** Takes the spec's static addresses and returns them by network ID, or returns an error message if one is in use. */
 export function takeFixedAddresses(
   view: ClusterView,
   spec: TaskSpec,
@@ -78,7 +77,7 @@ export function takeFixedAddresses(
   if (typeof fixed === "string") return fixed;
   for (const { network, address } of fixed) {
     if (kept.has(`${network.id}/${address}`)) continue;
-    return `address ${address} of network "${network.spec.Name}" belongs to ${holderOf(view, network, address)}; wait until it is free, or ask for another`;
+    return `address ${address} of network "${network.spec.Name}" belongs to ${holderOf(view, network, address)}; wait until it is free, or choose another address`;
   }
   for (const { network, address } of fixed) kept.delete(`${network.id}/${address}`);
   return new Map(fixed.map(({ network, address }) => [network.id, address]));
@@ -95,7 +94,7 @@ function holderOf(view: ClusterView, network: Network, address: string): string 
   if (task) {
     const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
     const isDown = node?.status.state === "down";
-    return `task ${taskName(task)}${isDown ? " (on a node that is down; docker node rm gives it up)" : ""}`;
+    return `task ${taskName(task)}${isDown ? " (on a node that is down; docker node rm releases the address)" : ""}`;
   }
   for (const service of view.services()) {
     if (service.endpoint?.virtualIps.some((vip) => isIt(vip)))
@@ -106,7 +105,7 @@ function holderOf(view: ClusterView, network: Network, address: string): string 
   return "another";
 }
 
-/** In words, the slot that keeps the address, with or without a task. */
+/** Describes the service's slot that has reserved the address, if any, for error messages. */
 function slotWith({ spec, slots }: Service, network: Network, address: string): string | undefined {
   for (const [slot, { addresses }] of Object.entries(slots ?? {})) {
     if (addresses?.[network.id] !== address) continue;
@@ -116,9 +115,9 @@ function slotWith({ spec, slots }: Service, network: Network, address: string): 
 }
 
 /**
- * Refuses addresses that a service cannot have; for the API border, over a spec whose networks are resolved.
- * @throws {ClusterError} invalid-argument when an address can never be had on its network;
- * in-use when another service has asked for it, has it as its VIP, or keeps it for one of its slots.
+ * Validates a service's static addresses for the API. The spec's network references must already be resolved.
+ * @throws {ClusterError} invalid-argument if an address is not usable on its network; in-use if another service has it
+ * as a static address, a VIP or a slot's address.
  */
 export function checkFixedAddresses(
   view: ClusterView,
@@ -133,7 +132,7 @@ export function checkFixedAddresses(
     if (!range || value <= range.first || value >= range.last || address === network.gateway) {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot give a task address ${address}: network "${network.spec.Name}" has ${network.subnet ?? "no subnet"}, its gateway is ${network.gateway ?? "none"}; choose another address of it`,
+        `Cannot assign address ${address}: network "${network.spec.Name}" has ${network.subnet ?? "no subnet"} and its gateway is ${network.gateway ?? "none"}; choose another address in the subnet`,
       );
     }
     for (const other of view.services()) {
@@ -150,7 +149,7 @@ export function checkFixedAddresses(
       const holder = slot ?? `service ${other.spec.Name}`;
       throw new ClusterError(
         "in-use",
-        `Cannot give a task address ${address} of network "${network.spec.Name}": it belongs to ${holder}; choose another`,
+        `Cannot assign address ${address} of network "${network.spec.Name}": it belongs to ${holder}; choose another address`,
       );
     }
   }

@@ -1,14 +1,13 @@
 /**
- * IPv4 address management: subnets of networks, addresses within them.
+ * IPv4 address management (IPAM): chooses subnets for networks, and addresses for tasks and VIPs.
  *
- * Owns: which subnet a new network gets, which address a task or VIP gets next. Keeps nothing: what
- * is used is read from the view. `apply` refuses overlaps, so a choice that was overtaken is made
- * again.
+ * It keeps no state, and reads the current allocations from the view. `apply` rejects conflicts, so a choice that loses
+ * a race is simply made again.
  *
- * 1. A subnet never overlaps another network's or the mesh pool.
- * 2. An address never is the first (network), the last (broadcast) or the gateway.
- * 3. Addresses are given out in a circle that starts after the newest task's, so that one that
- *    became free rests as long as possible: clients and kernels may still hold it.
+ * 1. A subnet never overlaps another network or the mesh pool.
+ * 2. The network, broadcast and gateway addresses are never allocated.
+ * 3. Addresses are allocated round-robin, starting after the newest task's address. A released address is thus reused
+ *    as late as possible, because clients and kernels may still have it cached.
  */
 import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
@@ -30,38 +29,38 @@ import type { ClusterView } from "../store/view.ts";
 /** Source: Docker Engine, default address pool of a swarm. */
 export const DEFAULT_ADDRESS_POOLS: readonly string[] = ["10.0.0.0/8"];
 export const DEFAULT_MESH_POOL = "10.255.0.0/16";
-/** Smallest subnet: gateway, one VIP and four tasks. */
+/** The smallest subnet (/29) has space for a gateway, one VIP and four tasks. */
 const PREFIX_LENGTH_MAX = 29;
 const PREFIX_LENGTH_MIN = 8;
 
-/** Where subnets come from and what is taken. `used` are CIDRs. */
+/** The inputs for choosing a subnet. `used` lists the CIDR blocks that are taken. */
 export type SubnetSource = {
   addressPools: readonly string[];
   subnetSize: number;
   meshPool: string;
   used: readonly string[];
-  /** Of the cluster's hosts: the networks that they are in themselves are around these. */
+  /** The hosts' own addresses. Subnets near them are avoided, because they may overlap the hosts' LANs. */
   hostAddresses?: readonly string[];
 };
 export type ChosenSubnet = { subnet: string; gateway: string };
 
 /**
- * The lowest free subnet of the cluster's pools, with its first address as gateway; outside of the hosts' own networks
- * as long as there is one.
- * @throws {ClusterError} failed-precondition when the pools are used up.
+ * Returns the lowest free subnet in the cluster's pools, with its first address as the gateway. It avoids the hosts'
+ * own networks if possible.
+ * @throws {ClusterError} failed-precondition if the pools are exhausted.
  */
 export function chooseSubnet(source: ClusterView | SubnetSource): ChosenSubnet {
   const given = "networks" in source ? subnetSourceOf(source) : source;
   const { addressPools, subnetSize, used, hostAddresses = [] } = given;
-  // A subnet has a bridge on the hosts: within their own network, whose prefix nobody tells, it would cut them off from
-  // their neighbours there.
+  // A subnet that overlaps a host's LAN would cut the host off from its neighbours. Hosts do not report their prefix
+  // length, so try to avoid the /16 around each host address, then the /24.
   const around = (length: number) => hostAddresses.map((address) => `${address}/${length}`);
   const found =
     lowestFree(given, around(16)) ?? lowestFree(given, around(24)) ?? lowestFree(given, []);
   if (found) return found;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot find a free /${subnetSize} subnet in ${addressPools.join(", ")}: ${used.length} networks use them up; remove unused networks, or name a subnet outside the pools with --subnet`,
+    `Cannot find a free /${subnetSize} subnet in ${addressPools.join(", ")}: ${used.length} networks have exhausted the pools; remove unused networks, or specify a subnet outside the pools with --subnet`,
   );
 }
 
@@ -76,7 +75,7 @@ function lowestFree(
     .sort((a, b) => a.first - b.first);
   for (const pool of addressPools) {
     const range = mustParse(pool);
-    // The ranges are in order, so each is passed once.
+    // The taken ranges are sorted, so a single pass finds the first gap.
     let first = range.first;
     for (const { first: takenFirst, last } of taken) {
       if (first + size - 1 < takenFirst) break;
@@ -94,7 +93,7 @@ function lowestFree(
 
 function subnetSourceOf(view: ClusterView): SubnetSource {
   const cluster = view.cluster();
-  assert(cluster !== undefined, "Subnets are chosen within a cluster");
+  assert(cluster !== undefined, "Cannot choose a subnet without a cluster object");
   const { addressPools, subnetSize, meshPool } = cluster;
   return {
     addressPools,
@@ -110,7 +109,7 @@ function subnetSourceOf(view: ClusterView): SubnetSource {
   };
 }
 
-/** Addresses that tasks still hold of networks removed meanwhile: a node may have their bridge yet. */
+/** Returns the addresses that tasks still hold on removed networks, whose bridges may still exist on nodes. */
 function orphanedAddresses(view: ClusterView): string[] {
   return view
     .tasks()
@@ -127,10 +126,10 @@ function usedSubnets(view: ClusterView): { name: string; subnet: string }[] {
 }
 
 /**
- * A user's own subnet in canonical form, with its gateway (unless given the first address, of the range
- * of addresses that are given out, where there is one).
- * @throws {ClusterError} invalid-argument when it is no usable IPv4 subnet, or gateway or range lie
- * outside; failed-precondition when it overlaps a network or the mesh pool.
+ * Validates a user-specified subnet, and returns it in canonical form with its gateway. The default gateway is the
+ * first address of `ipRange`, or else of the subnet.
+ * @throws {ClusterError} invalid-argument if the subnet is unusable or does not contain the gateway or the range;
+ * failed-precondition if it overlaps another network or the mesh pool.
  */
 export function validateSubnet(
   view: ClusterView,
@@ -182,7 +181,7 @@ function rangeWithin(outer: Ipv4Block, subnet: string, ipRange: string): Ipv4Blo
   if (range === undefined) {
     throw refuse(
       ipRange.includes(":")
-        ? "IPv6 addresses follow the IPv4 addresses of a network: give a range of these"
+        ? "IPv6 addresses are derived from the network's IPv4 addresses, so specify an IPv4 range"
         : "not an IPv4 CIDR",
     );
   }
@@ -197,9 +196,9 @@ function rangeWithin(outer: Ipv4Block, subnet: string, ipRange: string): Ipv4Blo
 }
 
 /**
- * Checks the pools of a new cluster.
- * @throws {ClusterError} invalid-argument when one is no CIDR, too small for a subnet, overlaps
- * another, or lies within the mesh pool.
+ * Validates the address pools of a new cluster.
+ * @throws {ClusterError} invalid-argument if a pool is not a CIDR block, is too small for a subnet, overlaps another
+ * pool, or lies within the mesh pool.
  */
 export function validatePools(
   addressPools: readonly string[],
@@ -215,7 +214,7 @@ export function validatePools(
     if (range.prefixLength > subnetSize) {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot cut /${subnetSize} subnets from pool ${pool}: give a larger pool or a longer --default-addr-pool-mask-length`,
+        `Cannot allocate /${subnetSize} subnets from pool ${pool}: use a larger pool or a longer --default-addr-pool-mask-length`,
       );
     }
     const other = ranges.find((item) => blocksOverlap(item.range, range));
@@ -237,29 +236,29 @@ export function validatePools(
   }
 }
 
-/** Address of the first node of a cluster. */
+/** Returns the mesh address of a cluster's first node. */
 export function firstMeshAddress(meshPool: string): string {
   return formatIpv4(mustParse(meshPool).first + 1);
 }
 
 // ---- addresses within a subnet ------------------------------------------------------------------
 
-/** The addresses of one network while a plan is being made. */
+/** The allocation state of one network during a planning round. */
 export type AddressPool = {
   network: Network;
-  /** Usable addresses, both ends included. */
+  /** The inclusive range of usable addresses. */
   range: Ipv4Range;
-  /** Usable addresses that are given out to who asks for none: the network's IP range, or all. */
+  /** The range for dynamic allocation: the network's IP range if it has one, otherwise all usable addresses. */
   chosen: Ipv4Range;
   gateway: number | undefined;
   used: Set<number>;
-  /** The search starts after this one. */
+  /** The last address allocated. The next search starts after it. */
   last: number;
 };
 
 /**
- * The pool of every network that has a subnet, less what services, tasks and containers of users hold. O(tasks).
- * A task of a down node holds its addresses: it may be running, unseen.
+ * Builds the pool of every network that has a subnet, marking the addresses held by services, tasks and standalone
+ * containers. Tasks on down nodes keep their addresses, because they may still be running. It runs in O(tasks).
  */
 export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
   const pools = new Map<string, AddressPool>();
@@ -285,7 +284,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       const value = address === undefined ? undefined : parseIpv4(address);
       if (pool === undefined || value === undefined) continue;
       if (holdsAddresses(task)) pool.used.add(value);
-      // Dead tasks count here: they are the memory of what was given out lately.
+      // Include dead tasks here, because they show which address was allocated last.
       const before = newest.get(networkId);
       if (before === undefined || compareTasks(task, before) > 0) {
         newest.set(networkId, task);
@@ -310,13 +309,11 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
   return pools;
 }
 
-/**
- * Takes the next free address; `undefined` when there is none. Amortised O(1) for a sparse subnet.
- */
+/** Takes the next free address, or returns undefined if there is none. It is amortised O(1) for a sparse subnet. */
 export function takeAddress(pool: AddressPool): string | undefined {
   const { first, last } = pool.chosen;
   const size = last - first + 1;
-  // Without this, each refusal would scan a /16.
+  // Without this shortcut, every failed allocation would scan the whole subnet.
   if (pool.used.size >= poolSize(pool) && freeCount(pool) === 0) return undefined;
   for (let step = 1; step <= size; step += 1) {
     const value = first + ((pool.last - first + step + size) % size);
@@ -328,13 +325,13 @@ export function takeAddress(pool: AddressPool): string | undefined {
   return undefined;
 }
 
-/** How many addresses are given out to who asks for none, used ones included. */
+/** Returns the number of addresses available for dynamic allocation, including those in use. */
 export function poolSize({ chosen, gateway }: AddressPool): number {
   const hasGateway = gateway !== undefined && isInBlock(chosen, gateway);
   return chosen.last - chosen.first + (hasGateway ? 0 : 1);
 }
 
-/** How many of them are not used. O(1), but for a network with an IP range. */
+/** Returns the number of free dynamic addresses. It is O(1) unless the network has an IP range. */
 export function freeCount(pool: AddressPool): number {
   const { chosen, range, used } = pool;
   const isWhole = chosen.first === range.first && chosen.last === range.last;
@@ -352,9 +349,8 @@ function chosenOf({ spec }: Network, usable: Ipv4Range): Ipv4Range {
 }
 
 /**
- * Takes this very address, for who asks for it by name.
- * @throws {ClusterError} invalid-argument when nobody can have it on that network; failed-precondition
- * when somebody has it.
+ * Takes a specific address that the user requested.
+ * @throws {ClusterError} invalid-argument if it is not usable on the network; failed-precondition if it is in use.
  */
 export function takeGivenAddress(pool: AddressPool, address: string): string {
   const { spec, subnet } = pool.network;
@@ -363,26 +359,26 @@ export function takeGivenAddress(pool: AddressPool, address: string): string {
   if (!isUsable || value === pool.gateway) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot give address ${address} on network ${spec.Name}: ${isUsable ? "it is the gateway's" : `it is none of ${subnet}`}; choose another one`,
+      `Cannot assign address ${address} on network ${spec.Name}: ${isUsable ? "it is the gateway address" : `it is not a usable address in ${subnet}`}; choose another address`,
     );
   }
   if (pool.used.has(value)) {
     throw new ClusterError(
       "failed-precondition",
-      `Address already in use: ${address} on network ${spec.Name}; choose another one, or leave it to the cluster`,
+      `Address already in use: ${address} on network ${spec.Name}; choose another address, or omit it to have one assigned`,
     );
   }
   pool.used.add(value);
   return formatIpv4(value);
 }
 
-/** Gives back an address that a plan took and does not use after all. */
+/** Releases an address that the plan took but will not use. */
 export function returnAddress(pool: AddressPool, address: string): void {
   const value = parseIpv4(address);
   assert(value !== undefined && pool.used.delete(value), `Address ${address} is not taken`);
 }
 
-/** Why `takeAddress` found nothing, and what to do. */
+/** Returns the error message for an exhausted pool, with a remedy. */
 export function explainExhaustion(pool: AddressPool): string {
   const { spec, subnet } = pool.network;
   const ipRange = spec.IPAM.Config[0]?.IPRange;
@@ -391,7 +387,7 @@ export function explainExhaustion(pool: AddressPool): string {
   return `could not find an available IP on network "${spec.Name}": all ${count} addresses of ${whole} are in use; remove unused services or tasks, or use a network with a larger ${ipRange === undefined ? "subnet" : "range"}`;
 }
 
-/** Parses a CIDR that was checked when it was stored. */
+/** Parses a CIDR block that was validated before it was stored. */
 function mustParse(cidr: string): Ipv4Block {
   const range = parseIpv4Block(cidr);
   assert(range !== undefined, `"${cidr}" is not an IPv4 CIDR`);

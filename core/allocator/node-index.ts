@@ -1,8 +1,8 @@
 /**
- * What each node is given when it joins: an index and an address in the mesh.
+ * Assigns each joining node an index and a mesh address.
  *
- * Packet marks have bits for the first 4,095 indexes (core/objects/node.ts, `isMarked`), so one of these is given as
- * long as there is any. Nodes of the first release leave out peers beyond: those come only once nobody has it any more.
+ * Packet marks can encode only the first 4,095 indexes (`isMarked` in core/objects/node.ts), so those are used first.
+ * Version 0.1.0 ignores peers with higher indexes, so they are assigned only once no node runs that version.
  */
 import { ClusterError } from "../errors.ts";
 import {
@@ -17,28 +17,28 @@ import { formatIpv4, parseIpv4, parseIpv4Block } from "../ipv4.ts";
 import { BEYOND_MARKS_LEVEL, clusterLevel, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** So many of the nodes to be upgraded are named. */
+/** The maximum number of outdated nodes named in an error message. */
 const NAMES_MAX = 5;
 
-/** What tells a node from the others in the mesh. */
+/** A node's unique identifiers in the mesh. */
 export type NodePlace = { index: number; meshAddress: string };
 
-/** The place of one new node: the first that `chooseNodePlaces` gives. @throws {ClusterError} as that. */
+/** Chooses the index and mesh address for one new node. It throws like `chooseNodePlaces`. */
 export function chooseNodePlace(view: ClusterView): NodePlace {
   const [place] = chooseNodePlaces(view, 1);
-  assert(place, "It gives one at least");
+  assert(place, "chooseNodePlaces returned nothing");
   return place;
 }
 
 /**
- * As many free places as are wanted, or as there are. Of indexes and of addresses (without prefix length) each is the
- * next after the newest node's, so that marks and routes of a removed node have gone when its own come round again.
- * @throws {ClusterError} failed-precondition when the cluster is full, or has nodes of an older shoal that would leave
- * out the new one, or the mesh pool is used up.
+ * Chooses up to `count` free pairs of index and mesh address. Both are allocated round-robin after the newest node's,
+ * so that a removed node's marks and routes are gone before its values are reused.
+ * @throws {ClusterError} failed-precondition if the cluster is full, the mesh pool is exhausted, or older nodes would
+ * ignore the new node.
  */
 export function chooseNodePlaces(view: ClusterView, count: number): NodePlace[] {
   const pool = view.cluster()?.meshPool;
-  assert(pool !== undefined, "A node joins a cluster");
+  assert(pool !== undefined, "Cannot add a node without a cluster object");
   const range = parseIpv4Block(pool);
   assert(range !== undefined, `Mesh pool "${pool}" is not an IPv4 CIDR`);
   const nodes = view.nodes();
@@ -52,7 +52,7 @@ export function chooseNodePlaces(view: ClusterView, count: number): NodePlace[] 
   if (addresses.length === 0) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot add a node: all addresses of the mesh pool ${pool} are in use by ${nodes.length} nodes; remove nodes that are gone`,
+      `Cannot add a node: all addresses of the mesh pool ${pool} are in use by ${nodes.length} nodes; remove unused nodes`,
     );
   }
   return indexes.flatMap((index, at) => {
@@ -61,7 +61,7 @@ export function chooseNodePlaces(view: ClusterView, count: number): NodePlace[] 
   });
 }
 
-/** Those with marks first. */
+/** Chooses free indexes, preferring those that fit in a packet mark. */
 function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: number): number[] {
   const used = new Set(nodes.map((node) => node.index));
   const marked = nodes.filter(isMarked);
@@ -73,7 +73,7 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
   const refuse = (why: string) =>
     new ClusterError(
       "failed-precondition",
-      `Cannot add a node: the cluster has ${nodes.length}, and ${why}`,
+      `Cannot add a node: the cluster has ${nodes.length} nodes, and ${why}`,
     );
   const obstacle = obstacleBeyond(view, nodes);
   if (obstacle !== undefined) {
@@ -84,22 +84,22 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
   const beyond = { first: MARKED_INDEX_MAX + 1, end: NODE_INDEX_MAX, last };
   indexes.push(...nextFree({ ...beyond, count: count - indexes.length }, used));
   if (indexes.length > 0) return indexes;
-  throw refuse(`${NODE_INDEX_MAX} is the most; remove nodes that are gone`);
+  throw refuse(`the limit is ${NODE_INDEX_MAX}; remove unused nodes`);
 }
 
 /**
- * Why no node may be beyond the marks yet. The cluster's level counts as well: whoever is below it cannot join, so that
- * no node comes later that would leave such peers out.
+ * Returns the reason why indexes above MARKED_INDEX_MAX cannot be used yet, if any. The cluster's level matters too,
+ * because it keeps older nodes, which would ignore such peers, from joining later.
  */
 function obstacleBeyond(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
   const old = nodes.filter((node) => nodeLevel(node) < BEYOND_MARKS_LEVEL && !hasLeft(node));
   if (old.length > 0) {
     const names = old.slice(0, NAMES_MAX).map((node) => node.description?.Hostname ?? node.id);
     const more = old.length > names.length ? ` and ${old.length - names.length} more` : "";
-    return `${MARKED_INDEX_MAX} is the most while nodes have an older shoal: install this version on ${names.join(", ")}${more}, or remove nodes that are gone`;
+    return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
   }
   if (clusterLevel(view) >= BEYOND_MARKS_LEVEL) return undefined;
-  return `its feature level allows ${MARKED_INDEX_MAX}: all nodes are new enough, and the level rises by itself within a minute`;
+  return `its feature level allows only ${MARKED_INDEX_MAX}: all nodes are up to date, and the level will rise automatically within a minute`;
 }
 
 function newestOf(nodes: readonly NodeObject[]): NodeObject | undefined {
@@ -114,7 +114,7 @@ function newestOf(nodes: readonly NodeObject[]): NodeObject | undefined {
   return newest;
 }
 
-/** The next values after `last` that are not used, in a circle from `first` to `end`. */
+/** Returns up to `count` unused values after `last`, wrapping around from `end` to `first`. */
 function nextFree(
   { first, end, last, count }: { first: number; end: number; last: number; count: number },
   used: ReadonlySet<number | undefined>,

@@ -1,25 +1,23 @@
 /**
- * Published ports: what a service's spec leaves open is filled in.
+ * Allocates the published ports that a service's spec leaves unspecified.
  *
- * An ingress port belongs to one service per protocol, cluster-wide; host-mode ports of several
- * services may be equal (the scheduler keeps them apart by node), but not equal to an ingress port.
+ * An ingress port belongs to one service per protocol, cluster-wide. Several services may publish the same host-mode
+ * port, because the scheduler places them on different nodes, but it must not equal an ingress port.
  */
 import type { ServiceId } from "../ids.ts";
 import type { PortConfig, Service, ServiceEndpoint } from "../objects/service.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/**
- * Published ports that a spec leaves open are chosen from here on. Source: SwarmKit manager/allocator/portallocator.go.
- */
+/** The range of dynamically allocated published ports. Source: SwarmKit manager/allocator/portallocator.go. */
 export const DYNAMIC_PORT_MIN = 30_000;
 export const DYNAMIC_PORT_MAX = 32_767;
 
 export type AllocatedPort = ServiceEndpoint["ports"][number];
 
-/** `<protocol>/<port>` → how it is held, by each service that names or was given it. */
+/** Maps `<protocol>/<port>` to the services that publish the port, with their publish modes. */
 export type PortTable = Map<string, { serviceId: ServiceId; mode: "ingress" | "host" }[]>;
 
-/** Every published port of the cluster. Ports that a spec leaves open count once allocated. */
+/** Collects the cluster's published ports, both specified and dynamically allocated. */
 export function openPortTable(view: ClusterView): PortTable {
   const table: PortTable = new Map();
   for (const service of view.services()) {
@@ -39,14 +37,14 @@ function addPort(table: PortTable, serviceId: ServiceId, port: PortConfig): void
 }
 
 /**
- * The service's ports with protocol, mode and published port filled in; what was chosen for it
- * before is kept. Takes them in `table`. Port 0 in host mode is left to the engine. A text instead
- * when it cannot be done.
+ * Returns the service's ports with protocol, mode and published port filled in, and records them in `table`. Earlier
+ * dynamic ports are kept, and port 0 in host mode is left for the engine to choose. Returns an error message on
+ * failure.
  */
 export function allocatePorts(table: PortTable, service: Service): AllocatedPort[] | string {
   const wishes = service.spec.EndpointSpec?.Ports ?? [];
   const named = new Set(wishes.map((wish) => `${wish.Protocol ?? "tcp"}/${wish.PublishedPort}`));
-  // One that the spec names by now is for the target that it names.
+  // An earlier dynamic port cannot be kept if the spec now publishes that port explicitly.
   const kept = (service.endpoint?.ports ?? []).filter(
     ({ Protocol, PublishedPort }) => !named.has(`${Protocol}/${PublishedPort}`),
   );
@@ -61,7 +59,7 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
     if (port.PublishedPort === 0 && port.PublishMode === "ingress") {
       const found = takeKept(kept, port) ?? firstFree(table, port.Protocol);
       if (found === undefined) {
-        return `Cannot publish port ${port.TargetPort}/${port.Protocol}: all dynamic ports from ${DYNAMIC_PORT_MIN} to ${DYNAMIC_PORT_MAX} are in use; name a published port`;
+        return `Cannot publish port ${port.TargetPort}/${port.Protocol}: all dynamic ports from ${DYNAMIC_PORT_MIN} to ${DYNAMIC_PORT_MAX} are in use; specify a published port`;
       }
       port.PublishedPort = found;
     }
@@ -71,7 +69,7 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
         (port.PublishMode === "ingress" || holder.mode === "ingress"),
     );
     if (conflict !== undefined && port.PublishedPort !== 0) {
-      return `Cannot publish port ${port.PublishedPort}/${port.Protocol}: service ${conflict.serviceId} has it as ${conflict.mode} port; choose another`;
+      return `Cannot publish port ${port.PublishedPort}/${port.Protocol}: service ${conflict.serviceId} already publishes it in ${conflict.mode} mode; choose another port`;
     }
     addPort(table, service.id, port);
     ports.push(port);
@@ -79,7 +77,7 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
   return ports;
 }
 
-/** The port given before for the same target; the entry is used up. */
+/** Finds the dynamic port that was allocated earlier for the same target, and removes it from `kept`. */
 function takeKept(kept: AllocatedPort[], port: AllocatedPort): number | undefined {
   const index = kept.findIndex(
     (other) =>

@@ -1,9 +1,9 @@
 /**
- * Addresses of the slots of stateful services: each task has those of the one before it in the slot.
+ * Stable addresses for stateful services: each task inherits the addresses of its predecessor in the slot.
  *
- * 1. While they are remembered they are kept from everybody else, also of slots that have no task.
- * 2. A task waits for its addresses while the one before it in the slot may still run, and for no other
- *    holder: then it is given new ones, which are the slot's from then on.
+ * 1. A slot's recorded addresses stay reserved, even while the slot has no task.
+ * 2. A task waits for its addresses while its predecessor may still be running. If anything else holds them, the task
+ *    gets new addresses, which then become the slot's.
  */
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
@@ -15,7 +15,7 @@ import type { ClusterView } from "../store/view.ts";
 import { type KeptAddresses, keepAddress, keepFixedAddresses } from "./fixed.ts";
 import type { AddressPool } from "./ipam.ts";
 
-/** Keeps out of what is given to others what services asked for and what slots remember. */
+/** Reserves services' static addresses and slots' recorded addresses, so that they are not allocated dynamically. */
 export function keepAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
@@ -32,8 +32,8 @@ export function keepAddresses(
 }
 
 /**
- * By network id, the addresses that the task takes over from its slot, as far as they are free; a text
- * while it must wait for them. Nothing for tasks of other services.
+ * Takes the free addresses that a stateful task inherits from its slot, and returns them by network ID. Returns a
+ * message instead if the task must wait. For a task that is not stateful, the result is empty.
  */
 export function takeSlotAddresses(
   { view, nowMs }: Pick<PlanInput, "view" | "nowMs">,
@@ -54,9 +54,10 @@ export function takeSlotAddresses(
         other.networks?.some(({ address }) => address !== undefined) &&
         mayStillRun(view, other, homeId),
     );
-  if (before) return `waits until task ${taskName(before)} has stopped, whose addresses it keeps`;
+  if (before)
+    return `waiting for task ${taskName(before)} to stop and release the slot's addresses`;
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
-    // The address of a slot that is not written down yet is not kept, but may be free.
+    // An address that is not yet recorded in `service.slots` has not been reserved, but may still be free.
     keepAddress(pools.get(networkId), address, kept);
     if (kept.delete(`${networkId}/${address}`)) taken.set(networkId, address);
   }

@@ -1,13 +1,12 @@
 /**
- * Which external CA signs what (`docker swarm update --external-ca`): an entry of the spec belongs to the root
- * that it names, or to the present one. Where the root that signs now has such entries, they sign, and nobody
- * else: not even the cluster's own key, should it have one. Source: SwarmKit ca/server.go (signNodeCert,
- * filterExternalCAURLs).
+ * Selects the external CAs that sign certificates (`docker swarm update --external-ca`). Each entry belongs to the root
+ * certificate that it names, or by default to the current root. If the signing root has such entries, only they sign,
+ * even if the cluster has the root's key. Source: SwarmKit ca/server.go (signNodeCert, filterExternalCAURLs).
  */
 import type { Cluster, ExternalCa } from "../objects/cluster.ts";
 import { signingCa } from "./root-rotation.ts";
 
-/** The entries that sign by the root given; `currentRootPem` is that of entries without one. */
+/** Returns the entries that sign with `rootPem`. Entries without a root belong to `currentRootPem`. */
 export function externalCasOf(
   entries: readonly ExternalCa[] | undefined,
   rootPem: string,
@@ -16,7 +15,7 @@ export function externalCasOf(
   return (entries ?? []).filter(({ CACert }) => isSamePem(CACert || currentRootPem, rootPem));
 }
 
-/** Where certificates are signed at present; none: by the cluster's own key. */
+/** Returns the URLs of the external CAs that sign now. An empty list means that the cluster signs with its own key. */
 export function signingUrls(cluster: Cluster): string[] {
   const entries = externalCasOf(
     cluster.spec.CAConfig.ExternalCAs,
@@ -26,7 +25,7 @@ export function signingUrls(cluster: Cluster): string[] {
   return [...new Set(entries.map(({ URL }) => URL))];
 }
 
-/** Whether two texts hold the same certificates, however their lines are broken. */
+/** Reports whether two PEM texts hold the same certificates, ignoring whitespace. */
 export function isSamePem(a: string, b: string): boolean {
   return a.replaceAll(/\s/g, "") === b.replaceAll(/\s/g, "");
 }

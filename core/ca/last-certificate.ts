@@ -1,25 +1,25 @@
 /**
- * Which certificate a node had last. One that has expired still asks for its successor (net/rpc/tls.ts), and gets it
- * by what its node is now: an old copy of a disk, whose certificate was replaced long ago, must not become that node
- * again. So the cluster remembers what each node has shown in a session.
+ * Tracks each node's latest certificate. An expired certificate can still be renewed, with the node's current role. An
+ * old disk image with a superseded certificate must not regain the node's identity that way, so the cluster records the
+ * certificate that each node presents in its session.
  */
 import type { ShownCertificate } from "../objects/node.ts";
 
 /**
- * How much earlier the life of a later certificate may begin: clocks of managers differ, and each kind of CA dates back
- * by a time of its own (the cluster's by an hour, cfssl by five minutes).
+ * How much earlier a newer certificate's validity may start. Managers' clocks differ, and CAs backdate by different
+ * amounts: the cluster's CA by an hour, and cfssl by five minutes.
  */
 const SKEW_MS = 2 * 3_600_000;
 
-/** Whether a certificate shown in a session is to be remembered in place of the known one. */
+/** Reports whether a certificate presented in a session should replace the recorded one. */
 export function isSuccessor(known: ShownCertificate | undefined, shown: ShownCertificate): boolean {
   if (!known) return true;
   return shown.key !== known.key && shown.atMs > known.atMs - SKEW_MS;
 }
 
 /**
- * Whether a certificate that has expired may be renewed: the one known, or a later one that its node had no time to
- * show. Of a node that has shown none yet (the first release did not remember) any may.
+ * Reports whether an expired certificate may be renewed. It must be the recorded one, or a newer one that the node had
+ * no chance to present. If none is recorded (version 0.1.0 recorded none), any certificate qualifies.
  */
 export function isLast(known: ShownCertificate | undefined, expired: ShownCertificate): boolean {
   return !known || expired.key === known.key || expired.atMs > known.atMs - SKEW_MS;

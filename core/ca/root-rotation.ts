@@ -1,25 +1,25 @@
 /**
- * A new root CA takes the place of the old one without a moment in which two nodes do not believe each
- * other. The steps follow from what the nodes themselves say of their certificates (TLSInfo):
+ * Rotates the root CA so that all nodes trust each other throughout. Progress is driven by the TLSInfo that nodes
+ * report:
  *
- * 1. All nodes are told to trust both roots; the old one still signs.
- * 2. Once every node trusts both, the new one signs, and all renew again.
- * 3. Once every manager shows a certificate of the new root, the join tokens change to its digest: a
- *    joining node looks for that root behind the manager's certificate.
- * 4. Once every node's certificate is of the new root, the old one is dropped, and nobody trusts it any more.
+ * 1. All nodes are told to trust both roots. The old root still signs.
+ * 2. Once every node trusts both, the new root signs, and all nodes renew their certificates.
+ * 3. Once every manager has a certificate from the new root, the join tokens switch to its digest, because a joining
+ *    node verifies the manager against that root.
+ * 4. Once every node has a certificate from the new root, the old root is dropped.
  *
- * Another rotation takes the place of one under way (as in stock): it begins with 1, and what the first one has
- * made trusted stays so until the end. Nothing but 2 needs a signature: a CA that is gone can be rotated away.
+ * As in Docker Swarm, a new rotation replaces one in progress. It restarts at step 1, and the replaced root stays
+ * trusted until the end. Only step 2 needs signatures, so a lost CA can still be rotated out.
  *
- * A node that is down holds the rotation up, for it would be shut out; it goes on when the node returns
- * or is removed. Stock Swarm signs the new root by the old one instead; two trusted roots need no chains.
+ * A down node blocks the rotation until it returns or is removed, because it would otherwise be locked out. Docker
+ * Swarm cross-signs the new root instead; trusting both roots avoids certificate chains.
  */
 import type { CaRotation, Cluster } from "../objects/cluster.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { Plan, PlanInput } from "../store/plan.ts";
 import type { StoreAction } from "../store/action.ts";
 
-/** What every node believes, in PEM: one root, or all that are in use while they change. */
+/** Returns the root certificates that nodes must trust, in PEM: one, or several during a rotation. */
 export function trustedRoots(cluster: Cluster): string {
   const { rootCa, caRotation } = cluster;
   if (!caRotation) return rootCa.certificatePem;
@@ -28,20 +28,20 @@ export function trustedRoots(cluster: Cluster): string {
   return rootCa.certificatePem + replacedPem + (isBack ? "" : certificatePem);
 }
 
-/** The root that signs now. */
+/** Returns the root CA that currently signs certificates. */
 export function signingCa(cluster: Cluster): Cluster["rootCa"] {
   const { rootCa, caRotation } = cluster;
   if (!caRotation?.isSigning) return rootCa;
   return { certificatePem: caRotation.certificatePem, keyPem: caRotation.keyPem };
 }
 
-/** Nodes that the rotation waits for in its present step. */
+/** Returns the nodes that have not yet completed the rotation's current step. */
 export function lateNodes(rotation: CaRotation, nodes: readonly NodeObject[]): NodeObject[] {
   const isThere = rotation.isSigning ? isIssued : isTrusting;
   return nodes.filter((node) => !hasLeft(node) && !isThere(rotation, node));
 }
 
-/** The next step of a rotation under way, once all nodes have followed the last. */
+/** Advances a root rotation to its next step once the nodes have completed the current one. */
 export function planRootRotation({ view }: PlanInput): Plan {
   const cluster = view.cluster();
   const rotation = cluster?.caRotation;

@@ -5,9 +5,9 @@ const RENEW_FROM = 0.5;
 const RENEW_UNTIL = 0.8;
 
 /**
- * When a node asks for its next certificate: uniform between 50 and 80 % of the certificate's life,
- * so that nodes which joined together do not renew together, and a fifth of the life is left for
- * retries. `unitRandom` is in [0, 1). The result may be in the past (renew at once).
+ * Returns when a node should renew its certificate: at a random point between 50% and 80% of its lifetime. Nodes that
+ * joined together then renew at different times, and 20% remains for retries. `unitRandom` is in [0, 1). A result in
+ * the past means that renewal is due now.
  *
  * Source: SwarmKit ca/renewer.go, calculateRandomExpiry.
  */
@@ -15,9 +15,9 @@ export function renewAtMs(
   certificate: { notBeforeMs: UnixMs; notAfterMs: UnixMs },
   unitRandom: number,
 ): UnixMs {
-  assert(unitRandom >= 0 && unitRandom < 1, `Random ${unitRandom} is in [0, 1)`);
+  assert(unitRandom >= 0 && unitRandom < 1, `Random value ${unitRandom} is not in [0, 1)`);
   const lifeMs = certificate.notAfterMs - certificate.notBeforeMs;
-  assert(lifeMs > 0, `A certificate's life is positive, got ${lifeMs} ms`);
+  assert(lifeMs > 0, `A certificate's lifetime must be positive, got ${lifeMs} ms`);
   const fraction = RENEW_FROM + (RENEW_UNTIL - RENEW_FROM) * unitRandom;
   return Math.floor(certificate.notBeforeMs + lifeMs * fraction);
 }

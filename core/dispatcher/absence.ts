@@ -1,17 +1,17 @@
 /**
- * What a node without a session is: nothing is said of it for a moment, then
+ * Determines the status of a node that has no session.
  *
- * | it | state | until |
+ * | Situation | State | Until |
  * |---|---|---|
- * | has said that its agent restarts | `unknown`: its containers go on, and are asked | `shoal.restart-hold`, 30 s |
- * | … as another program | the same | `shoal.restart-hold`, 150 s: it may have to go back to the old one |
- * | has said that its host is shut down | `down` | it returns |
- * | is silent | `down` | it returns |
- * | … and has the label `shoal.down-after` | `disconnected` | that time |
- * | … with a large part of the nodes at the same moment | `disconnected` | WAVE_HOLD_MS, or most are back for a while |
+ * | The agent announced a restart | `unknown` (still gets traffic) | `shoal.restart-hold`, 30 s by default |
+ * | The agent announced an upgrade | `unknown` | `shoal.restart-hold`, 150 s by default, to allow for a rollback |
+ * | The host announced a shutdown | `down` | it returns |
+ * | Heartbeats are missing | `down` | it returns |
+ * | The same, with the label `shoal.down-after` | `disconnected` | that duration has passed |
+ * | The same, for most nodes at once (a "wave") | `disconnected` | WAVE_HOLD_MS has passed, or most nodes are back |
  *
- * A large part of the nodes does not die at once; a leader whose line, switch or machine has trouble sees just that.
- * To make all their tasks anew on the few that are left would only overload these.
+ * Most nodes rarely fail at once; a fault in the leader's own link, switch or host is more likely. Rescheduling all of
+ * their tasks would only overload the few remaining nodes.
  */
 import { STATUS_TEXTS } from "../frozen.ts";
 import { DOWN_AFTER_LABEL, downAfterMs, restartHoldMs } from "../objects/node-absence.ts";
@@ -19,38 +19,38 @@ import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
 
 export const WAVE_HOLD_MS = 60_000;
-/** Fewer silent nodes than this are no wave: one node may die at any time. */
+/** A mass disconnect needs at least this many nodes, because a single node can fail at any time. */
 const WAVE_NODES_MIN = 2;
 
-/** What the status of a silent node says. Source: SwarmKit manager/dispatcher. */
+/** The status message of a node that has missed its heartbeats. Source: SwarmKit manager/dispatcher. */
 export const SILENT_MESSAGE = "heartbeat failure";
 export const RESTARTS_MESSAGE = STATUS_TEXTS.agentRestarting;
 export const WAVE_MESSAGE = STATUS_TEXTS.massDisconnect;
-const HELD_MESSAGE = `silent; its tasks wait for it (label ${DOWN_AFTER_LABEL})`;
+const HELD_MESSAGE = `unreachable; its tasks are not rescheduled yet (label ${DOWN_AFTER_LABEL})`;
 
-/** The last word of an agent that is stopped on purpose. */
+/** The reason that an agent gives in its shutdown notice. */
 export type Farewell = "restarts" | "upgrades" | "shuts-down";
 
 export type Absence = {
-  /** Since the last sign of life; of a node that this leader never heard of, since it leads. */
+  /** The time since the last heartbeat or, if this leader has had no contact with the node, since its election. */
   silentMs: number;
-  /** Silence longer than this is more than being late. */
+  /** The node counts as unreachable once `silentMs` reaches this limit. */
   limitMs: number;
   farewell: Farewell | undefined;
   isInWave(): boolean;
 };
 
-/** The nodes whose tasks are not made elsewhere since the fault may be near the leader. */
+/** Returns the nodes affected by a mass disconnect, whose tasks are not rescheduled yet. */
 export function nodesInWave(view: Pick<ClusterView, "nodes">): NodeObject[] {
   return view.nodes().filter(({ status }) => status.message === WAVE_MESSAGE);
 }
 
-/** What the node's status should say; `undefined` while it stays as it is. */
+/** Returns the status for a node without a session, or undefined if its status should stay unchanged. */
 export function statusOfAbsent(
   node: NodeObject,
   { silentMs, limitMs, farewell, isInWave }: Absence,
 ): Pick<NodeObject["status"], "state" | "message"> | undefined {
-  // The node may have told an earlier leader that it restarts.
+  // The node may have announced its restart to an earlier leader.
   const isRestarting = node.status.state === "unknown" && node.status.message === RESTARTS_MESSAGE;
   if (farewell === "shuts-down") return { state: "down", message: "its host was shut down" };
   if (farewell === "restarts" || farewell === "upgrades" || isRestarting) {
@@ -66,9 +66,10 @@ export function statusOfAbsent(
 }
 
 /**
- * Tells of a node, by when it was heard last, whether it fell silent with more than half of the nodes.
- * `silentSinceMs`: of all of the `nodeCount` nodes that are silent now and not given up; `lostSinceMs`: of those that
- * are, who count only where they went with the others; `withinMs`: what counts as the same moment.
+ * Returns a predicate that tells, from a node's last contact time, whether more than half of the nodes were lost at
+ * about the same time (within `withinMs`). `silentSinceMs` has the last contact times of the unreachable nodes among
+ * the `nodeCount` nodes that are not down. `lostSinceMs` has those of nodes already marked down, which count only if
+ * they were lost at that time too.
  */
 export function findWave(options: {
   silentSinceMs: readonly number[];
@@ -86,7 +87,7 @@ export function findWave(options: {
   };
 }
 
-/** How many of these moments are within that time of another. */
+/** Returns a function that counts how many of `momentsMs` lie within `withinMs` of a given time. */
 function counterOf(momentsMs: readonly number[], withinMs: number): (ms: number) => number {
   const sorted = Float64Array.from(momentsMs).sort();
   const countBefore = (ms: number) => {

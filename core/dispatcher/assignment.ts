@@ -1,7 +1,7 @@
 /**
- * What one node must have. The dispatcher computes the whole set from a view, keeps what it sent, and sends the
- * difference: first `complete`, then `incremental`, counted by `generation`. A node that misses a generation opens
- * its session again, says what it holds of the part that all nodes have, and gets what it lacks.
+ * The assignment messages, which tell a node everything it needs to know. The dispatcher sends a `complete` set and
+ * then `incremental` differences, numbered by `generation`. A node that misses a generation reopens its session,
+ * reports its position in the shared table, and receives the items it lacks.
  */
 import type { NetworkId, NodeId, ServiceId, TaskId } from "../ids.ts";
 import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
@@ -10,83 +10,80 @@ import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { Task } from "../objects/task.ts";
 
-/** Another node as the mesh needs it. The node itself is among them. */
+/** A node as the mesh sees it. Each node also receives its own entry. */
 export type Peer = {
   nodeId: NodeId;
   hostname: string;
-  /** 1..65535. */
+  /** The node's index, from 1 to 65535. */
   index: number;
-  /** Underlay IPv4 for VXLAN. */
+  /** The underlay IPv4 address for VXLAN traffic. */
   dataPathAddr: string;
-  /** /32 without prefix length. */
+  /** The node's address in the mesh, without a prefix length. */
   meshAddress: string;
-  /** Addresses by which it speaks beside `dataPathAddr`, and in IPv6, as far as it has told. */
+  /** The node's reported IPv4 addresses other than `dataPathAddr`, and its IPv6 addresses. */
   addresses4?: string[];
   addresses6?: string[];
-  /** As in its description: empty in the open, absent where it is not known. */
+  /** The NAT that the node is behind. It is empty if there is none, and absent if unknown. */
   behind?: string;
   /** Absent while there is no encrypted network. */
   encryption?: NodeEncryption;
-  /** The place that it shares a line with others at (SITE_LABEL). */
+  /** The node's site (SITE_LABEL): a location whose nodes share a WAN link. */
   site?: string;
 };
 
-/** A service as every node's mesh and DNS need it. */
+/** The information about a service that every node's load balancer and DNS server need. */
 export type ServiceEntry = {
   serviceId: ServiceId;
   name: string;
   mode: "vip" | "dnsrr";
-  /** `address6` where the network has IPv6. */
+  /** `address6` is set if the network has IPv6. */
   virtualIps: { networkId: NetworkId; address: string; address6?: string }[];
   /** Ingress-mode ports only. */
   ports: {
     protocol: "tcp" | "udp" | "sctp";
     targetPort: number;
     publishedPort: number;
-    /** Absent: `preserve`. */
+    /** The publish policy. The default is `preserve`. */
     publish?: PublishPolicy;
   }[];
-  /** How new connections are spread, where not evenly over all ready tasks. */
+  /** Set if new connections are not simply spread evenly over all ready tasks. */
   balancing?: Balancing;
   /** Network aliases of the service, by network. */
   aliases: { networkId: NetworkId; names: string[] }[];
-  /** The service's stack, whose names its tasks find first. */
+  /** The service's stack. Its tasks resolve names within the stack first. */
   stack?: string;
   /** `<name>-<slot>` resolves, for the service's name and for each alias. */
   isStateful?: true;
 };
 
 /**
- * A task's leg on the overlay networks. Sent from ASSIGNED on (routes exist before the first packet)
- * until the task's addresses are free again.
+ * A task's addresses on overlay networks. The entry is sent from ASSIGNED onwards, so that routes exist before the
+ * first packet, and is removed when the addresses are released.
  */
 export type EndpointEntry = {
   taskId: TaskId;
-  /** Empty for a user's container. */
+  /** Empty for a standalone container. */
   serviceId: ServiceId;
   /** `<service>.<slot>.<task id>`: also the container's name. */
   name: string;
   nodeId: NodeId;
-  /** `address6` where the network has IPv6. */
+  /** `address6` is set if the network has IPv6. */
   addresses: { networkId: NetworkId; address: string; address6?: string }[];
-  /** Present for users' containers: the network of a local driver that they keep on this node. */
+  /** For standalone containers on a local-scope network: that network, which must be kept on the node. */
   localNetworkId?: NetworkId;
-  /**
-   * Its other names: of a user's container (core/objects/attachment.ts, whose id is `taskId`), or of a
-   * stateful service's task (objects/stateful.ts).
-   */
+  /** Additional DNS names: a standalone container's aliases, or a stateful task's slot name. */
   aliases?: string[];
   /** The container's short ID and hostname. They resolve while the endpoint is ready or awaits its ports. */
   hostnames?: string[];
-  /** True while RUNNING (so healthy) and wanted: it gets new connections and DNS answers. */
+  /** True while the task is running (and so healthy) and not being stopped. It then gets traffic and DNS records. */
   isReady: boolean;
   /** Not ready only because it does not listen yet: DNS lists it, load balancers do not. */
   isAwaitingPorts?: true;
-  /** The task is stopping, or held back for a later start: it does not have its slot's names. */
+  /** The task is stopping, or is waiting to start, so its slot's DNS names do not resolve to it. */
   isOutOfSlot?: true;
 };
 
-/** Facts about the cluster and the node itself that its agent needs. */
+/** The cluster and node settings that a node's agent needs. */
 export type NodeSettings = {
   nodeId: NodeId;
   clusterId: string;
@@ -94,22 +91,24 @@ export type NodeSettings = {
   role: NodeRole;
   /** RPC addresses of the managers, `host:port`, for reconnecting. */
   managers: { nodeId: NodeId; addr: string }[];
-  /** The roots to trust. */
+  /** The root CA certificates to trust. */
   caCertificatePem: string;
-  /** The root that should have signed the node's certificate, while roots change: base64 of its key's SPKI. */
+  /**
+   * During a root rotation: the public key (base64 SPKI) of the root that should have signed the node's certificate.
+   */
   issuerPublicKey?: string;
   heartbeatPeriodMs: number;
   dataPathPort: number;
   hostname: string;
 };
 
-/** The keys of encrypted networks, the newest last; in clear on the way to a node only. */
+/** The assignment key of the overlay encryption keys. They are listed oldest first, and decrypted only for sending. */
 export const MESH_KEYS_KEY = "mesh-keys/cluster";
 export type MeshKeys = { keys: { id: string; secret: string }[] };
 
-/** A task as its node is told of it. */
+/** A task as it is sent to its node. */
 export type AssignedTask = Task & {
-  /** It goes for good as soon as no node sends to it any more: its node does not start it again. */
+  /** The task will be removed once its traffic has drained, so its node must not restart it. */
   isLeaving?: true;
   /**
    * Sent with the request to stop a withdrawn task: the longest wait for its open connections. Older nodes ignore it,
@@ -137,38 +136,38 @@ export type AssignmentItem = {
 
 export type AssignmentsMessage = {
   type: "complete" | "incremental";
-  /** Counts from 1 (the complete set) within a session. */
+  /** The message's sequence number within the session, starting at 1. */
   generation: number;
   put: AssignmentItem[];
-  /** Keys; always empty for `complete`. */
+  /** The keys of the removed items. It is always empty for `complete`. */
   removed: string[];
-  /** The leader waits for the word (`assignments-applied`) that the node's tables hold this. */
+  /** The node must send `assignments-applied` once it has applied this message. */
   isAckWanted?: true;
-  /** The message is about the node's own part only; what all nodes have comes as `SharedUpdate`s. */
+  /** The message contains only the node's own items. Shared items are sent separately, as `SharedUpdate`s. */
   isOwn?: true;
-  /** Keys of secrets and configs that the node has already: a complete set leaves them out of `put`. */
+  /** The keys of secrets and configs that the node already has, and that a complete set therefore omits from `put`. */
   kept?: string[];
 };
 
-/** What a node has of its last session, as it says when it opens the next one. */
+/** The assignments that a node has cached from its previous session. It reports them when it opens the next one. */
 export type Held = {
-  /** How far it has what all nodes have (`Mark` of recent.ts). */
+  /** The node's position in the shared table (`Mark` in recent.ts). */
   mark: string;
-  /** Secrets and configs, as `payloadName` has them. */
+  /** The cached secrets and configs, named by `payloadName`. */
   payloads: string[];
 };
 
-/** Names the contents of a secret or config; undefined for other items, which are small. */
+/** Returns a versioned name for a secret or config. Other items are too small to be worth caching, and have none. */
 export function payloadName({ key, kind, body }: AssignmentItem): string | undefined {
   return kind === "secret" || kind === "config" ? `${key}@${body.version}` : undefined;
 }
 
 /**
- * A step of the part that all nodes have, the same bytes for each. It counts as a generation of the session. A
- * session begins with those that lead to the leader's mark, then has the node's own complete set.
+ * An update of the shared table, encoded once for all nodes. Each update counts as a generation of the session. A
+ * session starts with the updates that bring the node to the leader's mark, followed by the node's own complete set.
  */
 export type SharedUpdate = {
-  /** The mark that the step leads from (`Mark` of recent.ts); absent: it is the whole table. */
+  /** The mark (see recent.ts) to which the update applies. If it is absent, the update contains the whole table. */
   from?: string;
   to: string;
   put: AssignmentItem[];

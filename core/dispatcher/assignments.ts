@@ -1,12 +1,12 @@
 /**
- * What a node must have, computed from a view, key by key: `task/<id>`, `secret/<id>`, `config/<id>`,
- * `settings/<node id>` and `mesh-keys/cluster` (the same for all, but sealed on the way here) are the node's own;
- * `peer/…`, `network/…`, `service/…`, `endpoint/…` are shared: every node has the same.
+ * Computes a node's assignments from a view. The node's own items are `task/<id>`, `secret/<id>`, `config/<id>`,
+ * `settings/<node id>` and `mesh-keys/cluster` (identical for all nodes, but it must be decrypted for sending). The
+ * items `peer/…`, `network/…`, `service/…` and `endpoint/…` are shared by all nodes.
  *
- * 1. Pure: the set is a function of the view. Who was sent what is dispatch.ts.
- * 2. Each key's value depends on the view only, so a set can be brought up to date by computing the
- *    keys that a change may touch (`sharedKeysOf`), never by interpreting the change.
- * 3. A status report does not put the same task again: see `isSameItem`.
+ * 1. The set is a pure function of the view. dispatch.ts tracks what has been sent.
+ * 2. A set is updated by recomputing the keys that a change may affect (`sharedKeysOf`), never by interpreting the
+ *    change.
+ * 3. A node's status report does not cause the task to be sent again (see `isSameItem`).
  */
 import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
@@ -42,7 +42,7 @@ import { connectionDrainMs } from "./withdrawal.ts";
 export type AssignmentSet = ReadonlyMap<string, AssignmentItem>;
 export type AssignmentDiff = { put: AssignmentItem[]; removed: string[] };
 
-/** The complete set of one node; empty for a node that is not in the view. */
+/** Returns a node's complete assignment set, which is empty if the node is not in the view. */
 export function assignmentsFor(
   view: ClusterView,
   nodeId: NodeId,
@@ -52,7 +52,7 @@ export function assignmentsFor(
   return new Map([...sharedAssignments(view), ...ownAssignments(view, nodeId, isHeld)]);
 }
 
-/** The part that every node has: peers, networks, services, endpoints. */
+/** Returns the items that all nodes share: peers, networks, services and endpoints. */
 export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem> {
   const items = new Map<string, AssignmentItem>();
   const add = (item: AssignmentItem | undefined) => {
@@ -69,9 +69,9 @@ export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem
 }
 
 /**
- * The part that only this node has: its settings, its tasks, and the secrets and configs that its
- * living tasks reference. A held task (withdrawal.ts) is told as one that runs.
- * `managers`: `managersOf(view)`, for who asks for many nodes.
+ * Returns a node's own items: its settings, its tasks, and the secrets and configs that its live tasks use. A task that
+ * is still draining (`isHeld`, see withdrawal.ts) is sent with the desired state `running`. Pass `managers` to avoid
+ * recomputing the list for every node.
  */
 export function ownAssignments(
   view: ClusterView,
@@ -102,7 +102,10 @@ export function ownAssignments(
   return items;
 }
 
-/** One that another will replace may be the only one that can run should the managers be gone now. */
+/**
+ * Presents a draining task as still running. Only a task that is being removed is marked `isLeaving`: a task that is
+ * being replaced may be the only one that can run if the managers become unreachable.
+ */
 function heldTask(task: Task): AssignedTask {
   const isForGood = task.desiredState === "remove";
   return { ...task, desiredState: "running", ...(isForGood ? { isLeaving: true } : {}) };
@@ -114,23 +117,22 @@ function withConnectionDrain(view: ClusterView, task: Task): AssignedTask {
 }
 
 /**
- * True while the node must know of the task: from ASSIGNED on, running or to be stopped, and as dead
- * history (its container is kept) until the task object is deleted; a task that shall be forgotten
- * (`remove`) goes as soon as it is dead.
+ * Reports whether the task belongs in its node's assignments. It does from ASSIGNED onwards, and stays as history
+ * (keeping its container) until it is deleted. A task with the desired state `remove` is dropped once it is dead.
  */
 function isAssigned(task: Task): boolean {
   if (!taskStateAtLeast(task.status.state, "assigned")) return false;
   return !(task.desiredState === "remove" && isTaskDead(task.status.state));
 }
 
-/** Where the managers are, as every node is told. */
+/** Returns the managers' IDs and RPC addresses, which are sent to every node. */
 export function managersOf(view: ClusterView): NodeSettings["managers"] {
   return view
     .nodes()
     .flatMap(({ id, managerAddr }) => (managerAddr ? [{ nodeId: id, addr: managerAddr }] : []));
 }
 
-/** The settings of one node; absent before the cluster object exists. */
+/** Returns a node's settings item, or undefined before the cluster object exists. */
 export function settingsItem(
   view: ClusterView,
   node: NodeObject,
@@ -157,14 +159,14 @@ export function settingsItem(
   };
 }
 
-/** Keys of the shared part whose value a change of that object may have changed. */
+/** Returns the keys of the shared items that a change to this object may affect. */
 export function sharedKeysOf(
   view: ClusterView,
   change: { table: TableName; id: string },
 ): string[] {
   switch (change.table) {
     case "node":
-      // An endpoint is not ready while its node is silent.
+      // An endpoint's readiness depends on the state of its node.
       return [
         `peer/${change.id}`,
         ...view.tasksByNode(change.id).map((task) => `endpoint/${task.id}`),
@@ -186,7 +188,7 @@ export function sharedKeysOf(
   }
 }
 
-/** The value of one shared key now; `undefined` when no node has it. */
+/** Computes the current value of a shared key, or returns undefined if the item no longer exists. */
 export function sharedItem(view: ClusterView, key: string): AssignmentItem | undefined {
   const slash = key.indexOf("/");
   const id = key.slice(slash + 1);
@@ -214,7 +216,7 @@ export function sharedItem(view: ClusterView, key: string): AssignmentItem | und
   }
 }
 
-/** The keys go to every node: one without a task on an encrypted network has published ports of those that have. */
+/** Returns the overlay encryption keys. Every node needs them, because any node can forward a published port. */
 function meshKeysItem(view: ClusterView): AssignmentItem | undefined {
   const keys = (view.cluster()?.meshKeys ?? []).map(({ id, secret }) => ({ id, secret }));
   if (keys.length === 0) return undefined;
@@ -222,7 +224,7 @@ function meshKeysItem(view: ClusterView): AssignmentItem | undefined {
 }
 
 function peerItem(node: NodeObject): AssignmentItem | undefined {
-  // Its address is what it claims until its first session is open (sessions.ts, refuseAddress).
+  // A node's address is unverified until its first session opens (`refuseAddress` in sessions.ts).
   if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
   const { addresses4 = [], addresses6 = [] } = node.description;
   const others4 = addresses4.filter((address) => address !== node.dataPathAddr);
@@ -296,11 +298,11 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
   for (const { networkId, address, address6 } of task.networks ?? []) {
     if (address) addresses.push({ networkId, address, ...(address6 ? { address6 } : {}) });
   }
-  // On a node-local network only (host, bridge): there is nothing to route or to balance.
+  // A task that is only on node-local networks (host, bridge) needs no routes or load balancing.
   if (addresses.length === 0) return undefined;
   const isWanted = task.desiredState === "running" || task.desiredState === "complete";
   const node = view.node(task.nodeId);
-  // The name of a task that leaves would be found beside its successor's, for as long as its node is down.
+  // A stopping task loses the slot name. On a down node, it would otherwise keep resolving alongside its successor.
   const slotName = isWanted ? slotNameOf(task) : undefined;
   const isAwaitingPorts = state === "starting" && task.status.isAwaitingPorts === true;
   const mayAnswer = isWanted && mayServe(node);
@@ -324,7 +326,7 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
   };
 }
 
-/** A user's container is an endpoint that no service balances. */
+/** Returns the endpoint of a standalone container, which belongs to no service. */
 function attachmentItem(attachment: Attachment): AssignmentItem {
   const { id, nodeId, name, aliases, networkId, address, address6 } = attachment;
   if (address === "") {
@@ -353,10 +355,9 @@ function attachmentItem(attachment: Attachment): AssignmentItem {
 }
 
 /**
- * True when a node that has `a` needs not be sent `b`. For a task that compares what the manager
- * decides; not `status`, `version` and times, which change with each of the node's own reports and
- * would come back to it as an echo. So the status inside an assignment is the one known when it was
- * put; a complete set brings it up to date.
+ * Reports whether a node that has `a` can do without `b`. For tasks, only the fields that managers set are compared.
+ * The status, version and timestamps change with each of the node's own reports, and would be echoed back to it. The
+ * status in an assignment can therefore be stale until the next complete set.
  */
 export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
   if (a === b) return true;
@@ -367,7 +368,7 @@ export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
   }
   return TASK_DECIDED.every((field) => {
     const [one, other] = [a.body[field], b.body[field]];
-    // A change replaces only the fields that it sets, so the others keep their identity.
+    // Unchanged fields keep their identity across updates, so the cheap comparison usually decides.
     return one === other || JSON.stringify(one) === JSON.stringify(other);
   });
 }
@@ -387,7 +388,7 @@ const TASK_DECIDED = [
   "specVersion",
 ] as const satisfies readonly (keyof AssignedTask)[];
 
-/** What turns the set `before` into `after`; both in the order of `after` and `before`. */
+/** Returns the items to put and the keys to remove in order to turn `before` into `after`. */
 export function diffAssignments(before: AssignmentSet, after: AssignmentSet): AssignmentDiff {
   const diff: AssignmentDiff = { put: [], removed: [] };
   for (const [key, item] of after) {
@@ -400,7 +401,7 @@ export function diffAssignments(before: AssignmentSet, after: AssignmentSet): As
   return diff;
 }
 
-/** The receiver's side: the set after a message. */
+/** Applies a message on the receiving side, and returns the resulting set. */
 export function applyAssignments(
   before: AssignmentSet,
   message: Pick<AssignmentsMessage, "type" | "put" | "removed">,

@@ -1,15 +1,14 @@
 /**
- * Who was sent what, and the messages that bring every session up to date with the view.
+ * Tracks what each session has been sent, and computes the messages that bring it up to date.
  *
- * 1. What all nodes have moves in steps (shared-table.ts), each the same for all sessions: it costs what has changed,
- *    and is encoded once. After one there is a pause: what changes meanwhile goes together, and liveness and plans have
- *    their part of the machine.
- * 2. A session's own part is computed again only for nodes that the changes touch, and waits for nothing.
- * 3. After a step every open session has been sent exactly `assignmentsFor(view, its node)`, up to `isSameItem`, with
- *    the tasks held that are being withdrawn (withdrawal.ts). The generation counts what was sent, without gaps.
- * 4. A node of the first release gets both parts in one message, and everything with each new session.
+ * 1. The shared table advances in steps (shared-table.ts). A step contains only changed items, and is encoded once for
+ *    all sessions. A pause after each step batches further changes, and leaves CPU time for heartbeats and planning.
+ * 2. A node's own items are recomputed only if a change affects the node, and are sent without a pause.
+ * 3. After a step, every open session has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`,
+ *    with draining tasks still shown as running (withdrawal.ts). Generations have no gaps.
+ * 4. A 0.1.0 node receives shared and own items in one message, and the whole set with each new session.
  *
- * In the memory of the leader only: a new one finds out from the sessions where they are.
+ * This state exists only in the leader's memory. A new leader learns each node's position when its session opens.
  */
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
@@ -44,27 +43,29 @@ import {
 } from "./withdrawal.ts";
 
 /**
- * The pause after a step: for each session that it went to, and for each item in it. It is several times what sending
- * takes the main thread, which has joins, heartbeats and the API to serve as well; at ten hosts it is 3 ms.
+ * The pause after a step, per session and per item sent to it. It is several times the cost of sending, because the
+ * main thread must also serve joins, heartbeats and the API. With ten hosts it is 3 ms.
  */
 const SESSION_PAUSE_MS = 0.3;
 const ITEM_PAUSE_MS = 0.0005;
-/** Beyond this it is a part of a millisecond for each session, and the largest clusters have the rest. */
+/** The pause is normally capped at this value. Very large clusters may pause longer, up to STEP_PAUSE_MS_MAX. */
 const STEP_PAUSE_MS_USUAL = 1_000;
 const SESSION_PAUSE_MS_MAX = 0.4;
 const STEP_PAUSE_MS_MAX = 2_000;
 /**
- * The same while nothing but new peers is to be told. Nobody sends to them yet, and their first task or the next other
- * change takes them along: a thousand hosts that join are told of each other some ten times, not a hundred.
+ * The longer pause used while the only changes are new peers, which receive no traffic yet. Any other change sends them
+ * earlier. When a thousand hosts join, this takes about ten steps instead of a hundred.
  */
 const SESSION_PAUSE_MS_PEERS = 2;
 const STEP_PAUSE_MS_MAX_PEERS = 2_000;
 
 type Receiver = {
   nodeId: NodeId;
-  /** What its node had when the session began; undefined for one of the first release, which does not say. */
+  /**
+   * The node's cached assignments when the session began. It is undefined for 0.1.0 nodes, which do not report them.
+   */
   held: Held | undefined;
-  /** What was sent as the node's own part; `undefined` before the complete set. */
+  /** The node's own items as last sent, or undefined until the complete set has been sent. */
   own: Map<string, AssignmentItem> | undefined;
   generation: number;
 };
@@ -74,22 +75,22 @@ export type Dispatch = {
   recent: Recent;
   receivers: Map<string, Receiver>;
   withdrawals: Withdrawals;
-  /** Tasks that the next step takes out. */
+  /** The tasks whose endpoints the next step marks as not ready. */
   leaving: TaskId[];
-  /** The shared table moves again from then on; for new peers alone, from the second on. */
+  /** The earliest time for the next step. `nextPeersMs` applies instead if the only changes are new peers. */
   nextStepMs: number;
   nextPeersMs: number;
   managers: NodeSettings["managers"];
 };
 export type DispatchRound = {
-  /** Steps of the shared part, in order; to be sent before `messages`. */
+  /** Updates of the shared table, in order. They must be sent before `messages`. */
   updates: { sessionIds: string[]; steps: readonly SharedUpdate[] }[];
   messages: { sessionId: string; message: AssignmentsMessage }[];
-  /** The next round is due then although nothing has changed. */
+  /** When the next round is due, even if nothing changes. */
   wakeAtMs: number | undefined;
 };
 
-/** Starts with the shared part of this view. `nowMs` here and below: monotonic. */
+/** Creates the dispatcher's state from a view. Throughout this module, `nowMs` is monotonic time. */
 export function createDispatch(view: ClusterView, recent: Recent, nowMs: number): Dispatch {
   const withdrawals: Withdrawals = new Map();
   for (const task of view.tasks()) beginWithdrawal(withdrawals, view, task, { nowMs });
@@ -105,7 +106,7 @@ export function createDispatch(view: ClusterView, recent: Recent, nowMs: number)
   };
 }
 
-/** The session gets its set in the next round. `held`: as in `Receiver`. */
+/** Registers a session, which receives its complete set in the next round. */
 export function addReceiver(
   dispatch: Dispatch,
   sessionId: string,
@@ -119,7 +120,7 @@ export function dropReceiver(dispatch: Dispatch, sessionId: string): void {
   acknowledge(dispatch, { sessionId, generation: Number.POSITIVE_INFINITY });
 }
 
-/** The session's node balances by what it was sent up to this generation. True when the next round is due by that. */
+/** Records that the session's node has applied this generation. Returns true if a new round is due as a result. */
 export function acknowledge(
   dispatch: Dispatch,
   session: { sessionId: string; generation: number },
@@ -127,7 +128,7 @@ export function acknowledge(
   return acknowledgeWithdrawals(dispatch.withdrawals, session);
 }
 
-/** `changes`: all since the last round (or since `createDispatch`), in any order. */
+/** Computes one round of messages. `changes` must contain all changes since the previous round, in any order. */
 export function dispatchRound(
   dispatch: Dispatch,
   view: ClusterView,
@@ -150,7 +151,7 @@ export function dispatchRound(
   for (const [sessionId, receiver] of dispatch.receivers) {
     const { nodeId, held } = receiver;
     const isTouched = touched === "all" || touched.has(nodeId);
-    // There may be thousands, and a round after each change.
+    // Skip unaffected sessions early: there can be thousands, and a round follows every change.
     if (!step && !isTouched && receiver.own) continue;
     if (!isServed(view, receiver)) continue;
     if (!receiver.own) {
@@ -172,7 +173,7 @@ export function dispatchRound(
     const put = isTold ? [...step.put, ...own.put] : own.put;
     const removed = isTold ? [...step.removed, ...own.removed] : own.removed;
     if (put.length === 0 && removed.length === 0) continue;
-    // That of the step is counted already.
+    // takeStep has already counted the generation of a message that includes the step.
     if (!isTold) receiver.generation += 1;
     const { generation } = receiver;
     const ack = isTold && step.isAckWanted ? { isAckWanted: true as const } : {};
@@ -186,12 +187,12 @@ export function dispatchRound(
   return { updates: updates.list, messages, wakeAtMs: earliest(stepAtMs, wakeAtMs) };
 }
 
-/** The complete set of a node of the first release, which knows no shared part. */
+/** Returns the complete set for a 0.1.0 node, which does not support the shared table. */
 function wholeSet(table: SharedTable, own: ReadonlyMap<string, AssignmentItem>) {
   return { put: [...table.items.values(), ...own.values()] };
 }
 
-/** Large contents are not sent again to a node that goes on from its last session. */
+/** Returns a node's own complete set, omitting the secrets and configs that it has cached from its last session. */
 function ownSet(
   own: ReadonlyMap<string, AssignmentItem>,
   held: Held,
@@ -216,7 +217,7 @@ function earliest(one: number | undefined, other: number | undefined): number | 
   return Math.min(one, other);
 }
 
-/** Sessions by what they are sent. In one round the first step says which follow. */
+/** Groups sessions that receive the same steps. Within a round, the first step determines the rest. */
 function createUpdates() {
   const list: DispatchRound["updates"] = [];
   const byFirst = new Map<SharedUpdate, string[]>();
@@ -237,7 +238,7 @@ function createUpdates() {
   };
 }
 
-/** An empty set would tell a removed node to stop its containers; its session is about to end. */
+/** Skips removed nodes, whose sessions are about to close. An empty set would make them stop their containers. */
 function isServed(view: ClusterView, { nodeId }: Receiver): boolean {
   return view.node(nodeId) !== undefined;
 }
@@ -247,7 +248,7 @@ function stepDueMs({ table, nextStepMs, nextPeersMs }: Dispatch): number {
   return nextPeersMs;
 }
 
-/** Moves the shared table; a generation of each session that has its set. */
+/** Advances the shared table. The step counts as a generation for each session that has its complete set. */
 function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedUpdate | undefined {
   const { table, withdrawals } = dispatch;
   const leaving = dispatch.leaving.splice(0);
@@ -255,7 +256,7 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
   const generations = new Map<string, number>();
   if (step) {
     for (const [sessionId, receiver] of dispatch.receivers) {
-      // A set to come knows nothing else.
+      // A session still waiting for its complete set gets the new state with that set.
       if (!receiver.own || !isServed(view, receiver)) continue;
       receiver.generation += 1;
       generations.set(sessionId, receiver.generation);
@@ -273,9 +274,9 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
 }
 
 /**
- * Notes those whose endpoint is ready in what was sent last, so that the next step takes them out. Those of
- * a node that is silent went out with the node: nobody's word is waited for. But should that node come back
- * just now, others may still send to them, so they too get their drain time.
+ * Starts withdrawals for stopping tasks whose endpoints were last sent as ready; the next step marks them as not ready.
+ * The endpoints of an unreachable node are already not ready, so no acknowledgements are needed. They still get the
+ * drain time, in case the node returns at that moment.
  */
 function beginWithdrawals(
   dispatch: Dispatch,
@@ -306,7 +307,7 @@ function refreshOwn(
   return diff;
 }
 
-/** Nodes whose own part the changes may touch. */
+/** Returns the nodes whose own items the changes may affect. */
 function touchedNodes(
   dispatch: Dispatch,
   view: ClusterView,

@@ -1,42 +1,44 @@
 /**
- * What was changed last, on every manager: a node whose session broke off says up to where it was told (a mark), and
- * whoever leads now sends what differs since, not everything.
+ * Tracks recently changed objects on every manager. A reconnecting node reports its last position (a "mark"), so that
+ * any leader can send only the changes since then.
  *
- * 1. A mark names an entry of the log and the proposal in it. Logs that went apart (a cluster forced anew, a backup
- *    restored) may have the same numbers, not the same proposals: then nothing is known since that mark.
- * 2. It is in memory and bounded; who asks for more than it has gets everything.
+ * 1. A mark identifies a log entry by its index and proposal ID. Logs that have diverged, after --force-new-cluster or
+ *    a restore, can share indexes but not proposal IDs, so their marks are not recognized.
+ * 2. The history is bounded and kept in memory. A node with an older or unknown mark receives the whole table.
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Change, Outcome, TableName } from "../store/action.ts";
 
-/** Objects and entries that are remembered. A large deployment changes some tens of thousands in seconds. */
+/**
+ * The numbers of objects and entries remembered. A large deployment changes tens of thousands of objects in seconds.
+ */
 const CHANGES_MAX = 100_000;
 const ENTRIES_MAX = 50_000;
 
-/** `<index>.<proposal id>`; empty before the first entry that this manager has applied itself. */
+/** A log position, `<index>.<proposal id>`. It is empty until this manager has applied an entry itself. */
 export type Mark = string;
 export type Touched = { table: TableName; id: string };
 
 export type Recent = {
-  /** To be called after each entry or batch, in order. */
+  /** Records an applied batch. Batches must be passed in log order. */
   take(batch: {
     outcomes: readonly { proposalId: string; outcome: Outcome }[];
     changes: readonly Change[];
   }): void;
-  /** The state was replaced as a whole. */
+  /** Forgets the history, after a snapshot has replaced the state. */
   clear(): void;
-  /** The mark of the state as it is. */
+  /** Returns the mark of the current state. */
   mark(): Mark;
-  /** The objects changed after the mark, each once; undefined when that is not known (any more). */
+  /** Returns the objects changed after the mark, without duplicates, or undefined if the mark is unknown or too old. */
   since(mark: Mark): Touched[] | undefined;
 };
 
-/** Knows of nothing yet. `changesMax` and `entriesMax` are for tests. */
+/** Creates an empty history. Tests can lower the limits. */
 export function createRecent(changesMax = CHANGES_MAX, entriesMax = ENTRIES_MAX): Recent {
-  /** Changed objects by table and id, the one changed last at the end. */
+  /** The changed objects by table and ID, in order of their latest change. */
   const changed = new Map<string, Touched & { index: RaftIndex }>();
   const proposals = new Map<RaftIndex, string>();
-  /** Changes up to here may be forgotten. */
+  /** Changes up to this index may have been evicted. */
   let forgottenIndex = 0;
   let newest: Mark = "";
   const bound = () => {

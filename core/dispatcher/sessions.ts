@@ -1,21 +1,18 @@
 /**
- * The leader's knowledge of which nodes live: sessions and heartbeats, and what follows for the
- * nodes' status. In the leader's memory only; what follows from it is proposed.
+ * Tracks sessions and heartbeats on the leader, and derives the nodes' status from them. The sessions exist only in
+ * memory; status changes are proposed.
  *
- * 1. A node has at most one session; a newer one ends the older.
- * 2. A session ends HEARTBEAT_MISSED_MAX periods after its last heartbeat.
- * 3. A node without a session counts as silent that long after it was last heard of (absence.ts says what it is
- *    then). One that this leader never heard of (after a change of leadership, or just joined) gets the grace time
- *    first and stays as it is until then; but a raft member that does not answer consensus either (the former
- *    leader's host, most likely) is not waited for longer than any other silent node.
- * 4. A node that was given up is ready again when it has said what became of its tasks: until then what is known of
- *    them is old, and their successors must not be ended by it. After TOLD_WAIT_MS it is so in any case.
- * 5. When somebody else declares a node down while its session is open (it leaves the cluster), that
- *    stands and ends the session.
- * 6. Time is passed in and must not jump: the shell gives monotonic milliseconds and says when it was
- *    held up itself (`forgiveDelay`).
+ * 1. A node has at most one session. A new session closes the old one.
+ * 2. A session expires HEARTBEAT_MISSED_MAX periods after its last heartbeat.
+ * 3. A node without a session counts as unreachable after the same time (see absence.ts for its status). A node that
+ *    has not contacted this leader yet gets a longer grace period. The exception is a manager that Raft cannot reach
+ *    either, which is most likely the former leader.
+ * 4. A node that was marked down becomes ready only once it has reported all of its tasks, or after TOLD_WAIT_MS. Until
+ *    then their status is stale, and must not cause their replacements to be stopped.
+ * 5. If a node is marked down while its session is open (because it leaves the cluster), the session is closed.
+ * 6. Times are monotonic milliseconds. The caller reports its own stalls with `forgiveDelay`.
  *
- * Source of the texts: SwarmKit manager/dispatcher. Stock: 3 × 5 s, and 6 × after a change of leader.
+ * The messages come from SwarmKit manager/dispatcher. Docker Swarm waits 3 × 5 s, or 6 × 5 s after a leader change.
  */
 import { PEER_ERROR_TEXTS, STATUS_TEXTS } from "../frozen.ts";
 import { describeOutage, engineOutageOf } from "../objects/engine-outage.ts";
@@ -31,68 +28,68 @@ import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type Farewell, findWave, statusOfAbsent } from "./absence.ts";
 
-/** Nodes never heard of by this leader get this many expiry times, and at least GRACE_MS_MIN. */
+/** The grace period for nodes that have not contacted this leader, in session timeouts. It is at least GRACE_MS_MIN. */
 const GRACE_EXPIRIES = 3;
 const GRACE_MS_MIN = 8_000;
 /**
- * The election that brought this leader took at least so long, and a member that does not answer
- * consensus either was silent already then: so much of its expiry has passed.
+ * The election took at least this long. A manager that Raft cannot reach was already unreachable then, so this time
+ * counts towards its timeout.
  */
 const SILENT_BEFORE_MS = 1_000;
-/** Nodes that fall silent within so many expiry times do so at the same moment, as a leader can tell. */
+/** Nodes that are lost within this many session timeouts of each other count as lost at the same time. */
 const WAVE_EXPIRIES = 1.5;
-/** How long a returning node may take to tell what became of its tasks: it takes as long as a look at its engine. */
+/** How long a returning node may take to report its tasks, for which it has to query its Docker Engine. */
 const TOLD_WAIT_MS = 10_000;
-/** The heartbeat period while the cluster object sets none. */
+/** The heartbeat period if the cluster object does not set one. */
 const HEARTBEAT_PERIOD_MS_DEFAULT = 1_000;
 
 export type SessionInfo = {
   sessionId: string;
   nodeId: NodeId;
   description: NodeDescription;
-  /** Address seen on the connection, no port. */
+  /** The connection's remote address, without the port. */
   addr: string;
-  /** Empty: the node does not say, what is known stays. */
+  /** If this is empty, the node's stored address is kept. */
   dataPathAddr: string;
-  /** What its program understands (core/store/levels.ts). */
+  /** The feature level of the node's binary (core/store/levels.ts). */
   level: number;
   certificate?: ShownCertificate;
-  /** By how much the clock of its host is ahead of the cluster's time. */
+  /** How far the node's clock is ahead of the cluster's time. */
   clockAheadMs?: number;
 };
 
 type Presence = {
   session: SessionInfo | undefined;
-  /** Last sign of life; `isHeard` false: the time from which the grace counts. */
+  /** The time of the last contact or, if `isHeard` is false, the start of the grace period. */
   sinceMs: number;
-  /** The heartbeat period of its session at the last look. */
+  /** The session's heartbeat period at the last check. */
   periodMs?: number;
   isHeard: boolean;
   /** The view has shown the node ready since its session was opened. */
   wasReady: boolean;
-  /** The time until which its word of what became of its tasks is waited for. */
+  /** The deadline for the node to report all of its tasks, or 0 once it has. */
   toldByMs: number;
-  /** When it was last one of many that fell silent at once. */
+  /** When the node was last seen to be part of a mass disconnect. */
   waveAtMs?: number;
-  /** When it was last heard, once this leader has given it up for its silence: what follows does not change it. */
+  /** The time of the last contact, recorded when this leader marks the node down for missed heartbeats. */
   lostSinceMs?: number;
-  /** Why its session was closed, by its own word. */
+  /** The reason in the node's shutdown notice, if it sent one. */
   farewell?: Farewell;
-  /** The node as it was when there was nothing that its session says and it does not. */
+  /** The last node object found to match the session. It need not be compared again. */
   settled?: NodeObject;
 };
 
 export type Sessions = {
   nodes: Map<NodeId, Presence>;
   nodeBySession: Map<string, NodeId>;
-  /** Raft members that consensus does not hear of, as told last. */
+  /** The managers that Raft cannot reach, as last reported by the main thread. */
   silentMembers: ReadonlySet<NodeId>;
-  /** The heartbeat period at the last look. */
+  /** The cluster's heartbeat period at the last check. */
   periodMs: number | undefined;
 };
 export type EndedSession = { sessionId: string; reason: string };
 
-/** Nobody was heard of yet. */
+/** Creates an empty session table. */
 export function createSessions(): Sessions {
   return {
     nodes: new Map(),
@@ -102,7 +99,7 @@ export function createSessions(): Sessions {
   };
 }
 
-/** How often nodes shall send a heartbeat, or this one by its labels. */
+/** Returns the cluster's heartbeat period or, if `node` is given, the period adjusted for that node's labels. */
 export function heartbeatPeriodMs(view: ClusterView, node?: NodeObject): number {
   const period = view.cluster()?.spec.Dispatcher.HeartbeatPeriod;
   const periodMs =
@@ -112,17 +109,16 @@ export function heartbeatPeriodMs(view: ClusterView, node?: NodeObject): number 
   return node ? heartbeatPeriodOf(node, periodMs) : periodMs;
 }
 
-/** How long after their last sign of life nodes are silent, or this one. */
+/** Returns how long after its last heartbeat a node counts as unreachable. Without `node`, returns the default. */
 function expiryMsOf(view: ClusterView, node?: NodeObject): number {
   const periodMs = heartbeatPeriodMs(view);
   return node ? silentAfterMs(node, periodMs) : periodMs * HEARTBEAT_MISSED_MAX;
 }
 
 /**
- * Why this node may not open a session: another one that lives has its data path address, and what is sent to either
- * would reach one of them only. A node that has worked with its address before is left in peace with it; one that has
- * another now (its site was given new ones) gets that of whoever has no session: that one has moved as well, or will
- * say.
+ * Returns an error message if another live node has the same data path address, in which case traffic would reach only
+ * one of them. A node that already had this address keeps it. A known node whose address has changed, for example
+ * because its site was renumbered, may take the address of a node that has no session, which has presumably moved too.
  */
 export function refuseAddress(
   sessions: Sessions,
@@ -132,7 +128,7 @@ export function refuseAddress(
   const node = view.node(nodeId);
   const address = dataPathAddr || node?.dataPathAddr;
   if (!address || (node?.description && node.dataPathAddr === address)) return undefined;
-  /** Addresses behind different translations have nothing to do with each other. */
+  /** Equal addresses behind different NATs do not conflict. */
   const placeOf = (of: NodeDescription | undefined) => of?.behind ?? "";
   const place = placeOf(description);
   const sessionOf = (other: NodeObject) => sessions.nodes.get(other.id)?.session;
@@ -147,10 +143,10 @@ export function refuseAddress(
   });
   if (!holder) return undefined;
   const name = (sessionOf(holder)?.description ?? holder.description)?.Hostname;
-  return `${PEER_ERROR_TEXTS.nodeRefusedPrefix}: ${description.Hostname} says that its data path address is ${address}, which node ${name} (${holder.id}) has; join with --data-path-addr and another address, or wait until ${name} is down if it was this machine before`;
+  return `${PEER_ERROR_TEXTS.nodeRefusedPrefix}: ${description.Hostname} has the data path address ${address}, which node ${name} (${holder.id}) already uses; join with a different --data-path-addr or, if ${name} was this same machine, wait until it is down`;
 }
 
-/** Opens a session, which is a sign of life; gives the node's older session that it ends. */
+/** Opens a session, which counts as a heartbeat. Returns the node's previous session if this one replaces it. */
 export function openSession(
   sessions: Sessions,
   info: SessionInfo,
@@ -166,12 +162,12 @@ export function openSession(
     toldByMs: nowMs + TOLD_WAIT_MS,
   });
   sessions.nodeBySession.set(info.sessionId, info.nodeId);
-  // The same id again is a repeated message.
+  // The same session ID means that the message was duplicated.
   if (!older || older.sessionId === info.sessionId) return undefined;
   return { sessionId: older.sessionId, reason: "replaced by a newer session" };
 }
 
-/** The connection is gone. The node has until its expiry to come back before it is down. */
+/** Closes a session whose connection was lost. The node can reconnect until its timeout before it is marked down. */
 export function closeSession(sessions: Sessions, sessionId: string): void {
   const nodeId = sessions.nodeBySession.get(sessionId);
   if (nodeId === undefined) return;
@@ -180,7 +176,7 @@ export function closeSession(sessions: Sessions, sessionId: string): void {
   if (presence) presence.session = undefined;
 }
 
-/** The node's agent is being stopped on purpose, which it says last; gives the session that it ends. */
+/** Records a node's shutdown notice and closes its session. Returns the ID of that session, if there was one. */
 export function takeFarewell(
   sessions: Sessions,
   nodeId: NodeId,
@@ -194,13 +190,13 @@ export function takeFarewell(
   return sessionId;
 }
 
-/** The session's node has said what became of its tasks. */
+/** Records that the session's node has reported all of its tasks. */
 export function recordTold(sessions: Sessions, sessionId: string): void {
   const presence = sessions.nodes.get(sessions.nodeBySession.get(sessionId) ?? "");
   if (presence) presence.toldByMs = 0;
 }
 
-/** False when that session is not open (any more): the node must open a new one. */
+/** Records a heartbeat. Returns false if the session is not open, in which case the node must open a new one. */
 export function recordHeartbeat(
   sessions: Sessions,
   beat: { nodeId: NodeId; sessionId: string },
@@ -212,7 +208,7 @@ export function recordHeartbeat(
   return true;
 }
 
-/** Whether that session is open and the node's own: one replaced or expired is not. */
+/** Reports whether the session is open and belongs to the node. */
 export function hasSession(
   sessions: Sessions,
   session: { nodeId: NodeId; sessionId: string },
@@ -221,8 +217,8 @@ export function hasSession(
 }
 
 /**
- * Ends the sessions whose heartbeats are missing, whose node is gone or was declared down by others;
- * begins to count for new nodes. `changed`: only those are looked at.
+ * Closes the sessions that have timed out or whose node was removed or marked down, and starts the grace period for new
+ * nodes. If `changed` is given, only those nodes are checked.
  */
 export function expireSessions(
   sessions: Sessions,
@@ -233,7 +229,7 @@ export function expireSessions(
   const ended: EndedSession[] = [];
   const periodMs = heartbeatPeriodMs(view);
   if (sessions.periodMs !== undefined && sessions.periodMs !== periodMs) {
-    // Heartbeats came by the old period until now: nobody is silent by the new one yet.
+    // Nodes have used the old period until now, so restart every node's timeout.
     for (const presence of sessions.nodes.values()) presence.sinceMs = nowMs;
   }
   sessions.periodMs = periodMs;
@@ -266,7 +262,7 @@ export function expireSessions(
   return ended;
 }
 
-/** Why a session ends now; `undefined` while it goes on. */
+/** Returns the reason to close a session now, or undefined if it stays open. */
 function endReason(
   node: NodeObject | undefined,
   presence: Presence,
@@ -279,9 +275,8 @@ function endReason(
 }
 
 /**
- * The leader was held up for `delayMs` until now (a busy machine, a stopped process, one busy thread): heartbeats sent
- * meanwhile may still wait to be read, so nobody is blamed for that time. After a longer one the nodes have given
- * their sessions up, and need time to come back.
+ * Extends all timeouts after the leader was stalled for `delayMs`, because heartbeats may be waiting unread. After a
+ * long stall the nodes will have dropped their sessions, so they get a full timeout to reconnect.
  */
 export function forgiveDelay(sessions: Sessions, delayMs: number, nowMs: number): void {
   const isLong = delayMs >= ((sessions.periodMs ?? 0) * HEARTBEAT_MISSED_MAX) / 2;
@@ -290,7 +285,7 @@ export function forgiveDelay(sessions: Sessions, delayMs: number, nowMs: number)
   }
 }
 
-/** Actions that bring the nodes' status in line with the sessions; none when it is so already. */
+/** Returns the actions that bring the nodes' stored status in line with their sessions. */
 export function planNodeStatus(
   sessions: Sessions,
   view: ClusterView,
@@ -312,12 +307,13 @@ export function planNodeStatus(
       if (!presence) continue;
       const { sinceMs, isHeard, farewell } = presence;
       if (node.status.state === "down") {
-        // What was given up a moment ago tells of the same fault: the last words of some come late.
+        // Nodes that were just marked down may be part of the same outage, since last heartbeats arrive at different
+        // times.
         if (presence.lostSinceMs !== undefined) lostSinceMs.push(presence.lostSinceMs);
         continue;
       }
       nodeCount += 1;
-      // Who is late by half of its time will be silent soon after the first.
+      // Count nodes that are halfway to their timeout, because they will expire shortly after the first node.
       const isLate = nowMs - sinceMs >= limitMs(node, isHeard) / 2;
       if (isLate && !farewell) silentSinceMs.push(sinceMs);
     }
@@ -346,7 +342,7 @@ export function planNodeStatus(
       isInWave: () => {
         isInWave ??= waveOf();
         if (isInWave(sinceMs)) presence.waveAtMs = nowMs;
-        // The others of it come back one after the other.
+        // Keep the hold for one more timeout, because the affected nodes reconnect one by one.
         return nowMs - (presence.waveAtMs ?? -Infinity) < expiryMs;
       },
     });
@@ -359,7 +355,7 @@ export function planNodeStatus(
   return actions;
 }
 
-/** Whether the node was given up: its tasks may have successors. */
+/** Reports whether the node is marked down and still has live tasks, which may have been replaced meanwhile. */
 function isReturning(view: ClusterView, { id, status }: NodeObject): boolean {
   const mayRun = (task: Task) => !isTaskDead(task.status.state);
   return status.state === "down" && view.tasksByNode(id).some(mayRun);
@@ -370,7 +366,7 @@ type SessionFields = Pick<
   "status" | "description" | "dataPathAddr" | "level" | "certificate"
 >;
 
-/** What an open session says of the node and the view does not. */
+/** Returns the node's fields that differ from the values reported by its session, or undefined if none do. */
 function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFields> | undefined {
   const set: Partial<SessionFields> = {};
   const { status } = node;
@@ -380,7 +376,7 @@ function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFie
   const message = [
     engineOutage && describeOutage(engineOutage),
     firewall,
-    clock && `${STATUS_TEXTS.clockSkewPrefix} is ${clock}: set it`,
+    clock && `${STATUS_TEXTS.clockSkewPrefix} is ${clock}: synchronize it`,
   ]
     .filter(Boolean)
     .join("; ");

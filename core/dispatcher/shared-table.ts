@@ -1,11 +1,11 @@
 /**
- * The part of the assignments that every node has (peers, networks, services, endpoints), as one table that moves
- * from mark to mark (recent.ts).
+ * The shared table: the assignments that all nodes have (peers, networks, services and endpoints). Its versions are
+ * identified by marks, which are log positions (recent.ts).
  *
- * 1. At a mark the table is `sharedAssignments` of the state at that mark, whoever led then: so what a node holds of
- *    a former leader is worth as much as what this one has sent.
- * 2. An update leads from one mark to another. It is one object, and so encoded once, for all that are at the first.
- * 3. Nodes without a mark get the whole table, as it was some time ago, and what has changed since.
+ * 1. At any mark, the table equals `sharedAssignments` of the state at that mark. A node's copy from a former leader
+ *    therefore stays valid.
+ * 2. An update leads from one mark to another. It is one object, encoded once for all nodes at that mark.
+ * 3. A node without a known mark receives a cached copy of the whole table, plus the changes since that copy.
  */
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -13,21 +13,21 @@ import type { AssignmentItem, SharedUpdate } from "./assignment.ts";
 import { isSameItem, sharedAssignments, sharedItem, sharedKeysOf } from "./assignments.ts";
 import type { Mark, Recent } from "./recent.ts";
 
-/** The whole table is made anew once more than this part of it has changed since. */
+/** The whole table is sent instead of an update if more than this fraction of it has changed. */
 const CHANGED_PART_MAX = 0.25;
 
 export type SharedTable = {
   items: Map<string, AssignmentItem>;
   mark: Mark;
-  /** Keys touched since the mark. */
+  /** The keys that may have changed since `mark`. */
   dirty: Set<string>;
-  /** The whole table as it was made last. */
+  /** The most recent full copy of the table. */
   whole: SharedUpdate | undefined;
-  /** Steps from older marks to this one. */
+  /** Cached updates from older marks to the current one. */
   steps: Map<Mark, SharedUpdate | undefined>;
 };
 
-/** The table of this view, which is at the mark of `recent`. */
+/** Creates the table for a view, which must be at the current mark of `recent`. */
 export function createSharedTable(view: ClusterView, recent: Recent): SharedTable {
   return {
     items: sharedAssignments(view),
@@ -38,7 +38,7 @@ export function createSharedTable(view: ClusterView, recent: Recent): SharedTabl
   };
 }
 
-/** Notes what the changes may have changed, for the next `moveShared`. */
+/** Marks the keys that the changes may affect as dirty, for the next `moveShared`. */
 export function touchShared(
   table: SharedTable,
   view: ClusterView,
@@ -49,12 +49,12 @@ export function touchShared(
   }
 }
 
-/** Whether a touched key is that of a node which nobody has been told of. */
+/** Reports whether a dirty key belongs to a node that is not in the table yet. */
 export function isNewPeer(table: SharedTable, key: string): boolean {
   return key.startsWith("peer/") && !table.items.has(key);
 }
 
-/** Brings the table to the view; gives what that takes, if anything. */
+/** Recomputes the dirty keys from the view. Returns the resulting update, or undefined if nothing changed. */
 export function moveShared(
   table: SharedTable,
   view: ClusterView,
@@ -80,7 +80,7 @@ export function moveShared(
   return update;
 }
 
-/** What brings a node to the table's mark that is at `held`, or has nothing; to be applied in order. */
+/** Returns the updates, in order, that bring a node from the mark `held` (or from nothing) to the table's mark. */
 export function catchUp(
   table: SharedTable,
   view: ClusterView,
@@ -97,7 +97,7 @@ export function catchUp(
   return [table.whole];
 }
 
-/** Undefined when it is not known, or much: the whole table is shorter then. */
+/** Returns the update from a mark, or undefined if the mark is unknown or too much has changed since. */
 function stepFrom(
   table: SharedTable,
   view: ClusterView,

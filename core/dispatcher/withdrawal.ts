@@ -1,17 +1,15 @@
 /**
- * The order in which a task that serves goes: out of every node's table → acknowledged by the nodes →
- * drain time → told to stop. So a client is never sent to a task that is stopping, and connections that
- * are being answered get the time to end.
+ * Withdraws a task from service before it is stopped: the task is removed from every node's load balancer, the nodes
+ * acknowledge that, the drain time passes, and only then is the task's node told to stop it. Clients are thus never
+ * sent to a stopping task, and open connections get time to finish.
  *
- * 1. A withdrawal begins when a task that is balanced is wanted no more. Until its end its node is told
- *    that the task runs (`isHeld`), while its endpoint, which all nodes have, is not ready any more.
- * 2. It ends when every session that was told the endpoint has acknowledged that, or ACK_WAIT_MS after
- *    its begin, and its drain time has passed; at once when the task is dead, gone, or its service is.
- * 3. In the memory of the leader only. A new one knows of no acknowledgements: it waits ACK_WAIT_MS for
- *    the tasks that it finds leaving. A node that was told to stop before does not go back on it.
+ * 1. A withdrawal begins when a load-balanced task is due to stop. Its endpoint becomes not ready, but its own node
+ *    still sees the desired state `running` (`isHeld`).
+ * 2. The drain time starts when all sessions have acknowledged, or after ACK_WAIT_MS. The withdrawal ends early if the
+ *    task dies, or if the task or its service is removed.
+ * 3. Withdrawals exist only in the leader's memory. A new leader waits ACK_WAIT_MS for every stopping task that it
+ *    finds. A node that has already been told to stop a task continues to stop it.
  * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
- *
- * Pure: time is passed in.
  */
 import type { TaskId } from "../ids.ts";
 import { mayServe } from "../objects/node.ts";
@@ -21,8 +19,8 @@ import type { ClusterView } from "../store/view.ts";
 import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
 
 /**
- * A node that does not answer for so long is not waited for. Usual are 50 to 150 ms, seconds on a host
- * that is overloaded; a dead node's session ends before (4 s by default).
+ * The longest wait for acknowledgements. They usually take 50 to 150 ms, or seconds on an overloaded host. A dead
+ * node's session expires sooner (after 4 s by default).
  */
 export const ACK_WAIT_MS = 5_000;
 /**
@@ -30,10 +28,7 @@ export const ACK_WAIT_MS = 5_000;
  * which the task's node cannot observe yet.
  */
 export const DRAIN_MS = 300;
-/**
- * The same for services that are found by their tasks' addresses (`--endpoint-mode dnsrr`): who looked the
- * name up keeps an address for as long as the answer allowed (net/dns, LIST_TTL_S).
- */
+/** The drain time for `--endpoint-mode dnsrr`, where clients cache task addresses for the DNS TTL (LIST_TTL_S). */
 export const DRAIN_MS_DNSRR = 3_300;
 /** The longest wait for open connections. A busy long-lived connection delays every stop by this much. */
 export const CONNECTION_DRAIN_MS = 3_000;
@@ -42,25 +37,25 @@ export const DRAIN_MS_MAX = 3_600_000;
 
 type Withdrawal = {
   /**
-   * Generation that each session must have applied; one map for all that were told together. Undefined while the
-   * sessions are still to be told.
+   * The generation that each session must acknowledge. Tasks withdrawn in the same step share the map. It is undefined
+   * until that step has been sent.
    */
   waiting: Map<string, number> | undefined;
   drainMs: number;
   ackDueMs: number;
-  /** Known once nothing is waited for any more. */
+  /** The end of the drain time. It is set once all acknowledgements have arrived or timed out. */
   stopAtMs: number | undefined;
 };
 export type Withdrawals = Map<TaskId, Withdrawal>;
 
-/** Whether the task's node is still to be told that the task shall run. */
+/** Reports whether the task is still draining, in which case its node must not be told to stop it yet. */
 export function isHeld(withdrawals: Withdrawals, taskId: TaskId): boolean {
   return withdrawals.has(taskId);
 }
 
 /**
- * True when a withdrawal begins: the task may be balanced still, is wanted no more, and has none yet. `isToldLater`:
- * `awaitSessions` follows.
+ * Starts a withdrawal if the task is due to stop, may still get traffic and has none yet. Returns true if it started
+ * one. With `isToldLater`, the caller must call `awaitSessions` once the update has been sent.
  */
 export function beginWithdrawal(
   withdrawals: Withdrawals,
@@ -108,7 +103,7 @@ export function connectionDrainMs(view: ClusterView, task: Task): number | undef
   return isExplicit ? undefined : CONNECTION_DRAIN_MS;
 }
 
-/** The sessions were sent that the tasks are out, each with its generation. */
+/** Records, for each session, the generation that marked these tasks' endpoints as not ready. */
 export function awaitSessions(
   withdrawals: Withdrawals,
   taskIds: readonly TaskId[],
@@ -121,8 +116,8 @@ export function awaitSessions(
 }
 
 /**
- * The session's node has applied all up to this generation; a session that has ended, everything. True when it was the
- * last one that something waited for.
+ * Records that a session has applied this generation (Infinity if it has closed). Returns true if that was the last
+ * acknowledgement that some withdrawal was waiting for.
  */
 export function acknowledgeWithdrawals(
   withdrawals: Withdrawals,
@@ -141,7 +136,7 @@ export function acknowledgeWithdrawals(
   return isLast;
 }
 
-/** Ends what is over; gives the tasks whose nodes are to be told now, and when to look again. */
+/** Removes finished withdrawals. Returns the tasks that can now be stopped, and the time of the next check. */
 export function endWithdrawals(
   withdrawals: Withdrawals,
   view: ClusterView,
@@ -165,7 +160,7 @@ export function endWithdrawals(
   return { ended, wakeAtMs };
 }
 
-/** Serves still, as far as is known, and shall not. Without its service nobody finds it any more. */
+/** Reports whether the task is due to stop but may still get traffic. It gets none once its service is removed. */
 function isLeaving(view: ClusterView, task: Task): boolean {
   const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
   if (isWanted || task.status.state !== "running" || !view.service(task.serviceId)) return false;
@@ -173,8 +168,8 @@ function isLeaving(view: ClusterView, task: Task): boolean {
 }
 
 /**
- * The drain time that the label says, in ms: a number with unit (`0s`, `1500ms`, `2m`, `1h`).
- * Undefined without the label, or when it says no time up to DRAIN_MS_MAX.
+ * Parses the `shoal.drain` label (such as `0s`, `1500ms`, `2m` or `1h`) into milliseconds. Returns undefined if the
+ * label is absent, invalid or above DRAIN_MS_MAX.
  */
 export function drainMsOf(labels: Labels | undefined): number | undefined {
   const match = /^(\d{1,9}(?:\.\d{1,3})?)(ms|s|m|h)$/.exec(labels?.[DRAIN_LABEL] ?? "");
@@ -184,11 +179,11 @@ export function drainMsOf(labels: Labels | undefined): number | undefined {
   return ms <= DRAIN_MS_MAX ? ms : undefined;
 }
 
-/** Why the label cannot be read, for the user who writes it; `undefined` when it can or is absent. */
+/** Validates the `shoal.drain` label. Returns an error message, or undefined if it is valid or absent. */
 export function drainProblem(labels: Labels | undefined): string | undefined {
   const text = labels?.[DRAIN_LABEL];
   if (text === undefined || drainMsOf(labels) !== undefined) return undefined;
-  return `label ${DRAIN_LABEL}: "${text}" is no duration of at most 1h: use one such as 500ms, 10s or 2m`;
+  return `label ${DRAIN_LABEL}: "${text}" is not a duration of at most 1h: use a value such as 500ms, 10s or 2m`;
 }
 
 const UNIT_MS = new Map([

@@ -1,18 +1,16 @@
 /**
- * The keys of encrypted networks: there is one while there is such a network, and another one takes its
- * place every 12 hours without a lost packet. The order follows from what nodes say of themselves
- * (NodeObject.encryption) and needs no phases:
+ * Decides when to rotate the key of encrypted networks. A key exists while there is such a network, and is replaced
+ * every 12 hours without packet loss. Progress is driven by the nodes' reports (NodeObject.encryption):
  *
- * 1. A new key is told to all nodes beside the old one. Each node makes ready to receive by it, then says
- *    so (`keyIds`).
- * 2. A sender uses, towards each node, the newest key by which that node says it can receive
- *    (net/mesh/plan/encryption-plan.ts). A node that the managers do not reach goes on with the old one.
- * 3. The old key is dropped once every node that encrypts has said the new one and an hour has passed (the
- *    senders have long changed); at the latest when the next one is made.
+ * 1. The new key is sent to all nodes alongside the old one. Each node prepares to receive with it and reports that in
+ *    `keyIds`.
+ * 2. A sender uses the newest key that the receiver has reported. A node that is cut off from the managers keeps using
+ *    the old key.
+ * 3. The old key is dropped after an hour if every encrypting node has reported the new one, and at the latest when the
+ *    next key is created.
  *
- * Pure: this decides when; the agent of the leader makes the secret bytes and seals them
- * (agent/manager/mesh-keys.ts). A node that is cut off from the managers for more than the life of a key cannot
- * reach the others on encrypted networks until it is back.
+ * The leader's agent generates and encrypts the key material. A node that is cut off from the managers for longer than
+ * a key's lifetime cannot use encrypted networks until it reconnects.
  */
 import type { UnixMs } from "../ids.ts";
 import type { MeshKey } from "../objects/cluster.ts";
@@ -20,24 +18,21 @@ import { isEncrypted } from "../objects/network.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/**
- * How old the newest key may be before another follows it. Source: SwarmKit manager/keymanager,
- * DefaultKeyRotationInterval.
- */
+/** The age at which a key is replaced. Source: SwarmKit manager/keymanager, DefaultKeyRotationInterval. */
 export const MESH_KEY_LIFETIME_MS = 12 * 3_600_000;
-/** How long an old key is kept at least once nobody should send by it. */
+/** The minimum time for which an old key is kept after its successor was created. */
 export const MESH_KEY_OVERLAP_MS = 3_600_000;
 
 export type MeshKeysStep = {
   /** The keys to keep. */
   kept: MeshKey[];
-  /** A new key is to be added behind them. */
+  /** A new key must be appended to `kept`. */
   isNewWanted: boolean;
-  /** False: all is as it should be. */
+  /** False if the keys need no change. */
   isDue: boolean;
 };
 
-/** What the keys of the cluster should be now. Asked again after the step was made, it is not due. */
+/** Returns the next step of key rotation. Once the step has been applied, `isDue` is false. */
 export function planMeshKeys(
   view: Pick<ClusterView, "cluster" | "networks" | "nodes">,
   nowMs: UnixMs,
@@ -62,13 +57,13 @@ function hasKey(node: NodeObject, keyId: string): boolean {
   return node.encryption?.keyIds.includes(keyId) === true;
 }
 
-/** Down or not: it may come back and be sent to by a node that has not heard of anything. */
+/** Reports whether the node takes part in encryption. Down nodes count, because they may return with old keys. */
 function mayEncrypt(node: NodeObject): boolean {
   return node.encryption !== undefined && node.encryption.lack === undefined && !hasLeft(node);
 }
 
-/** Why a node cannot carry an encrypted network; undefined when it can. */
+/** Returns the reason why a node cannot use encrypted networks, or undefined if it can. */
 export function encryptionLack({ encryption }: Pick<NodeObject, "encryption">): string | undefined {
-  if (!encryption) return "it has not said that it can";
+  if (!encryption) return "it has not reported encryption support";
   return encryption.lack;
 }

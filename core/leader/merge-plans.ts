@@ -2,9 +2,8 @@ import type { Plan, Planner, PlanInput } from "../store/plan.ts";
 import type { StoreAction } from "../store/action.ts";
 
 /**
- * One round of planning: every planner, in the given order, over the same view. What one plans the
- * next sees in the next round, after it was committed; two that change one object meet in `apply`,
- * which drops the later action by its version. `wakeAtMs` is the earliest of all.
+ * Runs all planners, in order, over the same view and merges their plans. A planner sees the others' changes only in
+ * the next round. If two planners change the same object, `apply` drops the later action as a version conflict.
  */
 export function planAll(planners: readonly Planner[], input: PlanInput): Plan {
   const actions: StoreAction[] = [];

@@ -12,8 +12,8 @@ import type { Planner } from "../store/plan.ts";
 import { planSchedule } from "../scheduler/schedule.ts";
 
 /**
- * All planners, in running order. Where two change one task in one round, the earlier one wins:
- * forgetting first, then what takes tasks away from nodes, then what makes and places them.
+ * All planners, in running order. If two change the same task in one round, the earlier one wins, so removal comes
+ * first, then eviction, then creation and scheduling.
  */
 export const PLANNERS: readonly Planner[] = [
   planReaping,

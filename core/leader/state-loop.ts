@@ -243,7 +243,7 @@ function stopLeading(loop: Loop): void {
 
 function requireLeader({ leader }: Loop): Leader {
   if (leader) return leader;
-  throw new ClusterError("not-leader", "This manager does not lead");
+  throw new ClusterError("not-leader", "This manager is not the leader");
 }
 
 /**

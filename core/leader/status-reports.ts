@@ -1,10 +1,9 @@
 /**
- * What nodes say of their tasks, on its way into the log: filtered, batched into proposals, answered when applied.
+ * Filters the task statuses that nodes report, batches them into proposals, and responds once they are applied.
  *
- * 1. A node waits for the answer, so it has one report under way; the statuses that wait are bounded, in all and by
- *    node.
- * 2. The leader plans between what it applies, which takes a second in the largest clusters: as much is under way as
- *    is applied until then.
+ * 1. Each node has one report in flight. The queue is bounded both in total and per node.
+ * 2. A planning round can block this thread for a second in very large clusters, so several proposals may be in flight
+ *    to keep Raft busy meanwhile.
  */
 import { ClusterError, type ErrorBody } from "../errors.ts";
 import { type NodeId, newId } from "../ids.ts";
@@ -18,17 +17,17 @@ import type { ClusterView } from "../store/view.ts";
 
 const REPORT_DEBOUNCE_MS = 10;
 const REPORTS_PER_PROPOSAL_MAX = 1_000;
-/** How large several statuses in one proposal may be together; a single one has less (net/rpc/schemas.ts). */
+/** The size limit for a proposal of several statuses. The RPC schema keeps a single status below it. */
 const REPORT_BYTES_MAX = 1024 * 1024;
-/** Proposals of statuses under way, and their bytes: as many as are applied while a large cluster is planned. */
+/** Limits on the number and total size of status proposals in flight. */
 const REPORT_PROPOSALS_MAX = 16;
 const REPORT_BYTES_UNDER_WAY_MAX = 4 * 1024 * 1024;
-/** Statuses that wait; more are refused as busy and reported again by their nodes. */
+/** The queue's capacity. Further statuses are rejected as busy, and their nodes retry. */
 const REPORTS_WAITING_MAX = 100_000;
-/** Waiting statuses of one node. It sends the next when it has the answer: it cannot keep the others out. */
+/** The limit on queued statuses per node, so that one node cannot crowd out the others. */
 const REPORTS_OF_NODE_MAX = 1_000;
 const REPORT_TIMEOUT_MS = 5_000;
-/** A status whose time is further off gets the leader's: clocks of hosts that nobody keeps differ by seconds. */
+/** The tolerated clock skew. A status timestamp that is further off is replaced by the leader's time. */
 const CLOCK_SKEW_MS_MAX = 10_000;
 
 export type ReportPorts = {
@@ -38,21 +37,21 @@ export type ReportPorts = {
   time: { wallMs: () => number; after: (delayMs: number, run: () => void) => () => void };
 };
 
-/** Nothing waits yet. */
+/** Starts the queue that batches status reports into proposals. */
 export function startReports(ports: ReportPorts) {
   const { view, time } = ports;
   const { wallMs, after } = time;
   type Request = { pendingCount: number; resolve(): void; reject(error: Error): void };
   type Waiting = { action: TaskStatusAction; request: Request };
   let queue: Waiting[] = [];
-  /** How many of those in the queue are of each node. */
+  /** The number of queued statuses per node. */
   const countByNode = new Map<string, number>();
   const proposed = new Map<string, { sent: Waiting[]; bytes: number; cancelTimeout: () => void }>();
   let bytesUnderWay = 0;
   let cancelFlush: (() => void) | undefined;
   const hasRoom = () =>
     proposed.size < REPORT_PROPOSALS_MAX && bytesUnderWay < REPORT_BYTES_UNDER_WAY_MAX;
-  /** The batch of this proposal, which is under way no longer. */
+  /** Removes a proposal from the in-flight set, and returns its batch. */
   const settle = (proposalId: string) => {
     const batch = proposed.get(proposalId);
     if (!batch) return undefined;
@@ -88,7 +87,7 @@ export function startReports(ports: ReportPorts) {
       ports.propose(id, data);
     }
   };
-  /** Takes as many of the waiting statuses as one proposal holds. */
+  /** Removes as many statuses from the queue as fit in one proposal, and encodes them. */
   const takeBatch = () => {
     let count = Math.min(queue.length, REPORTS_PER_PROPOSAL_MAX);
     for (;;) {
@@ -113,10 +112,10 @@ export function startReports(ports: ReportPorts) {
         const own = countByNode.get(nodeId) ?? 0;
         const isFull = (waiting: number, most: number) => waiting > 0 && waiting + count > most;
         if (!isFull(queue.length, REPORTS_WAITING_MAX) && !isFull(own, REPORTS_OF_NODE_MAX)) return;
-        const message = `Cannot take status reports: ${own} of node ${nodeId} and ${queue.length} in all are waiting`;
+        const message = `Cannot accept status reports: the queue is full (${own} from node ${nodeId}, ${queue.length} in total)`;
         throw new ClusterError("busy", message, { retry: "later" });
       };
-      // Before the look at each: thousands of nodes may ask again and again just then.
+      // Reject early, before examining each status: thousands of nodes may be retrying when the queue is full.
       refuseFull(1);
       const nowMs = wallMs();
       const actions = statuses
@@ -146,13 +145,13 @@ export function startReports(ports: ReportPorts) {
     refused: (proposalId: string, error: ErrorBody) => {
       const batch = settle(proposalId);
       if (!batch) return;
-      const message = `Cannot take status reports now: ${error.message}`;
+      const message = `Cannot accept status reports now: ${error.message}`;
       fail(batch.sent, new ClusterError("busy", message, { retry: "later" }));
       flushSoon();
     },
     stop: () => {
       cancelFlush?.();
-      const error = new ClusterError("not-leader", "This manager no longer leads");
+      const error = new ClusterError("not-leader", "This manager is no longer the leader");
       for (const id of proposed.keys()) fail(settle(id)?.sent ?? [], error);
       fail(queue, error);
       queue = [];
@@ -162,10 +161,10 @@ export function startReports(ports: ReportPorts) {
 }
 
 /**
- * The status with a time that can be. A node's clock may be wrong by any amount, and what it says decides when a
- * task is started again and is shown to users: so what lies in the future, or before the task was made, becomes the
- * leader's time. Told again, as after each new session, it stays what it became the first time; so does one that is
- * older than what is known of the same state, or what is new in it would be dropped.
+ * Corrects an implausible status timestamp. A node's clock can be arbitrarily wrong, and the timestamp affects restart
+ * delays and is shown to users. A time in the future, or before the task's creation, becomes the leader's time. If the
+ * task is already in the reported state, its stored time is used instead, also for a report that is older than it.
+ * Repeated reports are then idempotent, and `apply` does not drop them as stale.
  */
 function withKnownTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
   const firstMs = (task?.createdAtMs ?? nowMs) - CLOCK_SKEW_MS_MAX;
@@ -175,7 +174,7 @@ function withKnownTime(status: TaskStatus, task: Task | undefined, nowMs: number
   return { ...status, atMs: isKnown ? task.status.atMs : nowMs };
 }
 
-/** False when apply would drop the report or it says what is known: nodes repeat all after each new session. */
+/** Reports whether the status would change the task. Nodes resend all statuses after opening a session. */
 function isNews(view: ClusterView, action: TaskStatusAction): boolean {
   const task = view.task(action.id);
   if (!task || task.nodeId !== action.nodeId) return false;

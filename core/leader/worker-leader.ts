@@ -1,16 +1,15 @@
 /**
- * What the state worker does while its manager leads: plans, keeps sessions, dispatches assignments,
- * batches status reports. It lives from one gain of leadership to its loss and takes nothing along.
+ * The leader's duties in the state worker: planning, tracking sessions, dispatching assignments and batching status
+ * reports. An instance lives for one term of leadership and passes no state on.
  *
- * 1. It changes the state only by proposals; it sees their effect when they come back applied.
- * 2. It plans again only when none of its plan's proposals is under way. One that does not come in
- *    PLAN_TIMEOUT_MS may be lost or late: an empty proposal after it tells, by coming first or alone.
- * 3. Liveness is counted in monotonic time, so that a clock set forward declares nobody down, and only while
- *    this thread and main, through which heartbeats come, both go on; plans use the wall clock, which their times
- *    are shown by.
+ * 1. It changes the state only through proposals, and sees their effect once they are applied.
+ * 2. It plans again only when none of the previous plan's proposals is in flight. After PLAN_TIMEOUT_MS, it sends an
+ *    empty proposal as a fence to settle whether they were lost or merely late.
+ * 3. Node timeouts use monotonic time, so a clock jump marks no node down, and they pause while this thread or the main
+ *    thread is stalled. Planners use the wall clock, because their timestamps are shown to users.
  *
- * The decisions are pure and elsewhere: core/leader/planners.ts, dispatcher/sessions.ts, dispatcher/dispatch.ts.
- * Clocks and timers are a port, so that the simulator runs this same code in virtual time.
+ * The decisions are made by pure code: planners.ts, dispatcher/sessions.ts and dispatcher/dispatch.ts. Clocks and
+ * timers are injected, so that the simulator can run this code in virtual time.
  */
 import type { Farewell } from "../dispatcher/absence.ts";
 import type { Held, SharedUpdate } from "../dispatcher/assignment.ts";
@@ -55,21 +54,23 @@ import { cutPlan } from "../store/cut-plan.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** Changes are collected this long before planning, but never longer than PLAN_DELAY_MS_MAX. */
+/** Planning starts this long after the last change, but at most PLAN_DELAY_MS_MAX after the first. */
 const PLAN_DEBOUNCE_MS = 15;
 const PLAN_DELAY_MS_MAX = 200;
 const PLAN_TIMEOUT_MS = 2_000;
-/** The pause after a plan that changed nothing, as all of it was dropped: something must happen first, or time pass. */
+/** The delay before replanning when all of a plan's actions were dropped, unless the state changes first. */
 const PLAN_RETRY_MS = 1_000;
-/** More rounds in a row than this are delayed: planners that undo each other would go round at the speed of commits. */
+/**
+ * After this many consecutive non-empty plans, rounds are throttled, in case planners are undoing each other's work.
+ */
 const PLAN_ROUNDS_UNDELAYED_MAX = 50;
-/** How many objects are remembered as too big, so that the log names each once. */
+/** The number of oversized objects remembered, so that each is logged only once. */
 const WARNED_MAX = 1_000;
 const WAKE_MS_MIN = 50;
 const WAKE_MS_MAX = 60_000;
-/** A tick that is later than this means that the thread or the machine was held up. */
+/** A tick that is later than this means that the thread or the host was stalled. */
 const TICK_DELAY_MS_MAX = 500;
-/** A wall clock that is further than this from where it was going was set. */
+/** A larger change in the offset between the wall clock and the monotonic clock counts as a clock jump. */
 const CLOCK_JUMP_MS_MIN = 1_000;
 const DISPATCH_DEBOUNCE_MS = 5;
 const NOTHING_HELD: Held = { mark: "", payloads: [] };
@@ -79,63 +80,63 @@ export type LeaderPorts = {
   view: ClusterView;
   planners: readonly Planner[];
   random: Random;
-  /** What was applied here last; it has each batch before `applied` is called. */
+  /** The history of recent changes. Each batch is added to it before `applied` is called. */
   recent: Recent;
-  /** `id` is the proposal's, by which it comes back: applied, or refused. */
+  /** Submits a proposal. Its result is reported under `id`, through `applied` or `refused`. */
   propose(id: string, data: Uint8Array): void;
   output(output: StateOutput): void;
   time: LeaderTime;
 };
 
-/** Clocks and timers: the thread's own in worker.ts, virtual ones in the simulator. */
+/** Clocks and timers, which are real in worker.ts and virtual in the simulator. */
 export type LeaderTime = {
   /** The proposer's wall clock. */
   wallMs: () => number;
   /** A clock that is never set and never goes back. */
   monotonicMs: () => number;
-  /** Runs once after the delay; gives what takes it back, which may be called at any time. */
+  /** Calls `run` once after the delay. Returns a cancel function, which is safe to call at any time. */
   after: (delayMs: number, run: () => void) => () => void;
 };
 
 export type Leader = {
   /**
-   * Opens the session; its complete set follows as output.
-   * @throws {ClusterError} not-found for a removed node, failed-precondition for one with another's address.
+   * Opens a session. Its complete assignment set is sent through `output` afterwards.
+   * @throws {ClusterError} not-found for a removed node; failed-precondition if another node has its address.
    */
   openSession(info: SessionInfo, held?: Held): { heartbeatPeriodMs: number };
   closeSession(sessionId: string): void;
-  /** An unknown session is answered by a session-end, so that the node opens a new one. */
+  /** Records a heartbeat. An unknown session gets a `session-end`, so that the node opens a new one. */
   heartbeat(beat: { nodeId: string; sessionId: string }): void;
-  /** The session's node balances by what it was sent up to this generation. */
+  /** Records that the session's node has applied its assignments up to this generation. */
   assignmentsApplied(session: { sessionId: string; generation: number }): void;
-  /** Raft members of which consensus has no word. */
+  /** Sets the managers that Raft currently cannot reach. */
   silentMembers(nodeIds: readonly string[]): void;
-  /** The node's agent is being stopped on purpose. */
+  /** Records a node's shutdown notice. */
   farewell(word: { nodeId: string; farewell: Farewell }): void;
-  /** The main thread, through which heartbeats come, goes on. To be called each PULSE_MS. */
+  /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
-   * Resolves once the statuses are applied or known to be stale.
-   * @throws {ClusterError} not-found when the session is not open; busy; deadline; not-leader when leadership ends first.
+   * Proposes task statuses, and resolves once they are applied or found to be stale.
+   * @throws {ClusterError} not-found if the session is not open; busy; deadline; not-leader if leadership is lost.
    */
   report(report: {
     nodeId: string;
     sessionId: string;
     statuses: { taskId: string; status: TaskStatus }[];
-    /** With these the session's node has told of all its tasks. */
+    /** With these statuses, the node has reported all of its tasks. */
     hasToldAll?: boolean;
   }): Promise<void>;
-  /** To be called after each apply transaction. */
+  /** Must be called after each batch of entries is applied. */
   applied(batch: AppliedBatch): void;
-  /** Consensus has not appended a proposal. */
+  /** Reports that Raft did not append a proposal. */
   refused(proposalId: string, error: ErrorBody): void;
-  /** Ends every session, refuses every waiter, stops every timer. */
+  /** Closes all sessions, rejects all pending reports and cancels all timers. */
   stop(): void;
 };
 
 /**
- * Begins this term's duties: plans at once, over the live view, and counts each node's silence from
- * now, so that no node is declared down for the time without a leader.
+ * Starts the leader's duties and plans immediately. Node timeouts start now, so that no node is marked down because of
+ * the time without a leader.
  */
 export function startLeader(ports: LeaderPorts): Leader {
   const { view } = ports;
@@ -154,7 +155,7 @@ export function startLeader(ports: LeaderPorts): Leader {
   let lastTickMs = monotonicMs();
   let lastPulseMs = lastTickMs;
   let wallOffsetMs = wallMs() - lastTickMs;
-  /** Stands still while one of the two threads does: what nodes say then is not heard. */
+  /** The clock for node timeouts. It pauses while either thread is stalled, since no heartbeats are processed then. */
   const livenessMs = () => {
     const lastMs = Math.min(lastTickMs, lastPulseMs);
     return Math.min(monotonicMs(), lastMs + PULSE_MS + TICK_DELAY_MS_MAX);
@@ -175,7 +176,7 @@ export function startLeader(ports: LeaderPorts): Leader {
     lastTickMs = tickAfter(lastTickMs);
     const jumpMs = wallMs() - lastTickMs - wallOffsetMs;
     wallOffsetMs += jumpMs;
-    // Times that are waited for come sooner or later now.
+    // Planners' deadlines use the wall clock, so a jump invalidates the pending wake-up timer.
     if (Math.abs(jumpMs) > CLOCK_JUMP_MS_MIN) planning.planNow();
     endSessions(expireSessions(sessions, view, livenessMs()));
     if (planNodeStatus(sessions, view, livenessMs()).length > 0) planning.planNow();
@@ -228,7 +229,7 @@ export function startLeader(ports: LeaderPorts): Leader {
     },
     report: async (report) => {
       if (!hasSession(sessions, report)) {
-        const message = `Cannot take status reports of node ${report.nodeId}: session ${report.sessionId} is not open`;
+        const message = `Cannot accept status reports from node ${report.nodeId}: session ${report.sessionId} is not open`;
         throw new ClusterError("not-found", message);
       }
       await reports.add(report.nodeId, report.statuses);
@@ -238,7 +239,7 @@ export function startLeader(ports: LeaderPorts): Leader {
     },
     applied: (batch) => {
       if (hasStopped) return;
-      // Before dispatching: a removed node is told by the end of its session.
+      // Do this before dispatching, so that a removed node's session closes instead of receiving an update.
       const changedNodes = batch.changes.flatMap(({ table, id }) => (table === "node" ? [id] : []));
       if (changedNodes.length > 0) {
         endSessions(expireSessions(sessions, view, livenessMs(), changedNodes));
@@ -303,18 +304,18 @@ function startDispatching({ view, time, output }: LeaderPorts, dispatch: Dispatc
   return { schedule, stop };
 }
 
-/** The planning loop: debounce, plan, propose, wait until applied, again. */
+/** Starts the planning loop: debounce changes, plan, propose, wait until the plan is applied, and repeat. */
 function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
   const { wallMs, monotonicMs, after } = ports.time;
   const inFlight = new Set<string>();
   /** Something changed since the last plan was made. */
   let isDirty = false;
   let firstDirtyMs = 0;
-  /** Rounds in a row whose plan was not empty. */
+  /** The number of consecutive rounds with a non-empty plan. */
   let roundCount = 0;
-  /** The next round waits as long as the last one took, so that applying gets half of the thread. */
+  /** The earliest start of the next round. Each round is followed by an equal pause, which leaves time for applying. */
   let earliestMs = 0;
-  /** The last round planned nothing but the return of nodes. */
+  /** The last round only updated node statuses, and skipped the planners. */
   let wasForReturns = false;
   let cancelPlan: (() => void) | undefined;
   let cancelWake: (() => void) | undefined;
@@ -327,7 +328,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
 
   const plan = () => {
     cancelPlan = undefined;
-    // With a plan under way: `applied` or the timeout comes back here.
+    // A plan is in flight. `applied` schedules the next round when it, or its fence, has been applied.
     if (inFlight.size > 0) {
       markDirty();
       return;
@@ -337,8 +338,8 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
     const nowMs = wallMs();
     const startedMs = monotonicMs();
     const ofSessions = planSessions();
-    // In this view a node that is back is still given up, and another one would take its tasks. While many come back,
-    // what else is to be planned has every other round.
+    // A returning node is still down in this view, so the planners would reschedule its tasks. Skip them for this
+    // round, but never twice in a row, so that they are not starved while many nodes return.
     wasForReturns = !wasForReturns && ofSessions.some((action) => endsAbsence(ports.view, action));
     const planned: Plan = wasForReturns
       ? { actions: [], reasons: [] }
@@ -366,8 +367,8 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
   };
 
   /**
-   * The plan is long in coming: lost, or only late. To plan beside one that is late would make its tasks
-   * twice. What was proposed before this comes before this or never, since consensus keeps the order.
+   * Sends an empty proposal after a plan has timed out. Replanning while the plan is merely late would create its tasks
+   * twice. Raft preserves order, so once the fence is applied, the plan has been either applied or lost.
    */
   const fence = () => {
     markDirty();
@@ -383,7 +384,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
     if (warned.has(what)) return;
     if (warned.size >= WARNED_MAX) warned.clear();
     warned.add(what);
-    const message = `Cannot store ${what}: the change has ${bytes} bytes, more than one log entry can hold`;
+    const message = `Cannot store ${what}: the change is ${bytes} bytes, which exceeds the size limit of a log entry`;
     ports.output({ type: "warning", message });
   };
 
@@ -404,7 +405,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
       if (inFlight.size > 0) return;
       if (isOwn) {
         cancelTimeout?.();
-        // The next step of what was planned (allocate after create, …) need not wait for others.
+        // Skip the debounce, so that follow-up steps (such as allocation after creation) run immediately.
         if (!isDirty) planIn(PLAN_RETRY_MS);
         else planIn(roundCount < PLAN_ROUNDS_UNDELAYED_MAX ? 0 : PLAN_DELAY_MS_MAX);
       } else if (hasChanges) {
@@ -412,7 +413,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
         planIn(Math.max(0, Math.min(PLAN_DEBOUNCE_MS, latestMs)));
       }
     },
-    /** A proposal was not appended, and nothing that it was made from has changed by it. */
+    /** Handles a proposal that Raft did not append. The state is unchanged, so replan after a delay. */
     refused: (proposalId: string) => {
       if (!inFlight.delete(proposalId)) return;
       markDirty();
@@ -429,7 +430,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
   };
 }
 
-/** Whether a node that is down will not be any more. */
+/** Reports whether the action brings a node back from the state `down`. */
 function endsAbsence(view: ClusterView, action: StoreAction): boolean {
   if (action.type !== "update" || action.table !== "node") return false;
   const state = action.set.status?.state;

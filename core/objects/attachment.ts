@@ -2,18 +2,21 @@ import type { NetworkId, NodeId } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 
 /**
- * A container that a user has put on an overlay network by hand (`docker run --network`), on one node.
- * It holds its address until the node says that no container has it any more. On a network of a local
- * driver one stands for all containers of the node, which keeps the network there.
+ * A standalone container's attachment to a cluster network (`docker run --network`). It holds its address until the
+ * node reports that no container uses it. On a local-scope network, one attachment covers all of the node's containers
+ * and keeps the network on that node.
  */
 export type Attachment = ObjectMeta & {
   nodeId: NodeId;
   networkId: NetworkId;
-  /** The container's address without prefix length; empty on a network of a local driver, where the engine gives it. */
+  /**
+   * The container's address, without a prefix length. It is empty on a local-scope network, where the engine assigns
+   * it.
+   */
   address: string;
   /** Present on a network with IPv6. */
   address6?: string;
-  /** The container's; other containers on the network find it by this name and by its aliases. */
+  /** The container's name. Other containers on the network can resolve it and its aliases. */
   name: string;
   aliases: string[];
   /** The container's short ID and hostname; absent until its node has reported them. */

@@ -1,28 +1,27 @@
 /**
- * How connections to a service are spread over its tasks, and whether tasks see the client's address,
- * where a user wants something else than the default. Labels of the service say it:
+ * Service labels that control load balancing, and whether tasks see the client's address:
  *
- * - `shoal.balance.prefer=local`: tasks on the node where the connection is balanced (the client's own,
- *   or the one whose published port it came to) before all others; the others while it has none.
- * - `shoal.balance.affinity=client`: one client address, one task, as long as the set of ready tasks
- *   stays the same.
- * - `shoal.publish=<policy>`, for one port `shoal.publish.<port>=` or `shoal.publish.<port>/<protocol>=`:
- *   `preserve` (default) every node answers and the task sees the client's address; `local` only nodes
- *   with a ready task answer, others refuse; `snat` every node answers and the task sees the node.
+ * - `shoal.balance.prefer=local`: prefers tasks on the node that balances the connection, which is the client's node or
+ *   the node whose published port was contacted. Other tasks are used only if it has none.
+ * - `shoal.balance.affinity=client`: sends each client address to the same task while the set of ready tasks is
+ *   unchanged.
+ * - `shoal.publish=<policy>`, or `shoal.publish.<port>[/<protocol>]=<policy>` for one port. With `preserve` (the
+ *   default), every node accepts connections and the task sees the client's address. With `local`, only nodes with a
+ *   ready task accept them. With `snat`, every node accepts them and the task sees the node's address.
  */
 import type { Labels } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 
 export const PUBLISH_POLICIES = ["preserve", "local", "snat"] as const;
 export type PublishPolicy = (typeof PUBLISH_POLICIES)[number];
-/** Absent fields: evenly over all ready tasks, each connection on its own. */
+/** Load-balancing options. By default, each connection is balanced independently across all ready tasks. */
 export type Balancing = { isLocalFirst?: true; hasAffinity?: true };
 
 export const PREFER_LABEL = "shoal.balance.prefer";
 export const AFFINITY_LABEL = "shoal.balance.affinity";
 export const PUBLISH_LABEL = "shoal.publish";
 
-/** The service's balancing; a value that cannot be read counts as absent. */
+/** Reads the load-balancing options from a service's labels, ignoring invalid values. */
 export function balancingOf(labels: Labels | undefined): Balancing {
   return {
     ...(labels?.[PREFER_LABEL] === "local" ? { isLocalFirst: true } : {}),
@@ -30,7 +29,7 @@ export function balancingOf(labels: Labels | undefined): Balancing {
   };
 }
 
-/** The policy of one published port: of the label that names it most closely. */
+/** Returns a published port's policy, taken from the most specific label that applies to it. */
 export function publishPolicyOf(
   labels: Labels | undefined,
   port: { Protocol: string; PublishedPort: number },
@@ -44,28 +43,28 @@ export function publishPolicyOf(
   return isPolicy(value) ? value : "preserve";
 }
 
-/** Why the labels cannot be read, for the user who writes them; `undefined` when they can. */
+/** Validates the load-balancing labels. Returns an error message, or undefined if they are valid. */
 export function balancingProblem(spec: Pick<ServiceSpec, "Labels">): string | undefined {
   for (const [label, value] of Object.entries(spec.Labels ?? {})) {
     if (label === PREFER_LABEL && value !== "local") {
-      return `label ${label}: "${value}" is no preference: use local, or leave the label out`;
+      return `label ${label}: "${value}" is not a valid preference: use local, or remove the label`;
     }
     if (label === AFFINITY_LABEL && value !== "client") {
-      return `label ${label}: "${value}" is no affinity: use client, or leave the label out`;
+      return `label ${label}: "${value}" is not a valid affinity: use client, or remove the label`;
     }
     if (label !== PUBLISH_LABEL && !label.startsWith(`${PUBLISH_LABEL}.`)) continue;
     const port = label.slice(PUBLISH_LABEL.length + 1);
     if (label !== PUBLISH_LABEL && !isPortName(port)) {
-      return `label ${label}: "${port}" is no port: use ${PUBLISH_LABEL}.8080 or ${PUBLISH_LABEL}.8080/udp`;
+      return `label ${label}: "${port}" is not a valid port: use ${PUBLISH_LABEL}.8080 or ${PUBLISH_LABEL}.8080/udp`;
     }
     if (!isPolicy(value)) {
-      return `label ${label}: "${value}" is no policy: use ${PUBLISH_POLICIES.join(", ")}`;
+      return `label ${label}: "${value}" is not a valid policy: use ${PUBLISH_POLICIES.join(", ")}`;
     }
   }
   return undefined;
 }
 
-/** True for labels that this file reads. */
+/** Reports whether the label is one of the load-balancing labels. */
 export function isBalancingLabel(label: string): boolean {
   return (
     label === PREFER_LABEL ||

@@ -7,7 +7,7 @@ export type ExternalCa = {
   Protocol: "cfssl";
   URL: string;
   Options?: Record<string, string>;
-  /** The root by which it signs; empty: the present one. */
+  /** The root certificate with which this CA signs. If it is empty, the cluster's current root is assumed. */
   CACert: string;
 };
 
@@ -25,73 +25,73 @@ export type ClusterSpec = {
   };
   Dispatcher: { HeartbeatPeriod: Nanoseconds };
   CAConfig: { NodeCertExpiry: Nanoseconds; ForceRotate?: number; ExternalCAs?: ExternalCa[] };
-  /** Defaults for tasks that are made from then on. */
+  /** Defaults for newly created tasks. */
   TaskDefaults: { LogDriver?: LogDriver };
   EncryptionConfig: { AutoLockManagers: boolean };
 };
 
-/** Source of the steps: core/ca/root-rotation.ts. */
+/** A root CA rotation in progress. See core/ca/root-rotation.ts for its steps. */
 export type CaRotation = {
   certificatePem: string;
-  /** Empty: an external CA signs. */
+  /** Empty if an external CA signs. */
   keyPem: string;
-  /** Roots of rotations that this one has taken the place of: nodes may still have certificates of theirs. */
+  /** The roots of earlier rotations that this one replaced. Nodes may still have certificates issued by them. */
   replacedPem?: string;
-  /** The root's key as nodes name their issuer: base64 of its SPKI. */
+  /** The new root's public key (base64 SPKI), in the form in which nodes report their issuer. */
   issuerPublicKey: string;
-  /** Tokens with the digest of this root. */
+  /** The join tokens that contain the new root's digest. */
   joinTokens: Cluster["joinTokens"];
-  /** All nodes trust it, so it signs. */
+  /** True once all nodes trust the new root, which then signs all certificates. */
   isSigning: boolean;
 };
 
-/** A key of encrypted networks. Source of the steps: core/encryption/mesh-keys.ts. */
+/** A key for encrypted networks. See core/encryption/mesh-keys.ts for its rotation. */
 export type MeshKey = {
   id: string;
-  /** Base64 of 32 bytes; sealed outside of core/. */
+  /** 32 bytes in base64. The agent encrypts this field before it is stored. */
   secret: string;
   createdAtMs: UnixMs;
 };
 
 /**
- * The one cluster object. Its id is the cluster id (O of every certificate). Keys of roots, tokens and the
- * unlock key are sealed outside of core/, which only passes them along (agent/sealing/cluster-secrets.ts).
+ * The singleton cluster object. Its ID is the cluster ID, which is also the O field of every certificate. The agent
+ * encrypts the root keys, join tokens and unlock key before storing them, and core/ treats them as opaque.
  */
 export type Cluster = ObjectMeta & {
   spec: ClusterSpec;
-  /** Without key (empty) the cluster's certificates are signed by an external CA alone. */
+  /** If `keyPem` is empty, only an external CA signs certificates. */
   rootCa: { certificatePem: string; keyPem: string };
-  /** Present while another root takes the place of rootCa. */
+  /** Present while a new root is replacing `rootCa`. */
   caRotation?: CaRotation;
   /** Complete tokens, `SWMTKN-1-<digest>-<secret>`. */
   joinTokens: { worker: string; manager: string };
-  /** `SWMKEY-1-…`, while spec.EncryptionConfig.AutoLockManagers: opens managers that start. */
+  /** The key (`SWMKEY-1-…`) that unlocks a manager at startup. It is present while autolock is enabled. */
   unlockKey?: string;
-  /** Which of the managers' data keys seals; absent: their newest. Source: agent/sealing/data-keys.ts. */
+  /** Selects the data key used for encrypting secrets. By default, managers use their newest key. */
   dataKeys?: { sealingId?: string; nextId?: string };
-  /** CIDRs from which overlay subnets are cut. */
+  /** The CIDR blocks from which overlay subnets are allocated. */
   addressPools: string[];
   subnetSize: number;
   /** CIDR from which each node gets one /32 mesh address; never overlaps a subnet. */
   meshPool: string;
-  /** Present while there is an encrypted network; the newest last. */
+  /** The keys for encrypted networks, oldest first. Present only while such a network exists. */
   meshKeys?: MeshKey[];
   dataPathPort: number;
-  /** What all managers understand (core/store/levels.ts); absent: the first level. */
+  /** The cluster's feature level (core/store/levels.ts). The default is FIRST_LEVEL. */
   level?: number;
 };
 
 /**
- * After so many periods without a heartbeat a node is silent, and given up unless there is a reason to wait for it.
- * With the default period of 1 s that is 4 s, within the 5 s promised on a LAN (stock Swarm: 5 s × 3).
+ * A node that misses this many heartbeats is marked down, unless there is a reason to wait (dispatcher/absence.ts).
+ * With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
  */
 export const HEARTBEAT_MISSED_MAX = 4;
-/** The shortest heartbeat period: nodes send none more often. */
+/** The shortest allowed heartbeat period. */
 export const HEARTBEAT_PERIOD_MS_MIN = 100;
-/** And the longest. */
+/** The longest allowed heartbeat period. */
 export const HEARTBEAT_PERIOD_MS_MAX = 60_000;
 
-/** Defaults as stock Swarm's, but for the heartbeat period (1 s instead of 5 s). */
+/** Returns the default spec. It matches Docker Swarm's, except for the heartbeat period (1 s instead of 5 s). */
 export function defaultClusterSpec(): ClusterSpec {
   return {
     Name: "default",

@@ -1,6 +1,6 @@
 /**
- * Options of a container that Docker's ServiceSpec has no word for, under the engine's own names and in
- * its own shapes. What each means, its label and its place: agent/specs/options/container-options.ts.
+ * Container options that Docker's ServiceSpec lacks, with the Docker Engine's own names and shapes. Their meanings and
+ * labels are defined in agent/specs/options/container-options.ts.
  *
  * Source: Docker Engine API, HostConfig and ContainerConfig of POST /containers/create.
  */
@@ -64,14 +64,14 @@ export type ContainerOptions = {
   ExposedPorts?: Record<string, Record<string, never>>;
   MacAddress?: string;
   /**
-   * Addresses that the task is given on overlay networks, by the network's name or id; "" stands for the
-   * first that is not ingress. Carried out by the allocator (core/allocator/fixed.ts).
+   * The task's static addresses on overlay networks, by network name or ID. The key "" means the first network that is
+   * not ingress. core/allocator/fixed.ts assigns them.
    */
   Addresses?: Record<string, string>;
   Domainname?: string;
   OpenStdin?: boolean;
   StdinOnce?: boolean;
   Shell?: string[];
-  /** How the image is had; not part of the container. */
+  /** When to pull the image. It is not passed to the container. */
   PullPolicy?: string;
 };

@@ -1,12 +1,11 @@
 /**
- * Times by the five fields of cron: minute, hour, day of month, month, day of week.
+ * Parses five-field cron expressions (minute, hour, day of month, month, day of week) and computes their next time.
  *
- * A field is `*` or a list of numbers, ranges (`1-5`) and steps (`8-18/2`, or of all); months and days of the week also
- * by their English names. Of the two fields of days one is enough when neither begins with `*`. Also `@hourly`,
- * `@daily`, `@weekly`, `@monthly`, `@yearly`.
+ * A field is `*` or a list of numbers, ranges (`1-5`) and steps (`8-18/2`). Months and weekdays may be English names.
+ * If neither day field starts with `*`, a day matches when either field does. The macros `@hourly`, `@daily`,
+ * `@weekly`, `@monthly` and `@yearly` are supported.
  *
- * Where clocks are put forward a time that is left out is not made up for; where they are put back, a time of
- * an hour that is named comes once, one of every hour (`*`) each time.
+ * A time that daylight saving skips is not made up. A time that occurs twice fires once, unless the hour field is `*`.
  * Source: POSIX crontab; Vixie cron for names, steps and macros.
  */
 import type { UnixMs } from "../ids.ts";
@@ -16,18 +15,18 @@ export type CronTimes = {
   hours: ReadonlySet<number>;
   days: ReadonlySet<number>;
   months: ReadonlySet<number>;
-  /** Days of the week from 0, Sunday. */
+  /** The days of the week, where 0 is Sunday. */
   weekdays: ReadonlySet<number>;
-  /** Whether one of the two fields of days is enough. */
+  /** True if a day matches when either `days` or `weekdays` does, instead of both. */
   isEitherDay: boolean;
   isEveryHour: boolean;
 };
 
 const MINUTE_MS = 60_000;
 const HOUR_MINUTES = 60;
-/** How far ahead to look: 29 February on a given day of the week comes within 28 years, but for 1900 and 2100. */
+/** The search horizon. 29 February falls on a given weekday every 28 years, or 40 years around 1900 and 2100. */
 const AHEAD_MS_MAX = 40 * 366 * 86_400_000;
-/** How many steps, of a day or less, the search may take. */
+/** The maximum number of search steps, each of which advances by at most a day. */
 const STEPS_MAX = 100_000;
 
 const MACROS: Readonly<Record<string, string>> = {
@@ -51,12 +50,12 @@ const FIELDS = [
 ] as const;
 type Field = { what: string; min: number; max: number; names: readonly string[] };
 
-/** The times; or what is wrong with the text, for the user who wrote it. */
+/** Parses a cron expression. Returns an error message for the user if it is invalid. */
 export function parseCron(text: string): CronTimes | string {
   const trimmed = text.trim().toLowerCase();
   const known = Object.hasOwn(MACROS, trimmed) ? MACROS[trimmed] : undefined;
   if (trimmed.startsWith("@") && known === undefined) {
-    return `${trimmed} is not known: use ${Object.keys(MACROS).join(", ")}, or five fields`;
+    return `${trimmed} is not a known macro: use ${Object.keys(MACROS).join(", ")}, or five fields`;
   }
   const parts = (known ?? trimmed).split(/\s+/);
   if (parts.length !== FIELDS.length) {
@@ -69,7 +68,7 @@ export function parseCron(text: string): CronTimes | string {
     sets.push(set);
   }
   const [minutes, hours, days, months, weekdays] = sets;
-  if (!minutes || !hours || !days || !months || !weekdays) return "it cannot be read";
+  if (!minutes || !hours || !days || !months || !weekdays) return "it cannot be parsed";
   if (weekdays.has(7)) weekdays.add(0);
   const isAny = (index: number) => parts[index]?.startsWith("*") === true;
   return {
@@ -89,13 +88,13 @@ function readField(text: string, field: Field): Set<number> | string {
     const match = /^(\*|([a-z0-9]+)(?:-([a-z0-9]+))?)(?:\/(\d{1,3}))?$/.exec(item);
     const [, range = "", first = "", last, step = "1"] = match ?? [];
     const from = range === "*" ? field.min : readNumber(first, field);
-    // A step without an end goes to the last one.
+    // A step without an end, such as `5/10`, runs to the field's maximum.
     const open = match?.[4] === undefined ? from : field.max;
     const to = range === "*" ? field.max : last === undefined ? open : readNumber(last, field);
     const by = Number(step);
     if (!match || from === undefined || to === undefined || from > to || by === 0) {
       const names = field.names.length > 0 ? ` (or ${field.names.slice(0, 2).join(", ")}, …)` : "";
-      return `"${item}" is no ${field.what}: use ${field.min} to ${field.max}${names}, a range such as ${field.min + 1}-${field.min + 5}, a step such as */5, or *`;
+      return `"${item}" is not a valid ${field.what}: use ${field.min} to ${field.max}${names}, a range such as ${field.min + 1}-${field.min + 5}, a step such as */5, or *`;
     }
     for (let number = from; number <= to; number += by) found.add(number);
   }
@@ -109,11 +108,11 @@ function readNumber(text: string, { min, max, names }: Field): number | undefine
   return number >= min && number <= max ? number : undefined;
 }
 
-/** A moment on the clocks of a time zone. */
+/** A local date and time in some time zone. */
 type Clock = { month: number; day: number; weekday: number; hour: number; minute: number };
 export type TimeZone = { clockAt(atMs: UnixMs): Clock };
 
-/** `undefined` for a name that is not known. Source of the names: IANA's time zone database. */
+/** Returns the IANA time zone with this name, or undefined if it is unknown. */
 export function timeZone(name: string): TimeZone | undefined {
   const format = formatOf(name);
   if (!format) return undefined;
@@ -149,7 +148,7 @@ function formatOf(timeZoneName: string): Intl.DateTimeFormat | undefined {
   }
 }
 
-/** The first time after `afterMs`; `undefined` when there is none (30 February). */
+/** Returns the first matching time after `afterMs`, or undefined if there is none (as for 30 February). */
 export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): UnixMs | undefined {
   const endMs = afterMs + AHEAD_MS_MAX;
   let atMs = (Math.floor(afterMs / MINUTE_MS) + 1) * MINUTE_MS;
@@ -157,7 +156,7 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
     const clock = zone.clockAt(atMs);
     let minutes = 1;
     if (!isDay(times, clock)) {
-      // Not beyond the last hours: those of a day on which clocks change, by two hours in some places, may be others.
+      // Skip only to 22:00, because a daylight-saving change can shorten the day by up to two hours.
       minutes = Math.max(1, 22 - clock.hour) * HOUR_MINUTES - clock.minute;
     } else if (!times.hours.has(clock.hour)) minutes = HOUR_MINUTES - clock.minute;
     else if (times.minutes.has(clock.minute) && !isAgain(times, zone, clock, atMs)) return atMs;
@@ -173,10 +172,10 @@ function isDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock)
   return isEitherDay ? isDayOfMonth || isWeekday : isDayOfMonth && isWeekday;
 }
 
-/** Clocks are put back by an hour in most places, by half of it or two in some. */
+/** The possible sizes of a backward clock change. It is an hour in most places. */
 const PUT_BACK_MINUTES = [30, 60, 90, 120, 150, 180];
 
-/** The same time on the clocks as a while ago, since they were put back. */
+/** Reports whether this local time has already occurred today, before the clocks were put back. */
 function isAgain(times: CronTimes, zone: TimeZone, clock: Clock, atMs: UnixMs): boolean {
   if (times.isEveryHour) return false;
   return PUT_BACK_MINUTES.some((minutes) => {

@@ -1,7 +1,7 @@
 /**
- * Resources that only the user knows: `gpu=UUID-1` (named, each handed to one task) and `ssd=3`
- * (discrete, counted). Nodes have both kinds, by `node-generic-resources` of the engine; services ask
- * for amounts; a task is given names where its node has names. Docker API's shape.
+ * Generic resources are user-defined: either named (`gpu=UUID-1`, each given to one task) or discrete (`ssd=3`,
+ * counted). Nodes advertise both kinds through the engine's `node-generic-resources`. Services request amounts, and a
+ * task gets specific names if its node has named resources. The shape is the Docker API's.
  *
  * Source: SwarmKit api/genericresource.
  */
@@ -9,10 +9,7 @@ export type GenericResource =
   | { NamedResourceSpec: { Kind: string; Value: string } }
   | { DiscreteResourceSpec: { Kind: string; Value: number } };
 
-/**
- * A list as a client or an engine sent it, without what is none of both. An engine's zero amounts,
- * which Go leaves out, are dropped too.
- */
+/** Parses a list from a client or an engine, dropping malformed items and zero amounts (which Go omits). */
 export function readGenericResources(list: readonly unknown[]): GenericResource[] {
   const resources: GenericResource[] = [];
   for (const item of list) {
@@ -33,7 +30,7 @@ export function readGenericResources(list: readonly unknown[]): GenericResource[
 function partOf(item: unknown, name: string): Record<string, unknown> | undefined {
   if (typeof item !== "object" || item === null) return undefined;
   const part = Object.entries(item).find(([key]) => key === name)?.[1] as unknown;
-  // Checked to be an object; what its fields are is looked at one by one.
+  // The value is known to be an object. Callers check each of its fields.
   return typeof part === "object" && part !== null ? (part as Record<string, unknown>) : undefined;
 }
 
@@ -41,7 +38,7 @@ function textOf(value: unknown): string {
   return typeof value === "string" ? value : "";
 }
 
-/** Why a service may not ask for these; `undefined` when it may: it asks for amounts only. */
+/** Validates a service's generic reservations, which must be amounts. Returns an error message, or undefined. */
 export function genericReservationProblem(list: readonly unknown[]): string | undefined {
   for (const item of list) {
     const named = partOf(item, "NamedResourceSpec");
@@ -56,7 +53,7 @@ export function genericReservationProblem(list: readonly unknown[]): string | un
   return undefined;
 }
 
-/** `DOCKER_RESOURCE_<KIND>=<name>,<name>` or `=<amount>`, one line for each kind. */
+/** Returns one environment variable per kind: `DOCKER_RESOURCE_<KIND>=<name>,<name>` or `=<amount>`. */
 export function resourceEnvironment(resources: readonly GenericResource[]): string[] {
   const values = new Map<string, string[]>();
   for (const resource of resources) {

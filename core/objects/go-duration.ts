@@ -1,4 +1,4 @@
-/** Durations as Go writes them (`90s`, `1h30m`, `1.5m`), for the labels of services. */
+/** Parses Go-style durations (`90s`, `1h30m`, `1.5m`) in labels. */
 const MS_PER_UNIT: Record<string, number> = {
   ns: 1e-6,
   us: 1e-3,
@@ -9,7 +9,7 @@ const MS_PER_UNIT: Record<string, number> = {
   h: 3_600_000,
 };
 
-/** The duration in milliseconds; `undefined` for a text that is no duration. */
+/** Returns the duration in milliseconds, or undefined if the text is not a duration. */
 export function parseGoDurationMs(text: string): number | undefined {
   if (text === "0") return 0;
   if (!/^(?:\d+(?:\.\d+)?(?:ns|us|µs|ms|s|m|h))+$/.test(text)) return undefined;

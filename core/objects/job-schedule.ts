@@ -1,12 +1,12 @@
 /**
- * Jobs that run at times. Labels of a job service say it:
+ * The labels that turn a job service into a cron job:
  *
- * - `shoal.schedule=<cron>` (cron.ts): it runs then, and not when it is made or updated
- * - `shoal.schedule.timezone=<name>`: whose clocks are meant; `UTC` (default)
- * - `shoal.schedule.overlap=replace`: a run that is not over is ended for the next one; `skip` (default): the next
- *   one is left out
+ * - `shoal.schedule=<cron>` (see cron.ts): runs the job at these times, instead of when it is created or updated.
+ * - `shoal.schedule.timezone=<name>`: the schedule's time zone. The default is `UTC`.
+ * - `shoal.schedule.overlap`: if the previous run is unfinished, `skip` (the default) skips the new run, and `replace`
+ *   stops the previous one.
  *
- * When a run begins: core/orchestrator/scheduled-runs.ts.
+ * core/orchestrator/scheduled-runs.ts starts the runs.
  */
 import { type CronTimes, nextTime, parseCron, type TimeZone, timeZone } from "./cron.ts";
 import type { UnixMs } from "../ids.ts";
@@ -16,42 +16,39 @@ import { isJob, modeOf, type ServiceSpec } from "./service.ts";
 export const SCHEDULE_LABEL = "shoal.schedule";
 const TIME_ZONE_LABEL = "shoal.schedule.timezone";
 const OVERLAP_LABEL = "shoal.schedule.overlap";
-/** All labels that are read here; the API border refuses others that begin alike. */
+/** All schedule labels. The API rejects other labels with the same prefix. */
 export const SCHEDULE_LABELS: readonly string[] = [SCHEDULE_LABEL, TIME_ZONE_LABEL, OVERLAP_LABEL];
 
-/** How far the clocks of two who begin runs may be apart: none must be begun twice for it. */
+/** The tolerated clock skew between hosts that start runs. A skew within it must not start a run twice. */
 export const CLOCKS_APART_MS_MAX = 60_000;
 
 type JobSchedule = { times: CronTimes; zone: TimeZone; overlap: "skip" | "replace" };
 
-/** True for a job that runs at times only. */
+/** Reports whether the service is a cron job. */
 export function isScheduled(spec: ServiceSpec): boolean {
   return spec.Labels?.[SCHEDULE_LABEL] !== undefined && isJob(spec);
 }
 
-/** Whether both run at the same times. */
+/** Reports whether two specs have the same cron expression and time zone. */
 export function isSameSchedule({ Labels: a }: ServiceSpec, { Labels: b }: ServiceSpec): boolean {
   return [SCHEDULE_LABEL, TIME_ZONE_LABEL].every((label) => a?.[label] === b?.[label]);
 }
 
-/** True where a run that is not over is ended for the next one. */
+/** Reports whether a new run replaces an unfinished one, instead of being skipped. */
 export function replacesRuns({ Labels: labels }: ServiceSpec): boolean {
   return labels?.[OVERLAP_LABEL] === "replace";
 }
 
-/** How many answers are remembered: planners ask in each round, and a time far off costs some hundred steps. */
+/** The size of the result cache. Planners ask in every round, and finding a distant time takes hundreds of steps. */
 const KNOWN_MAX = 1_000;
 const known = new Map<string, UnixMs | undefined>();
 
-/**
- * The first time after `sinceMs`; `undefined` for another service, and for labels that cannot be read, which the
- * API border refuses.
- */
+/** Returns a cron job's first scheduled time after `sinceMs`, or undefined for other services and invalid labels. */
 export function nextRunAfter(spec: ServiceSpec, sinceMs: UnixMs): UnixMs | undefined {
   return isScheduled(spec) ? nextTimeOf(spec.Labels ?? {}, sinceMs) : undefined;
 }
 
-/** As `nextRunAfter`, by the labels of a job's service. */
+/** Like `nextRunAfter`, but takes the service's labels. */
 export function nextTimeOf(labels: Labels, sinceMs: UnixMs): UnixMs | undefined {
   if (labels[SCHEDULE_LABEL] === undefined) return undefined;
   const key = [sinceMs, labels[TIME_ZONE_LABEL], labels[SCHEDULE_LABEL]].join(" ");
@@ -63,21 +60,21 @@ export function nextTimeOf(labels: Labels, sinceMs: UnixMs): UnixMs | undefined 
   return atMs;
 }
 
-/** Why the labels cannot stand, for the user who writes them; `undefined` when they can. */
+/** Validates the schedule labels. Returns an error message, or undefined if they are valid. */
 export function scheduleProblem(spec: ServiceSpec): string | undefined {
   const labels = spec.Labels ?? {};
   if (labels[SCHEDULE_LABEL] === undefined) {
     const [other] = SCHEDULE_LABELS.filter((label) => label in labels);
     if (other === undefined) return undefined;
-    return `label ${other} is for jobs that run at times: add ${SCHEDULE_LABEL}, or leave it out`;
+    return `label ${other} applies only to cron jobs: add ${SCHEDULE_LABEL}, or remove the label`;
   }
   if (!isJob(spec)) {
-    return `label ${SCHEDULE_LABEL}: a ${modeOf(spec)} service runs all the time: use mode replicated-job or global-job, or leave the label out`;
+    return `label ${SCHEDULE_LABEL}: a ${modeOf(spec)} service cannot have a schedule: use mode replicated-job or global-job, or remove the label`;
   }
   const read = parse(labels);
   if (typeof read === "string") return read;
   if (nextTime(read.times, read.zone, 0) !== undefined) return undefined;
-  return `label ${SCHEDULE_LABEL}: "${labels[SCHEDULE_LABEL]}" is never: no such day comes; use one that the month has`;
+  return `label ${SCHEDULE_LABEL}: "${labels[SCHEDULE_LABEL]}" never matches: use a day that exists in that month`;
 }
 
 function parse(labels: Labels | undefined): JobSchedule | string {
@@ -87,8 +84,8 @@ function parse(labels: Labels | undefined): JobSchedule | string {
   if (typeof times === "string") return `label ${SCHEDULE_LABEL}: ${times}`;
   const zone = timeZone(name);
   if (!zone) {
-    return `label ${TIME_ZONE_LABEL}: "${name}" is no time zone: use a name such as UTC or Europe/Berlin`;
+    return `label ${TIME_ZONE_LABEL}: "${name}" is not a time zone: use a name such as UTC or Europe/Berlin`;
   }
   if (overlap === "skip" || overlap === "replace") return { times, zone, overlap };
-  return `label ${OVERLAP_LABEL}: "${overlap}" is not known: use skip or replace`;
+  return `label ${OVERLAP_LABEL}: "${overlap}" is not valid: use skip or replace`;
 }

@@ -1,11 +1,11 @@
-/** The label that says how long a start may take until the program listens (agent/reconciler/listening.ts). */
+/** The label that sets how long a starting task may take to listen on its ports. */
 import { parseGoDurationMs } from "./go-duration.ts";
 import type { Labels } from "./object-meta.ts";
 
 export const LISTEN_LABEL = "shoal.listen";
 const LISTEN_MS_MAX = 3_600_000;
 
-/** How long a start is waited for by the label, in ms; `undefined` without it, or when it cannot be read. */
+/** Parses the label into milliseconds. Returns undefined if it is absent or invalid. */
 export function listenMsOf(labels: Labels): number | undefined {
   const text = labels[LISTEN_LABEL];
   if (text === undefined) return undefined;
@@ -13,9 +13,9 @@ export function listenMsOf(labels: Labels): number | undefined {
   return ms !== undefined && ms <= LISTEN_MS_MAX ? ms : undefined;
 }
 
-/** Why the label cannot be read, for the user who writes it; `undefined` when it can or is absent. */
+/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
 export function listenProblem(labels: Labels = {}): string | undefined {
   const text = labels[LISTEN_LABEL];
   if (text === undefined || listenMsOf(labels) !== undefined) return undefined;
-  return `label ${LISTEN_LABEL}: "${text}" is no duration of at most 1h: use one such as 30s or 2m, or none`;
+  return `label ${LISTEN_LABEL}: "${text}" is not a duration of at most 1h: use a value such as 30s or 2m, or none`;
 }

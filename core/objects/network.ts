@@ -5,8 +5,8 @@ export type NetworkSpec = {
   Name: string;
   Labels: Labels;
   /**
-   * `overlay`; `host`, `bridge` or `null` of the predefined networks; or another driver of the engines'
-   * (macvlan, ipvlan, bridge, a plugin), of which each node makes a network of its own (`isNodeLocal`).
+   * `overlay`; `host`, `bridge` or `null` for the predefined networks; or a local-scope engine driver (macvlan, ipvlan,
+   * bridge or a plugin), with which each node creates its own network (`isNodeLocal`).
    */
   Driver: string;
   Options: Record<string, string>;
@@ -15,32 +15,32 @@ export type NetworkSpec = {
   Ingress: boolean;
   EnableIPv6: boolean;
   IPAM: { Driver: string; Config: { Subnet?: string; Gateway?: string; IPRange?: string }[] };
-  /** Networks of local drivers: name of the config-only network on each node that says the rest. */
+  /** For local-scope drivers: the name of the config-only network that holds each node's settings. */
   ConfigFrom?: string;
 };
 
 export type Network = ObjectMeta & {
   spec: NetworkSpec;
-  /** Chosen when created (proposer picks, apply refuses overlaps). Overlay networks only. */
+  /** An overlay network's IPv4 subnet. The proposer chooses it at creation, and `apply` rejects overlaps. */
   subnet?: string;
   gateway?: string;
-  /** The same for IPv6, on networks with `EnableIPv6`; canonical text (RFC 5952). */
+  /** The IPv6 subnet of a network with `EnableIPv6`, in canonical form (RFC 5952). */
   subnet6?: string;
   gateway6?: string;
-  /** Counted from 4096; shown as vxlanid_list. Unused by the datapath, which routes by address. */
+  /** The VXLAN ID, from 4096 upwards, shown as vxlanid_list. The data path does not use it; it routes by address. */
   vni?: number;
   /** Node-local predefined network (`host`, `bridge`, `none`): no addresses, no VIPs. */
   predefined?: boolean;
 };
 
-/** True for networks that the mesh carries from node to node: they have the cluster's addresses. */
+/** Reports whether the network is an overlay, which spans nodes and gets its addresses from the cluster. */
 export function isOverlay(network: Network): boolean {
   return !network.predefined && network.spec.Driver === "overlay";
 }
 
 /**
- * True for a network of the cluster that each node makes with a driver of its engine (macvlan, ipvlan,
- * bridge) when a task is there: the engine gives addresses, and there are no virtual IPs.
+ * Reports whether each node creates this cluster network with a local engine driver (macvlan, ipvlan, bridge) when a
+ * task needs it. The engine then assigns the addresses, and there are no virtual IPs.
  */
 export function isNodeLocal(network: Network): boolean {
   return !network.predefined && network.spec.Driver !== "overlay";
@@ -49,15 +49,14 @@ export function isNodeLocal(network: Network): boolean {
 /** The driver option that makes an overlay network encrypted. */
 export const ENCRYPTED_OPTION = "encrypted";
 
-/** Traffic of this network between nodes is encrypted. Source: libnetwork's overlay driver; any value counts. */
+/** Reports whether the network's traffic between nodes is encrypted. As in libnetwork, any option value enables it. */
 export function isEncrypted(network: { spec: Pick<NetworkSpec, "Driver" | "Options"> }): boolean {
   return network.spec.Driver === "overlay" && ENCRYPTED_OPTION in network.spec.Options;
 }
 
 /**
- * Order in which engines choose the network of a container's default route, the first one being it: networks that lead
- * nowhere come last, those with both families first, then it is by name.
- * Source: libnetwork, order of a sandbox's endpoints.
+ * Orders networks as the engine does when it picks a container's default route (the first wins): dual-stack networks
+ * first, internal networks last, and otherwise by name. Source: libnetwork's order of a sandbox's endpoints.
  */
 export function compareWaysOut(a: Network, b: Network): number {
   const rank = ({ spec }: Network) => (spec.Internal ? 2 : spec.EnableIPv6 ? 0 : 1);

@@ -1,9 +1,9 @@
 /**
- * How long a node may be away before its tasks are made elsewhere, by labels of the node:
+ * Node labels that set how long a node may be unreachable before its tasks are rescheduled:
  *
- * - `shoal.down-after=<duration>`: of silence. For hosts behind a poor line, or whose tasks are dear to move. From five
- *   minutes on a worker also sends a heartbeat a minute only, so that its line is quiet.
- * - `shoal.restart-hold=<duration>`: since its agent was stopped on purpose. `0`: no longer than any silent node.
+ * - `shoal.down-after=<duration>` applies after missed heartbeats. It suits hosts on unreliable links, or with tasks
+ *   that are expensive to move. From five minutes up, a worker also sends only one heartbeat a minute, to save traffic.
+ * - `shoal.restart-hold=<duration>` applies after the agent was stopped deliberately. `0` disables the extra wait.
  */
 import { HEARTBEAT_MISSED_MAX, HEARTBEAT_PERIOD_MS_MAX } from "./cluster.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
@@ -13,24 +13,24 @@ import type { Labels } from "./object-meta.ts";
 export const DOWN_AFTER_LABEL = "shoal.down-after";
 export const RESTART_HOLD_LABEL = "shoal.restart-hold";
 /**
- * How long tasks wait for a node whose agent restarts. An upgrade takes ten seconds or so; a host that starts again
- * tells that it does (agent/host/systemd.ts).
+ * How long tasks wait for a node whose agent is restarting, which takes about ten seconds. A host that reboots
+ * announces that separately.
  */
 export const RESTART_HOLD_MS_DEFAULT = 30_000;
-/** … that is being upgraded: a program that hangs is taken back within two minutes (agent/upgrade/trial.ts). */
+/** The same wait during an upgrade. It allows for a hanging binary, which is rolled back within two minutes. */
 const UPGRADE_HOLD_MS_DEFAULT = 150_000;
 const ABSENCE_MS_MAX = 24 * 3_600_000;
 
-/** Nodes that may be silent for so long have quiet lines. */
+/** Workers with a `shoal.down-after` of at least this send infrequent heartbeats. */
 const QUIET_FROM_MS = 300_000;
-/** A heartbeat that stays away is followed by a new session well before: one of them may be missing, not two. */
+/** The timeout for infrequent heartbeats, in periods. It tolerates one missed heartbeat, but not two. */
 const QUIET_MISSED_MAX = 2.5;
 
-/** A manager has a word with the others all the time. */
+/** Reports whether the node sends infrequent heartbeats. Managers never do, as they exchange Raft traffic anyway. */
 const isQuiet = (node: Pick<NodeObject, "spec" | "role">) =>
   node.role === "worker" && downAfterMs(node) >= QUIET_FROM_MS;
 
-/** How often this node sends a heartbeat, where others do so each `periodMs`. */
+/** Returns the node's heartbeat period, given the cluster's `periodMs`. */
 export function heartbeatPeriodOf(
   node: Pick<NodeObject, "spec" | "role">,
   periodMs: number,
@@ -38,13 +38,13 @@ export function heartbeatPeriodOf(
   return isQuiet(node) ? Math.max(periodMs, HEARTBEAT_PERIOD_MS_MAX) : periodMs;
 }
 
-/** How long after its last sign of life this node counts as silent, with the same `periodMs`. */
+/** Returns how long after its last heartbeat the node counts as unreachable, given the cluster's `periodMs`. */
 export function silentAfterMs(node: Pick<NodeObject, "spec" | "role">, periodMs: number): number {
   const expiryMs = periodMs * HEARTBEAT_MISSED_MAX;
   return isQuiet(node) ? Math.max(expiryMs, HEARTBEAT_PERIOD_MS_MAX * QUIET_MISSED_MAX) : expiryMs;
 }
 
-/** 0: as soon as it is clear that the node is silent. */
+/** Returns the node's `shoal.down-after`. The default of 0 marks it down as soon as it is unreachable. */
 export function downAfterMs({ spec }: Pick<NodeObject, "spec">): number {
   return durationOf(spec.Labels, DOWN_AFTER_LABEL) ?? 0;
 }
@@ -54,11 +54,11 @@ export function restartHoldMs({ spec }: Pick<NodeObject, "spec">, isUpgrade = fa
   return durationOf(spec.Labels, RESTART_HOLD_LABEL) ?? usualMs;
 }
 
-/** Why a node's labels cannot be read, for the user who writes them; `undefined` when they can. */
+/** Validates these node labels. Returns an error message, or undefined if they are valid. */
 export function absenceProblem(labels: Labels): string | undefined {
   for (const label of [DOWN_AFTER_LABEL, RESTART_HOLD_LABEL]) {
     if (labels[label] === undefined || durationOf(labels, label) !== undefined) continue;
-    return `label ${label}: "${labels[label]}" is no duration of at most 24h: use one such as 60s, 5m or 1h30m`;
+    return `label ${label}: "${labels[label]}" is not a duration of at most 24h: use a value such as 60s, 5m or 1h30m`;
   }
   return undefined;
 }

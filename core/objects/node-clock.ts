@@ -1,6 +1,6 @@
-/** How far hosts' clocks are from their cluster's time, and how that is said. */
+/** Measures and describes the skew between a host's clock and the cluster's time. */
 
-/** Clocks that differ by less are alike. */
+/** A smaller skew is ignored. */
 export const CLOCK_TOLERANCE_MS = 60_000;
 
 const UNITS = [
@@ -9,7 +9,7 @@ const UNITS = [
   ["minute", 60_000],
 ] as const;
 
-/** "2 days ahead", "1 hour behind"; undefined for a clock that is right. */
+/** Formats a skew, such as "2 days ahead" or "1 hour behind". Returns undefined if it is within the tolerance. */
 export function describeAhead(aheadMs: number): string | undefined {
   const byMs = Math.abs(aheadMs);
   if (byMs < CLOCK_TOLERANCE_MS) return undefined;
@@ -19,8 +19,8 @@ export function describeAhead(aheadMs: number): string | undefined {
 }
 
 /**
- * By how much to correct a manager's time: it goes by what more than half agree on, itself among them, else by its own.
- * `own` and `told` are ahead of the time that it goes by now.
+ * Returns the correction to a manager's cluster time: the offset on which a majority of managers agree, or else the
+ * manager's own. `own` and `told` (the other managers' offsets) are relative to the time that it currently uses.
  */
 export function agreedAheadMs(own: number, told: readonly number[]): number {
   const votes = [own, ...told];

@@ -1,19 +1,19 @@
 /**
- * The size of what a node tells of itself. It is in the log of every manager and is looked at in each round of
- * planning, so one node with thousands of engine labels would be a burden for all.
+ * Limits the size of a node's description. Every manager stores it and every planning round reads it, so one node with
+ * thousands of engine labels would slow down the whole cluster.
  *
- * A node that tells too much is not refused, which would stop its containers for a label that nobody asks for:
- * lists are cut, the longest items first, since those that constraints name are short. What is left out is told
- * (`cut`), and `docker node inspect` shows it.
+ * An oversized description is truncated, because rejecting it would stop the node's containers. The longest list items
+ * are dropped first, since the ones used in constraints tend to be short. The `cut` field records what was dropped, and
+ * `docker node inspect` shows it.
  */
 import type { NodeDescription } from "./node.ts";
 
-/** How large a node's description may be, as JSON. */
+/** The maximum size of a node's description, as JSON. */
 export const DESCRIPTION_BYTES_MAX = 64 * 1024;
-/** Room that labels, plugins and resources have, whatever else is told. */
+/** The space guaranteed to labels, plugins and resources, however large the other fields are. */
 const LISTS_BYTES_MIN = 16 * 1024;
 
-/** The description with no more than there is room for; as it is when all has room. */
+/** Returns the description, truncated to the size limit if necessary. */
 export function boundDescription(description: NodeDescription): NodeDescription {
   if (sizeOf(description) <= DESCRIPTION_BYTES_MAX) return description;
   const { Resources, Engine, cut: _, ...rest } = description;
@@ -30,7 +30,7 @@ export function boundDescription(description: NodeDescription): NodeDescription 
     }
     return kept;
   };
-  // In the order of what goes wrong without them: tasks that find no node, then those that find a wrong one.
+  // Keep resources and plugins first: without them tasks cannot be scheduled at all.
   const keptResources = keep(GenericResources, "generic resources");
   const keptPlugins = keep(Plugins, "plugins");
   const keptLabels = keep(Object.entries(Labels), "engine labels");
@@ -45,14 +45,14 @@ export function boundDescription(description: NodeDescription): NodeDescription 
       ...(keptLabels.length > 0 ? { Labels: Object.fromEntries(keptLabels) } : {}),
       ...(Plugins.length > 0 ? { Plugins: keptPlugins } : {}),
     },
-    cut: `${lacks.join(", ")} are not known to the cluster, the longest: a node is described in ${DESCRIPTION_BYTES_MAX} bytes`,
+    cut: `${lacks.join(", ")} were omitted, longest first: a node's description is limited to ${DESCRIPTION_BYTES_MAX} bytes`,
   };
 }
 
-/** Room that is kept for `cut` itself. */
+/** The space reserved for the `cut` message. */
 const CUT_BYTES = 512;
 
-/** The shortest items that have room together, in the order in which they were given. */
+/** Returns the shortest items that together fit in `room` bytes, in their original order. */
 function shortest<T>(items: readonly T[], room: number): { kept: T[]; bytes: number } {
   const sized = items.map((item, at) => ({ item, at, bytes: sizeOf(item) + 1 }));
   sized.sort((a, b) => a.bytes - b.bytes || a.at - b.at);

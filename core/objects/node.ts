@@ -6,22 +6,22 @@ import type { Labels, ObjectMeta } from "./object-meta.ts";
 export type NodeRole = "worker" | "manager";
 export type NodeAvailability = "active" | "pause" | "drain";
 /**
- * | state | the node | its tasks |
+ * | State | The node | Its tasks |
  * |---|---|---|
- * | `ready` | has a session, or has been silent for a moment only | serve |
- * | `unknown` | has just joined, has said that its agent restarts, or its engine is down | serve, and wait |
- * | `disconnected` | is silent, and not given up yet (core/dispatcher/absence.ts) | get no requests, and wait |
- * | `down` | is given up until it returns | are made elsewhere; those that it still has are not stopped for that |
+ * | `ready` | has a session, or lost it only a moment ago | get traffic |
+ * | `unknown` | has just joined, is restarting its agent, or has an engine outage | get traffic, and are not replaced |
+ * | `disconnected` | is unreachable, but not marked down yet (dispatcher/absence.ts) | get no traffic; not replaced |
+ * | `down` | is considered lost until it returns | are replaced elsewhere, but not stopped |
  */
 export type NodeState = "unknown" | "down" | "ready" | "disconnected";
 
 /**
- * The label of nodes that are at one place, behind one line: what one of them gets from a registry the others have from
- * it (agent/images/DESIGN.md). Its value is the place's name.
+ * The node label that names a site: a location whose nodes share a WAN link. Nodes in a site share the images that they
+ * pull (agent/images/DESIGN.md).
  */
 export const SITE_LABEL = "shoal.site";
 
-/** NodeSpec in the Docker API's shape. `Role` is the wish; `NodeObject.role` what is so. */
+/** NodeSpec in the Docker API's shape. `Role` is the desired role; `NodeObject.role` is the actual one. */
 export type NodeSpec = {
   Name?: string;
   Labels: Labels;
@@ -40,54 +40,56 @@ export type NodeDescription = {
     Plugins?: { Type: string; Name: string }[];
   };
   TLSInfo?: { TrustRoot: string; CertIssuerSubject: string; CertIssuerPublicKey: string };
-  /** Addresses by which it speaks, by family; the Docker API does not have them. Absent for none. */
+  /** The node's IPv4 and IPv6 addresses, if it has any. Not in the Docker API. */
   addresses4?: string[];
   addresses6?: string[];
   /**
-   * By the leader: the address by which it is seen, where that is not the one that it dials from: it is behind address
-   * translation then. Empty where it is the same; absent where that is not known. Not in the Docker API.
+   * Set by the leader: the public address of the NAT that the node is behind. It is empty if there is no NAT, and
+   * absent if that is unknown. Not in the Docker API.
    */
   behind?: string;
-  /** By the leader: what comes to that address is let through to it, as its user says by --advertise-addr. */
+  /** Set by the leader: the NAT forwards incoming traffic to this node, as the user declared with --advertise-addr. */
   isLetThrough?: boolean;
-  /** Kinds of objects that its version knows beside those of the first one (KNOWN_KINDS); not in the Docker API. */
+  /** The object kinds added since 0.1.0 that the node supports (KNOWN_KINDS). Not in the Docker API. */
   knows?: string[];
-  /** Why its containers are not reached from other nodes, and what to set; in the Docker API it is the node's message. */
+  /**
+   * Describes a firewall problem that blocks traffic from other nodes, and its fix. Shown as the node's status message.
+   */
   firewall?: string;
   /** Present while its engine is down; the other fields are then the last known values. Not in the Docker API. */
   engineOutage?: EngineOutage;
-  /** What of the lists above was left out for its size (node-description.ts); not in the Docker API. */
+  /** Describes the list items that were dropped to limit the size (node-description.ts). Not in the Docker API. */
   cut?: string;
 };
 /**
- * Kinds of objects that came after the first version. One that some manager does not know must not be proposed: that
- * one would refuse it, the others not.
+ * The object kinds added since 0.1.0. A kind must not be proposed until all managers support it, or their states would
+ * diverge.
  */
 export const KNOWN_KINDS = ["stack"] as const;
-/** How many addresses a node tells of each family. */
+/** The maximum number of addresses that a node reports per family. */
 export const ADDRESSES_MAX = 16;
 
-/** `key`: of its public key, SHA-256 in base64. `atMs`: when its life begins. */
+/** Identifies a certificate by the SHA-256 of its public key (`key`, base64) and the start of its validity (`atMs`). */
 export type ShownCertificate = { key: string; atMs: UnixMs };
 
-/** What a node says of encrypted networks. Source: net/mesh/DESIGN.md. */
+/** A node's reported state for encrypted networks. See net/mesh/DESIGN.md. */
 export type NodeEncryption = {
-  /** Why it cannot encrypt, with what to do; absent when it can. */
+  /** The reason why the node cannot encrypt, with a remedy. It is absent if the node can. */
   lack?: string;
-  /** Random numbers that its sending keys are made of, the newest last; others receive by all of them. */
+  /** The random values from which the node derives its sending keys, oldest first. Peers accept all of them. */
   generations: string[];
-  /** Keys of the cluster by which it can receive. */
+  /** The IDs of the cluster keys with which the node can decrypt. */
   keyIds: string[];
 };
 
-/** The last index that the marks of packets have bits for (net/mesh/plan/names.ts); 0 there means "no node". */
+/** The highest node index that fits in a packet mark, where 0 means "no node". */
 export const MARKED_INDEX_MAX = 4_095;
-/** The last index of all; more nodes than that have no address in the default mesh pool either. */
+/** The highest node index. The default mesh pool has no more addresses than this either. */
 export const NODE_INDEX_MAX = 65_535;
 
 /**
- * False for a node beyond the marks: its peers have no mark by which answers go back to it, so it shows its own address
- * to tasks elsewhere in place of a client's.
+ * Reports whether the node's index fits in a packet mark. If it does not, peers cannot route replies back through the
+ * node, so it must use SNAT, and remote tasks see its address instead of the client's.
  */
 export function isMarked({ index }: Pick<NodeObject, "index">): boolean {
   return index <= MARKED_INDEX_MAX;
@@ -99,30 +101,32 @@ export type NodeObject = ObjectMeta & {
   description?: NodeDescription;
   status: {
     state: NodeState;
-    message: string /** Address seen on its session, no port. */;
+    message: string /** The remote address of the node's session, without the port. */;
     addr: string;
   };
-  /** The role that the CA certifies; follows `spec.Role` (promotion, demotion). */
+  /** The role in the node's certificate. It follows `spec.Role` once a promotion or demotion takes effect. */
   role: NodeRole;
   /** Where peers reach this manager's RPC, `host:port`. Present while it is a raft member. */
   managerAddr?: string;
-  /** Managers: the data key that is to seal next, once it is on this one's disk (cluster.dataKeys.nextId). */
+  /** For managers: the next data key (cluster.dataKeys.nextId), once this manager has stored it on disk. */
   dataKeyId?: string;
-  /** From 1 on, for life: marks and return routes of the mesh are made of it (`isMarked`). Unique, not reused soon. */
+  /** The node's permanent, unique index, from 1. The mesh derives packet marks and return routes from it. */
   index: number;
   /** The node's /32 in the mesh pool, no prefix length. */
   meshAddress: string;
   /** Underlay IPv4 address that carries VXLAN. */
   dataPathAddr: string;
-  /** The last one that it has shown in a session (core/ca/last-certificate.ts); absent: not known yet. */
+  /** The latest certificate that the node presented in a session (core/ca/last-certificate.ts), if one is recorded. */
   certificate?: ShownCertificate;
-  /** What its program understands (core/store/levels.ts), by its last session; absent: the first level. */
+  /**
+   * The feature level of the node's binary as of its last session (core/store/levels.ts). The default is FIRST_LEVEL.
+   */
   level?: number;
-  /** Absent until it has said so (and of nodes of an older shoal, which cannot encrypt). */
+  /** Absent until the node has reported it, and for older versions that cannot encrypt. */
   encryption?: NodeEncryption;
 };
 
-/** Whether what runs on the node is to be asked: it is heard, or was until a moment ago. */
+/** Reports whether the node's tasks may receive traffic. */
 export function mayServe(node: NodeObject | undefined): boolean {
   return node?.status.state === "ready" || node?.status.state === "unknown";
 }
@@ -130,7 +134,7 @@ export function mayServe(node: NodeObject | undefined): boolean {
 /** Source: SwarmKit, the status of a node after `docker swarm leave`. */
 export const NODE_LEFT_MESSAGE = STATUS_TEXTS.nodeLeft;
 
-/** Whether the node has left: it has no certificate and no containers any more, only its entry in the list is left. */
+/** Reports whether the node has left the cluster. It then has no certificate or containers, but is still listed. */
 export function hasLeft({ status }: Pick<NodeObject, "status">): boolean {
   return status.state === "down" && status.message === NODE_LEFT_MESSAGE;
 }

@@ -1,6 +1,6 @@
 import type { RaftIndex, UnixMs } from "../ids.ts";
 
-/** What every replicated object has. The version is the raft index of the object's last change. */
+/** The fields common to all replicated objects. `version` is the Raft index of the object's last change. */
 export type ObjectMeta = {
   id: string;
   version: RaftIndex;

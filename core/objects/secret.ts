@@ -1,8 +1,8 @@
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 
 /**
- * SecretSpec and ConfigSpec in the Docker API's shape; `Data` is base64. The data of secrets is stored as
- * `Sealed` instead, by a key that is not in the store (agent/sealing/vault.ts); nodes get it as `Data`.
+ * SecretSpec and ConfigSpec in the Docker API's shape; `Data` is base64. A secret's data is stored encrypted in
+ * `Sealed` instead, with a key that is kept outside the store. Nodes receive it as `Data`.
  */
 export type SecretSpec = {
   Name: string;

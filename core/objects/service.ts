@@ -40,7 +40,7 @@ export type ServiceSpec = {
   UpdateConfig?: UpdateConfig;
   RollbackConfig?: UpdateConfig;
   EndpointSpec?: EndpointSpec;
-  /** Legacy place of TaskTemplate.Networks (API < 1.25); moved there by the API border. */
+  /** The deprecated location of TaskTemplate.Networks (API < 1.25). The API layer moves its contents there. */
   Networks?: { Target: string; Aliases?: string[] }[];
 };
 
@@ -66,9 +66,9 @@ export type Service = ObjectMeta & {
     completedAtMs?: UnixMs;
     message: string;
   };
-  /** Jobs only. Set by the API border: 0 at the creation, one more with each update of the spec. */
+  /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
-  /** Stateful services only (stateful.ts): what is remembered of each slot, by its number. */
+  /** Stateful services only (stateful.ts): each slot's pinned node and addresses, by slot number. */
   slots?: Record<number, SlotMemory>;
 };
 
@@ -84,21 +84,21 @@ export type ServiceEndpoint = {
 
 export type ServiceModeName = "replicated" | "global" | "replicated-job" | "global-job";
 
-/** The mode by the name that `docker service create --mode` gives it. */
+/** Returns the service's mode, named as in `docker service create --mode`. */
 export function modeOf(spec: ServiceSpec): ServiceModeName {
   if (spec.Mode.Global) return "global";
   if (spec.Mode.ReplicatedJob) return "replicated-job";
   return spec.Mode.GlobalJob ? "global-job" : "replicated";
 }
 
-/** True for services whose tasks run to their end, once. */
+/** Reports whether the service is a job, whose tasks run to completion. */
 export function isJob(spec: ServiceSpec): boolean {
   return spec.Mode.ReplicatedJob !== undefined || spec.Mode.GlobalJob !== undefined;
 }
 
 /**
- * How often a replicated job is to complete, and in how many slots at once; `undefined` for other
- * modes. A MaxConcurrent of 0 means no limit (in stock Swarm such a job never runs).
+ * Returns a replicated job's required completions and its concurrency limit, or undefined for other modes. A
+ * MaxConcurrent of 0 means no limit (in Docker Swarm, such a job never runs).
  */
 export function completionsOf(
   spec: ServiceSpec,
@@ -110,17 +110,17 @@ export function completionsOf(
 }
 
 /**
- * Tasks of one service: more than the addresses of the largest usual network. A slip of the finger in
- * `docker service scale` is not to fill the memory of every manager, for good.
+ * The maximum number of tasks per service, which exceeds the size of any usual network. It keeps a typo in `docker
+ * service scale` from exhausting every manager's memory.
  */
 export const TASKS_OF_SERVICE_MAX = 100_000;
 
-/** Wanted replicas: `undefined` for modes that do not count. */
+/** Returns the desired number of replicas, or undefined if the service is not in replicated mode. */
 export function replicasOf(spec: ServiceSpec): number | undefined {
   return spec.Mode.Replicated ? (spec.Mode.Replicated.Replicas ?? 1) : undefined;
 }
 
-/** Whether an update, or the way back from one, is under way and not paused. */
+/** Reports whether an update or rollback is in progress and not paused. */
 export function isUpdateActive({ updateStatus }: Service): boolean {
   return updateStatus?.state === "updating" || updateStatus?.state === "rollback_started";
 }

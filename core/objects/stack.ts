@@ -2,54 +2,54 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";
 
-/** Groups the objects of a stack for every client, as stock's `docker stack` does. */
+/** The label that groups a stack's objects, as in `docker stack`. */
 export const STACK_LABEL = "com.docker.stack.namespace";
-/** Id of the stack object that made it: what a client made under the same name is not the stack's to remove. */
+/** The label with the ID of the stack that created an object. A stack removes only objects that carry its ID. */
 export const STACK_ID_LABEL = "shoal.stack.id";
 
-/** A secret or config that a revision names; its data is only in the object of that name. */
+/** A secret or config that a revision refers to. Its data is stored only in the object with that name. */
 export type StackData = { Name: string; Labels: Labels; Templating?: { Name: string } };
-/** A network in the shape of POST /networks/create, as far as the store is concerned. */
+/** A network in the shape of POST /networks/create. Only the fields that the store needs are typed. */
 export type StackNetwork = { Name: string; Labels: Labels } & Record<string, unknown>;
 
 /**
- * What a stack is to be, by names: networks in the services' specs are named, not identified, and references
- * to secrets and configs have no id. So it means the same when it is applied again later.
+ * A stack's desired state. It refers to networks, secrets and configs by name instead of by ID, so that it can be
+ * applied again later.
  */
 export type StackModel = {
   services: ServiceSpec[];
   networks: StackNetwork[];
   secrets: StackData[];
   configs: StackData[];
-  /** What must be there already. */
+  /** The external objects, which must already exist. */
   externals: { networks: string[]; secrets: string[]; configs: string[] };
 };
 
 export type StackRevision = {
-  /** Revisions are numbered from 1; no number is given twice. */
+  /** Revisions are numbered from 1, and numbers are never reused. */
   number: number;
   atMs: UnixMs;
-  /** The compose files as they were given, to be shown. */
+  /** The original Compose files, for display. */
   files: { name: string; text: string }[];
   model: StackModel;
-  /** The image of each service, with the digest that it had then, so that a tag that has moved means the same. */
+  /** Each service's image, pinned to its digest at deployment, so that a rollback is unaffected by moved tags. */
   images: Record<string, string>;
-  /** The revision that this one repeats, if it is a rollback. */
+  /** For a rollback: the number of the revision that it restores. */
   repeats?: number;
 };
 
-/** A stack as an object of the cluster: what is wanted now, and what was wanted before. */
+/** A stack as a cluster object, with its current and earlier revisions. */
 export type Stack = ObjectMeta & {
   spec: { Name: string };
-  /** Oldest first, the last one is what is wanted; at most REVISIONS_MAX. */
+  /** At most REVISIONS_MAX revisions, oldest first. The last one is the desired state. */
   revisions: StackRevision[];
 };
 
 export const REVISIONS_MAX = 10;
-/** How long a stack's object may be as JSON, in characters: older revisions are dropped before it grows beyond. */
+/** The limit on a stack's revisions, in characters of JSON. Old revisions are dropped to stay below it. */
 export const STACK_LENGTH_MAX = 2 * 1024 * 1024;
 
-/** The revisions with one more, without those that there is no more room for. */
+/** Appends a revision, dropping the oldest ones if the count or size limit is exceeded. */
 export function withRevision(
   revisions: readonly StackRevision[],
   next: Omit<StackRevision, "number">,

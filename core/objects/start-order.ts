@@ -1,36 +1,36 @@
 /**
- * What a service waits for before it starts. A label of the service says it:
- * `shoal.depends-on=<service>[:<condition>],…`, by the names of services, with a condition of
+ * Parses the label `shoal.depends-on=<service>[:<condition>],…`, which lists the services that must be up before a
+ * service starts. The conditions are:
  *
- * - `started` (default): a task of it has been started
- * - `healthy`: all its tasks run, and are healthy where they have a health check
- * - `completed`: it is a job, and its last run is done
+ * - `started` (default): one of the dependency's tasks has started.
+ * - `healthy`: all of its tasks are running, and have passed their health check if they have one.
+ * - `completed`: the dependency is a job, and its latest run has completed.
  *
- * When it waits and when not any more: core/placement/start-order.ts.
+ * core/placement/start-order.ts decides when a service waits.
  */
 import type { Labels } from "./object-meta.ts";
 import { isJob, type ServiceSpec } from "./service.ts";
 
 export const DEPENDS_ON_LABEL = "shoal.depends-on";
-/** How many services one service may wait for. */
+/** The maximum number of dependencies per service. */
 export const DEPENDENCIES_MAX = 50;
 
 const CONDITIONS = ["started", "healthy", "completed"] as const;
 export type StartCondition = (typeof CONDITIONS)[number];
 export type Dependency = { serviceName: string; condition: StartCondition };
 
-/** None for a label that cannot be read, which the API border refuses. */
+/** Returns the dependencies in a service's labels. An invalid label, which the API rejects, yields none. */
 export function dependenciesOf(labels: Labels | undefined): Dependency[] {
   const read = parse(labels?.[DEPENDS_ON_LABEL]);
   return typeof read === "string" ? [] : read;
 }
 
-/** The label's value. */
+/** Formats dependencies as the label's value. */
 export function dependsOnText(dependencies: readonly Dependency[]): string {
   return dependencies.map(({ serviceName, condition }) => `${serviceName}:${condition}`).join(",");
 }
 
-/** Why the label cannot stand, for the user who writes it; `others`: the specs of all other services. */
+/** Validates the label against the specs of all `others`. Returns an error message, or undefined if it is valid. */
 export function dependencyProblem(
   spec: ServiceSpec,
   others: readonly ServiceSpec[],
@@ -46,17 +46,17 @@ export function dependencyProblem(
   }
   const circle = circleOf(spec, byName);
   if (circle === undefined) return undefined;
-  return `${circle.join(" waits for ")}, so that none of them would ever start: take one of these out`;
+  return `${circle.join(" waits for ")}, so none of them would ever start: remove one of these dependencies`;
 }
 
-/** Why the condition can never hold for the service that is meant; `undefined` when it can. */
+/** Returns the reason why the dependency's condition can never hold for `spec`, or undefined if it can. */
 export function misfitOf({ condition }: Dependency, spec: ServiceSpec): string | undefined {
   const { Name: name } = spec;
   if (condition === "completed" && !isJob(spec)) {
-    return `${name} is no job, and never completes: make it one (mode replicated-job), or wait for it to be healthy`;
+    return `${name} is not a job, so it never completes: make it a job (mode replicated-job), or wait for it to be healthy`;
   }
   if (condition === "healthy" && isJob(spec)) {
-    return `${name} is a job, which ends: wait for it to be completed`;
+    return `${name} is a job, so it never becomes healthy: use the condition completed`;
   }
   return undefined;
 }
@@ -68,19 +68,19 @@ function parse(text: string | undefined): Dependency[] | string {
     const [serviceName = "", condition = "started", ...more] = part.trim().split(":");
     const known = CONDITIONS.find((one) => one === condition);
     if (serviceName === "" || more.length > 0) {
-      return `"${part}" is no service: write <service> or <service>:<condition>, with commas between them`;
+      return `"${part}" is not a valid dependency: use a comma-separated list of <service> or <service>:<condition>`;
     }
     if (known === undefined) {
-      return `"${condition}" is no condition: use ${CONDITIONS.join(", ")}`;
+      return `"${condition}" is not a valid condition: use ${CONDITIONS.join(", ")}`;
     }
-    if (found.has(serviceName)) return `${serviceName} is there twice: keep one of them`;
+    if (found.has(serviceName)) return `${serviceName} is listed twice: remove the duplicate`;
     found.set(serviceName, { serviceName, condition: known });
   }
   if (found.size <= DEPENDENCIES_MAX) return [...found.values()];
-  return `it names ${found.size} services, and ${DEPENDENCIES_MAX} is the most`;
+  return `it lists ${found.size} services, but the limit is ${DEPENDENCIES_MAX}`;
 }
 
-/** Names from the spec's own back to itself, if it waits for itself by way of others. */
+/** Finds a dependency cycle through `spec`. Returns the service names along it, starting and ending with its own. */
 function circleOf(
   spec: ServiceSpec,
   byName: ReadonlyMap<string, ServiceSpec>,

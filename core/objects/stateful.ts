@@ -1,14 +1,14 @@
 /**
- * Stateful services: each slot keeps its node, its name and its addresses, so that what a task left in a
- * local volume is there for the next one. Labels of a replicated service say it:
+ * Stateful services. Each slot keeps its node, name and addresses, so that the next task finds the data that its
+ * predecessor left in a local volume. These labels on a replicated service control it:
  *
- * - `shoal.stateful=true`
- * - `shoal.stateful.replace-after=<duration>`: a slot whose node has been down for so long gets another
- *   one, for services that share their storage; `never` (default) leaves it to the user.
- * - `shoal.stateful.order=parallel`: slots are first made all at once; `ordered` (default): each when the
- *   ones below it run.
+ * - `shoal.stateful=true` enables it.
+ * - `shoal.stateful.replace-after=<duration>` moves a slot after its node has been down for that long, which suits
+ *   services with shared storage. The default, `never`, leaves that to the user.
+ * - `shoal.stateful.order=parallel` creates all slots at once. By default (`ordered`), each slot is created once the
+ *   lower ones are running.
  *
- * The rules that follow from them are core/placement/stateful.ts.
+ * core/placement/stateful.ts implements the rules.
  */
 import type { NetworkId, NodeId } from "../ids.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
@@ -16,11 +16,11 @@ import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
 
-/** What is remembered of one slot until a user has it forgotten, whether it is occupied or not. */
+/** A slot's pinned node and addresses. They are kept, even without a task, until a user removes them. */
 export type SlotMemory = {
   /**
-   * Its home: only there are tasks of the slot placed. Absent: it was given up, and the next node that the
-   * scheduler chooses is the new one.
+   * The node to which the slot is pinned (its "home"). If it is absent, the slot has been unpinned, and will be pinned
+   * to the next node that the scheduler chooses.
    */
   nodeId?: NodeId;
   /** The slot's addresses by overlay network, without prefix length. */
@@ -30,32 +30,32 @@ export type SlotMemory = {
 export const STATEFUL_LABEL = "shoal.stateful";
 export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";
 export const ORDER_LABEL = "shoal.stateful.order";
-/** All labels that are read here; the API border refuses others that begin alike. */
+/** All labels of stateful services. The API rejects other labels with the same prefix. */
 export const STATEFUL_LABELS: readonly string[] = [
   STATEFUL_LABEL,
   REPLACE_AFTER_LABEL,
   ORDER_LABEL,
 ];
 
-/** The longest name of a slot: a DNS label, and what runc takes as a hostname. */
+/** The maximum length of a slot's name, which is both a DNS label and a hostname. */
 const NAME_LENGTH_MAX = 63;
 
-/** True for a service whose slots keep node, name and addresses. */
+/** Reports whether the service's slots keep their node, name and addresses. */
 export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean {
   return spec.Labels?.[STATEFUL_LABEL] === "true" && spec.Mode.Replicated !== undefined;
 }
 
-/** How long a home may be down before its slots leave it; `Infinity` for ever. */
+/** Returns how long a pinned node may be down before its slots move elsewhere. The default is `Infinity`. */
 export function replaceAfterMs(labels: Labels | undefined): number {
   return readReplaceAfter(labels?.[REPLACE_AFTER_LABEL]) ?? Number.POSITIVE_INFINITY;
 }
 
-/** Whether a new slot waits until all lower ones run. */
+/** Reports whether a new slot waits until all lower slots are running. */
 export function isOrdered(labels: Labels | undefined): boolean {
   return labels?.[ORDER_LABEL] !== "parallel";
 }
 
-/** `<service>-<slot>`: how a task of a stateful service is found, and its hostname; of others nothing. */
+/** Returns a stateful task's DNS name and hostname, `<service>-<slot>`, or undefined for other tasks. */
 export function slotNameOf(
   task: Pick<Task, "serviceName" | "serviceLabels" | "slot" | "jobIteration">,
 ): string | undefined {
@@ -65,9 +65,9 @@ export function slotNameOf(
 }
 
 /**
- * The slots of the service with another home for one of them, to be set as `slots`: its task is stopped
- * and the next one starts there, with the slot's addresses. Without `nodeId` the home is given up: the
- * next node that can have the slot, or does have it, is the new one.
+ * Returns the service's `slots` with one slot pinned to another node. Once they are stored, the slot's task stops and
+ * the next one starts there with the same addresses. Without `nodeId`, the slot is unpinned, and is pinned again to the
+ * next node that runs it.
  */
 export function moveSlot(
   service: Service,
@@ -78,47 +78,44 @@ export function moveSlot(
   return { ...service.slots, [slot]: nodeId === undefined ? rest : { ...rest, nodeId } };
 }
 
-/** The slots of the service without one, to be set as `slots`: its home and addresses are forgotten. */
+/** Returns the service's `slots` without one slot, which discards its pinned node and addresses. */
 export function forgetSlot(service: Service, slot: number): NonNullable<Service["slots"]> {
   const { [slot]: _forgotten, ...rest } = service.slots ?? {};
   return rest;
 }
 
-/**
- * Why the service is not rolled back to the spec at a user's word: it would forget its homes, which nobody asked
- * for; `undefined` when it may be.
- */
+/** Returns an error message if a manual rollback to `to` would unpin the service's slots, or undefined otherwise. */
 export function rollbackProblem({ spec, slots }: Service, to: ServiceSpec): string | undefined {
   const numbers = Object.keys(slots ?? {});
   if (!isStateful(spec) || isStateful(to) || numbers.length === 0) return undefined;
   const command = `docker service update --label-rm ${STATEFUL_LABEL} ${spec.Name}`;
-  return `service ${spec.Name} was not stateful before: a rollback would forget the homes of its slots (${numbers.join(", ")}); update what shall be as it was by its own flags, or take the label away if that is meant (${command})`;
+  return `service ${spec.Name} was not stateful before, so a rollback would unpin its slots (${numbers.join(", ")}); revert the other settings with docker service update, or remove the label if that is intended (${command})`;
 }
 
-/** Why the spec cannot be stateful as it says, for the user who writes it; `undefined` when it can. */
+/** Validates the labels of a stateful service. Returns an error message, or undefined if they are valid. */
 export function statefulProblem(spec: ServiceSpec): string | undefined {
   const labels = spec.Labels ?? {};
   const value = labels[STATEFUL_LABEL];
   const after = labels[REPLACE_AFTER_LABEL];
   const order = labels[ORDER_LABEL];
   if (value !== undefined && value !== "true") {
-    return `label ${STATEFUL_LABEL}: "${value}" is not known: use true, or leave the label out`;
+    return `label ${STATEFUL_LABEL}: "${value}" is not valid: use true, or remove the label`;
   }
   if (after !== undefined && readReplaceAfter(after) === undefined) {
-    return `label ${REPLACE_AFTER_LABEL}: "${after}" is no duration: use one such as 10m or 24h, or never`;
+    return `label ${REPLACE_AFTER_LABEL}: "${after}" is not a duration: use a value such as 10m or 24h, or never`;
   }
   if (order !== undefined && order !== "parallel" && order !== "ordered") {
-    return `label ${ORDER_LABEL}: "${order}" is no order: use ordered or parallel`;
+    return `label ${ORDER_LABEL}: "${order}" is not a valid order: use ordered or parallel`;
   }
   if (value === "true") return shapeProblem(spec);
   const [other] = [REPLACE_AFTER_LABEL, ORDER_LABEL].filter((label) => label in labels);
   if (other === undefined) return undefined;
-  return `label ${other} is for stateful services: add ${STATEFUL_LABEL}=true, or leave it out`;
+  return `label ${other} applies only to stateful services: add ${STATEFUL_LABEL}=true, or remove the label`;
 }
 
 function shapeProblem(spec: ServiceSpec): string | undefined {
   if (!isStateful(spec)) {
-    return `label ${STATEFUL_LABEL}: a ${modeOf(spec)} service cannot be stateful: use replicated mode, or leave the label out`;
+    return `label ${STATEFUL_LABEL}: a ${modeOf(spec)} service cannot be stateful: use replicated mode, or remove the label`;
   }
   for (const part of ["UpdateConfig", "RollbackConfig"] as const) {
     if (spec[part]?.Order !== "start-first") continue;
@@ -127,23 +124,20 @@ function shapeProblem(spec: ServiceSpec): string | undefined {
   }
   const longest = `${spec.Name}-${replicasOf(spec)}`;
   if (longest.length <= NAME_LENGTH_MAX) return undefined;
-  return `label ${STATEFUL_LABEL}: the slot's name ${longest} has ${longest.length} characters, ${NAME_LENGTH_MAX} are possible: choose a shorter service name`;
+  return `label ${STATEFUL_LABEL}: the slot name ${longest} has ${longest.length} characters, but the limit is ${NAME_LENGTH_MAX}: choose a shorter service name`;
 }
 
-/**
- * Why the service's name, or that of one of its slots, would be found twice; `undefined` when it would
- * not. `others`: the specs of all other services.
- */
+/** Returns an error message if a slot name and a service name would collide between `spec` and any of the `others`. */
 export function slotNameProblem(
   spec: ServiceSpec,
   others: readonly ServiceSpec[],
 ): string | undefined {
   for (const other of others) {
     if (isStateful(spec) && isSlotName(other.Name, spec.Name)) {
-      return `label ${STATEFUL_LABEL}: a slot would have the name of service ${other.Name}: choose another service name`;
+      return `label ${STATEFUL_LABEL}: a slot name would conflict with service ${other.Name}: choose another service name`;
     }
     if (isStateful(other) && isSlotName(spec.Name, other.Name)) {
-      return `name ${spec.Name} is for a slot of the stateful service ${other.Name}: choose another service name`;
+      return `name ${spec.Name} is reserved for a slot of the stateful service ${other.Name}: choose another service name`;
     }
   }
   return undefined;

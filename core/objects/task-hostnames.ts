@@ -1,4 +1,4 @@
-/** The names by which a task's container calls itself, and by which its peers therefore look it up. */
+/** The hostnames of a task's container, which its peers must be able to resolve. */
 import type { Task } from "./task.ts";
 
 /** Docker's short container ID, which is also the default hostname. */

@@ -40,13 +40,13 @@ export type ContainerSpec = {
   CapabilityDrop?: string[];
   Ulimits?: { Name: string; Hard: number; Soft: number }[];
   OomScoreAdj?: number;
-  /** Credentials for the pull, stored here by the API border from X-Registry-Auth. Never shown. */
+  /** The registry credentials from X-Registry-Auth. The API never returns them. */
   PullOptions?: { RegistryAuth: string };
-  /** Ours: what Docker's API has no word for, as the user gave it. */
+  /** A shoal extension: container options that the Docker API lacks, as the user specified them. */
   Shoal?: ContainerOptions;
   /**
-   * `Shoal` and the labels `shoal.…` of service and container, resolved by the API border: what the
-   * node applies. In the task's spec, so that a changed service label replaces the tasks. Never shown.
+   * The options that the node applies, which the API layer resolves from `Shoal` and the `shoal.…` labels. They are
+   * part of the task's spec, so that changing such a label replaces the tasks. The API never returns them.
    */
   EngineOptions?: ContainerOptions;
 };
@@ -59,29 +59,29 @@ export type RestartPolicy = {
 };
 
 /**
- * A plugin of each node's engine, in place of a container. Source: moby api/types/swarm/runtime, whose
- * names are written so.
+ * An engine plugin that a task installs instead of running a container. The lower-case field names come from moby
+ * api/types/swarm/runtime.
  */
 export type PluginSpec = {
-  /** The plugin's name on the node; by default the remote's. */
+  /** The plugin's name on the node. It defaults to `remote`. */
   name?: string;
   remote: string;
   privileges?: { name: string; description?: string; value?: string[] }[];
-  /** Installed, and not enabled. */
+  /** Installs the plugin without enabling it. */
   disabled?: boolean;
   env?: string[];
 };
 
 export type TaskSpec = {
-  /** Of a plugin: only what it is pulled from, and the credentials for that. */
+  /** For a plugin task, this holds only the image reference and the registry credentials. */
   ContainerSpec: ContainerSpec;
   PluginSpec?: PluginSpec;
   Resources?: {
     Limits?: { NanoCPUs?: number; MemoryBytes?: number; Pids?: number };
     Reservations?: { NanoCPUs?: number; MemoryBytes?: number; GenericResources?: unknown[] };
-    /** Swap beside MemoryBytes; -1 is without limit. Source: Docker Engine API 1.52. */
+    /** The swap allowed in addition to MemoryBytes; -1 means unlimited. Source: Docker Engine API 1.52. */
     SwapBytes?: number;
-    /** 0 to 100; -1 is the host's. */
+    /** From 0 to 100, or -1 for the host's setting. */
     MemorySwappiness?: number;
   };
   RestartPolicy?: RestartPolicy;
@@ -91,7 +91,7 @@ export type TaskSpec = {
     MaxReplicas?: number;
     Platforms?: { Architecture?: string; OS?: string }[];
   };
-  /** `Target` is a network id (the API border resolves names). */
+  /** `Target` is a network ID, because the API layer resolves names. */
   Networks?: { Target: string; Aliases?: string[]; DriverOpts?: Record<string, string> }[];
   LogDriver?: LogDriver;
   ForceUpdate?: number;
@@ -100,7 +100,7 @@ export type TaskSpec = {
 
 export type LogDriver = { Name: string; Options?: Record<string, string> };
 
-/** How the task's container logs: as its service says, or else the cluster; else the engine decides. */
+/** Returns the service's log driver, or else the cluster's default. Undefined leaves the choice to the engine. */
 export function logDriverOf(task: Pick<Task, "spec" | "logDriver">): LogDriver | undefined {
   return task.spec.LogDriver ?? task.logDriver;
 }
@@ -123,7 +123,7 @@ export const TASK_STATE_ORDER = {
   orphaned: 832,
 } as const;
 export type TaskState = keyof typeof TASK_STATE_ORDER;
-/** What the manager wants of a task: held back, run, run to its end, stop, stop and forget. */
+/** The state that the managers want: prepared but not started, running, run to completion, stopped, or deleted. */
 export type DesiredState = "ready" | "running" | "complete" | "shutdown" | "remove";
 
 export function taskStateAtLeast(state: TaskState, other: TaskState): boolean {
@@ -142,7 +142,7 @@ export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
 export type TaskStatus = {
   state: TaskState;
   atMs: UnixMs;
-  /** Stock Swarm's words: created, pending task scheduling, …, started, finished, shutdown. */
+  /** A message as in Docker Swarm: created, pending task scheduling, …, started, finished, shutdown. */
   message: string;
   err?: string;
   container?: { id: string; pid: number; exitCode: number };
@@ -156,13 +156,17 @@ export type TaskStatus = {
   hostname?: string;
   /** The container runs without a health check, and the task is `starting` only because it does not listen yet. */
   isAwaitingPorts?: true;
-  /** What its node has found out so far about the ports that it should listen on. */
+  /** The node's observations so far of the ports on which the task is expected to listen. */
   portsSeen?: PortSeen[];
-  /** Its node has started it again by itself, while no manager was in reach: how often, and the last time. */
-  startedAgain?: { count: number; atMs: UnixMs /** What the task had ended by. */; why: string };
+  /** Set if the node restarted the task itself while no manager was reachable: how often, and when it last did. */
+  startedAgain?: {
+    count: number;
+    atMs: UnixMs /** The reason why the task had exited. */;
+    why: string;
+  };
 };
 
-/** `port`: `80/tcp`, or `any`. Closed is one only that was so for a while (agent/reconciler/listening.ts). */
+/** `port` is, for example, `80/tcp`, or `any`. A port counts as closed only once it has stayed closed for a while. */
 export type PortSeen = { port: string; isOpen: boolean };
 
 export type TaskNetwork = {
@@ -176,18 +180,17 @@ export type TaskNetwork = {
 
 export type Task = ObjectMeta & {
   serviceId: ServiceId;
-  /** Copied from the service, so that a task outlives it with a name. */
+  /** Copied from the service, so that the task keeps its name after the service is removed. */
   serviceName: string;
   serviceLabels: Labels;
   /**
-   * Counted from 1 for replicated services and jobs, 0 for global ones. Users see those of jobs
-   * counted from 0: `shownSlot`.
+   * The slot number, from 1, or 0 for global services and jobs. Users see a job's slots numbered from 0 (`shownSlot`).
    */
   slot: number;
   /** Absent until scheduled. */
   nodeId?: NodeId;
   spec: TaskSpec;
-  /** The service's specVersion from which it was made. */
+  /** The service's specVersion when the task was created. */
   specVersion: RaftIndex;
   desiredState: DesiredState;
   status: TaskStatus;
@@ -197,33 +200,33 @@ export type Task = ObjectMeta & {
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: string }[];
   /** Restart delay: the orchestrator sets desiredState to `running` from this time on. */
   startAfterMs?: UnixMs;
-  /** A task of its slot that goes on until this one is prepared (orchestrator/prepared-update.ts). */
+  /** The task in the same slot that keeps running until this one is prepared (orchestrator/prepared-update.ts). */
   replaces?: TaskId;
-  /** What it was made for, where that was not its predecessor's end: the host that its slot had to leave, and why. */
+  /** Set if the task was created because its slot had to leave a node: that node, and the reason. */
   movedFrom?: { nodeId: NodeId; why: string };
-  /** The cluster's default at the time, where the service names none. Source: SwarmKit, NewTask. */
+  /** The cluster's default log driver at creation, if the service specifies none. Source: SwarmKit, NewTask. */
   logDriver?: LogDriver;
   /** Jobs only: which run of the job it belongs to. Source: SwarmKit, JobIteration. */
   jobIteration?: number;
-  /** What of its node's generic resources it is given; written by the scheduler with the node. */
+  /** The generic resources assigned to the task. The scheduler sets them together with `nodeId`. */
   genericResources?: GenericResource[];
   /**
-   * Where tasks of its slot and spec version failed shortly before it was made: the memory of the
-   * scheduler, since history may be shorter than what makes a node be avoided.
+   * Recent failures of this task's predecessors with the same spec version. The scheduler uses them to avoid failing
+   * nodes, since the retained task history may be too short for that.
    */
   recentFailures?: { taskId: TaskId; nodeId: NodeId; atMs: UnixMs }[];
-  /** Ports on which the tasks before it listened, or did not: how long its node waits for it to listen. */
+  /** The ports on which earlier tasks did or did not listen. They determine how long the node waits for this task. */
   portsSeenBefore?: PortSeen[];
   /**
-   * Its time in the order of its slot, where `createdAtMs` does not put it last: the clock was set back, or that of the
-   * leader before was ahead. Managers of the first releases go by `createdAtMs` alone.
+   * Replaces `createdAtMs` for ordering tasks within a slot, if a clock change would otherwise sort this task before
+   * its predecessors. Older managers use only `createdAtMs`.
    */
   orderMs?: UnixMs;
   /** When it was first seen running, by its node's clock; recorded while its service is being updated. */
   runningAtMs?: UnixMs;
 };
 
-/** The slot as users see it: from 1, of jobs from 0; `undefined` for tasks that are a node's. */
+/** Returns the slot number that users see: from 1 for services and from 0 for jobs. Global tasks have none. */
 export function shownSlot(task: Pick<Task, "slot" | "jobIteration">): number | undefined {
   if (task.slot === 0) return undefined;
   return task.jobIteration === undefined ? task.slot : task.slot - 1;

@@ -1,12 +1,11 @@
 /**
- * What becomes of a service's tasks on a host that managers and it do not hear of each other, by the service's label
- * `shoal.when-silent`:
+ * The service label `shoal.when-silent` decides what happens to tasks on a node that is cut off from the managers:
  *
- * - `replace` (default): others run in their place once the host is given up; they go on, and what is too many on its
- *   return ends
- * - `stay`: they belong to their host, and nobody runs in their place
- * - `stop:<duration>`: the host stops them after so long without a manager, and others run in their place only then:
- *   for what must never run twice
+ * - `replace` (default): replacements start once the node is marked down. The original tasks keep running, and the
+ *   surplus is stopped when the node returns.
+ * - `stay`: the tasks belong to their node and are not replaced.
+ * - `stop:<duration>`: the node stops the tasks after that long without a manager, and replacements start only
+ *   afterwards. Use it for tasks that must never run twice.
  */
 import { parseGoDurationMs } from "./go-duration.ts";
 import type { Labels } from "./object-meta.ts";
@@ -16,36 +15,36 @@ import { isStateful } from "./stateful.ts";
 export const WHEN_SILENT_LABEL = "shoal.when-silent";
 const STOP_MS_MIN = 10_000;
 const STOP_MS_MAX = 24 * 3_600_000;
-/** By how much managers wait longer than the host: it may have heard of them for longer than they of it. */
+/** How much longer the managers wait than the node, because the node may have noticed the disconnection later. */
 const STOP_MARGIN_MS = 15_000;
 
 export function staysWhenSilent(labels: Labels | undefined): boolean {
   return labels?.[WHEN_SILENT_LABEL] === "stay";
 }
 
-/** How long the tasks run on without a manager; undefined: for ever. */
+/** Returns how long the tasks keep running without a manager, or undefined if they run indefinitely. */
 export function stopsAfterMs(labels: Labels | undefined): number | undefined {
   const duration = /^stop:(.*)$/.exec(labels?.[WHEN_SILENT_LABEL] ?? "")?.[1];
   const ms = duration === undefined ? undefined : parseGoDurationMs(duration);
   return ms !== undefined && ms >= STOP_MS_MIN && ms <= STOP_MS_MAX ? ms : undefined;
 }
 
-/** How long after their host was given up others may run in their place. */
+/** Returns how long replacements must wait after the tasks' node was marked down. */
 export function replacedAfterMs(labels: Labels | undefined): number {
   const ms = stopsAfterMs(labels);
   return ms === undefined ? 0 : ms + STOP_MARGIN_MS;
 }
 
-/** Why the label cannot stand, for the user who writes it; `undefined` when it can or is absent. */
+/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
 export function whenSilentProblem(spec: ServiceSpec): string | undefined {
   const { Labels: labels } = spec;
   const text = labels?.[WHEN_SILENT_LABEL];
   if (text === undefined) return undefined;
   const about = `label ${WHEN_SILENT_LABEL}: "${text}"`;
-  if (isJob(spec)) return `${about} is for services that run all the time: leave it out of a job`;
+  if (isJob(spec)) return `${about} does not apply to jobs: remove the label`;
   if (isStateful(spec)) {
-    return `${about} is not for stateful services, whose tasks stay with their node: leave it out`;
+    return `${about} does not apply to stateful services, whose tasks always stay on their node: remove the label`;
   }
   if (text === "replace" || text === "stay" || stopsAfterMs(labels) !== undefined) return undefined;
-  return `${about} is not known: use replace, stay, or stop:<duration> of 10s to 24h, such as stop:1m`;
+  return `${about} is not valid: use replace, stay, or stop:<duration> from 10s to 24h, such as stop:1m`;
 }

@@ -1,15 +1,14 @@
 /**
- * Stops tasks whose node no longer satisfies what they were placed by: a constraint (a label was
- * removed, a role changed), a reservation (the node came back with less memory, without a device), or an
- * encrypted network (it came back with a kernel that cannot).
- * It also stops unstarted tasks whose node's engine is down (engine-outage.ts).
- * The orchestrators then see a slot without a wanted task and replace it. Of tasks that do not all
- * fit any more the older ones stay.
+ * Stops tasks whose node no longer meets their requirements: a constraint (after a label or role change), a reservation
+ * (the node came back with less memory or without a device), or support for an encrypted network. It also stops
+ * unstarted tasks on a node whose engine is down (engine-outage.ts). The orchestrators then replace the stopped tasks.
+ * If only some tasks still fit, the older ones stay.
  *
- * Constraints and reservations are those of the task, not of the service: a changed service is the
- * rolling update's affair. Paused and drained nodes are left alone. Source: SwarmKit
- * manager/orchestrator/constraintenforcer. Different: the state is not set to `rejected`, since the
- * container still runs and so its address must not be free; the reason stands in `status.err`.
+ * It checks the task's own constraints and reservations; changes to the service are left to the rolling update. Paused
+ * and drained nodes are skipped.
+ *
+ * Source: SwarmKit manager/orchestrator/constraintenforcer. Unlike SwarmKit, it does not set the state to `rejected`,
+ * which would release the address of a container that is still running. The reason is put in `status.err`.
  */
 import { STATUS_TEXTS } from "../frozen.ts";
 import { isEncrypted } from "../objects/network.ts";
@@ -22,10 +21,10 @@ import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
 import { compareTasks, isWanted } from "../placement/slot.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
-/** How each reason begins, which stays with the task when it has stopped. */
+/** The prefix of every `status.err` written here. The error stays on the task after it has stopped. */
 const UNFIT = STATUS_TEXTS.unfitNodePrefix;
 
-/** True for a task that was stopped here, and did not end by itself. */
+/** Reports whether the constraint enforcer stopped the task. */
 export function isPutOut(task: Task): boolean {
   return !isWanted(task) && (task.status.err?.startsWith(UNFIT) ?? false);
 }
@@ -81,11 +80,11 @@ function isPlaced(task: Task): boolean {
   return isWanted(task) && !isTaskDead(state) && taskStateAtLeast(state, "assigned");
 }
 
-/** Tasks whose reservations the node no longer has. O(n log n). */
+/** Returns the tasks whose reservations no longer fit on the node. It runs in O(n log n). */
 function withoutRoom(node: NodeObject, reserving: Task[]): Task[] {
   if (reserving.length === 0) return [];
   const free = new Map(capacityOf(node));
-  // A node has both, always: 0 is a description that does not tell.
+  // Every node has CPU and memory, so 0 means that the amount was not reported.
   for (const kind of ["nanoCpus", "memoryBytes"]) if (free.get(kind) === 0) free.delete(kind);
   const names = namesOf(node);
   return reserving.sort(compareTasks).filter((task) => {

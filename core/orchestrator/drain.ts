@@ -1,19 +1,18 @@
 /**
- * Draining a node moves the tasks of a replicated service by its update rules: at most `Parallelism`
- * slots at a time (default 1, 0: all). With order start-first the successor runs before the old task
- * is told to stop, with stop-first it is prepared before (prepared-update.ts), if any node takes it.
- * Stock Swarm stops all of them at once, so that a service whose tasks were on one node is gone for as
- * long as the others take to have its image and to start.
+ * Moves a replicated service's tasks off drained nodes according to its update config, at most `Parallelism` slots at a
+ * time (default 1; 0 means all). With start-first, the successor is running before the old task stops. With stop-first,
+ * it is prepared first (prepared-update.ts) if any node can take it. Docker Swarm instead stops all tasks at once, so a
+ * service on a single node is down while its replacements pull and start.
  *
- * The memory is the store. A slot is *moving* while its newest wanted task, which came after one that
- * did not die by itself, does not run yet: slots that an update works on count, and those of a restart
- * do not, so that a task which fails again and again holds up no drain. An outdated task is left to the
- * update that replaces it anyway, unless that is paused or has made a task that no node takes.
+ * All progress is derived from the store. A slot is "moving" while its newest task is not yet running and that task's
+ * predecessor did not exit by itself. Slots being updated therefore count, but restarts do not, so a crash loop cannot
+ * block a drain. An outdated task is left to the update that will replace it, unless the update is paused or its new
+ * task cannot be scheduled.
  *
- * Bounds: a successor that no node takes holds up the others for PLACE_WAIT_MS, one that is placed and
- * does not come up for the service's progress deadline. A start-first move waits for the deadline in
- * both cases; then the old task is stopped all the same, for the node is to be empty. A successor that
- * comes up and fails is tried again by the restart policy, and the old task serves meanwhile.
+ * Timeouts: an unschedulable successor blocks other slots for PLACE_WAIT_MS, and a scheduled one that does not start
+ * blocks them until the progress deadline. A start-first move waits for that deadline in both cases, and then stops the
+ * old task anyway. A successor that starts and fails is retried by the restart policy, while the old task keeps
+ * serving.
  */
 import type { TaskId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
@@ -26,21 +25,21 @@ import { diedByItself, mayRestart } from "../placement/may-restart.ts";
 import { type Slot, wantedIn } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
-/** A successor that is still without a node after so long lets the next slot move. */
+/** If a successor is still unscheduled after this long, the next slot may move. */
 export const PLACE_WAIT_MS = 60_000;
 
 export type Moves = {
-  /** Tasks that run on drained nodes and shall go on for now. */
+  /** The tasks on drained nodes that keep running for now. */
   staying: Set<TaskId>;
-  /** Staying tasks whose successor is to be made in this plan, beside them. */
+  /** The staying tasks for which this plan creates a successor. */
   followed: Set<TaskId>;
-  /** Those of them that stop once it is prepared. */
+  /** The `followed` tasks that stop as soon as their successor is prepared (stop-first). */
   relieved: Set<TaskId>;
-  /** Keys of the slots that are moving, those that begin in this plan included. */
+  /** The keys of the slots that are moving, including those that start to move in this plan. */
   moving: Set<string>;
 };
 
-/** Which tasks on drained nodes may leave now. `slots`: the occupied ones that are to stay. */
+/** Decides which tasks on drained nodes may leave now. `slots` are the occupied slots that the service keeps. */
 export function planMoves(draft: PlanDraft, service: Service, slots: readonly Slot[]): Moves {
   const moves: Moves = {
     staying: new Set(),
@@ -51,7 +50,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   const policy = service.spec.TaskTemplate.RestartPolicy;
   const isPaused = service.updateStatus?.state.endsWith("paused") ?? false;
   const waiting: { slot: Slot; leaving: Task[]; isRetry: boolean }[] = [];
-  /** An update replaces it, or is about to. */
+  /** Reports whether an update is replacing the task, or is about to. */
   const isOutdated = (task: Task) => !isPaused && isTaskDirty(draft.view, service, task);
   let isUpdateStuck: boolean | undefined;
   const isUpdates = (task: Task) => {
@@ -61,7 +60,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   };
   for (const slot of slots) {
     const wanted = wantedIn(draft, slot);
-    // A task that does not run serves nobody: it leaves at once.
+    // A task that is not running serves no traffic, so it leaves immediately and is not considered here.
     const leaving = wanted.filter(
       (task) => task.status.state === "running" && lossOf(draft.view, task) === "node-drained",
     );
@@ -69,7 +68,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
     if (newcomer !== undefined && isMoving(draft, service, slot, newcomer)) {
       moves.moving.add(slot.key);
     }
-    // A successor that has lost its own node meanwhile is replaced.
+    // Ignore a successor that has lost its own node, because it will be replaced.
     const newest = wanted.findLast((task) => lossOf(draft.view, task) === undefined);
     if (leaving.length === 0 || newest?.status.state === "running") continue;
     const hasSuccessor = leaving.some((task) => mayRestart(policy, task, slot.tasks));
@@ -86,13 +85,13 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   }
   const { Parallelism = 1, Order } = service.spec.UpdateConfig ?? {};
   for (const { slot, leaving, isRetry } of waiting) {
-    // A slot whose newcomer is lost has its turn still.
+    // A slot that was already moving keeps its turn, even if its successor was lost.
     const isTurn = isRetry || moves.moving.has(slot.key) || moves.moving.size < Parallelism;
     if (!isTurn && Parallelism !== 0) continue;
     if (!isRetry) moves.moving.add(slot.key);
     for (const task of leaving) {
       const isRelieved = Order !== "start-first";
-      // That of an update which finds no place for its own would find none either.
+      // Do not wait if the task is outdated: its update cannot be scheduled, so this successor could not be either.
       const canWait = leaving.length === 1 && !isOutdated(task) && canBeRelieved(draft, service);
       if (isRelieved && !canWait) {
         moves.staying.delete(task.id);
@@ -106,8 +105,8 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
 }
 
 /**
- * Whether what was made in the place of these tasks has ended by itself as often as the restart policy allows: they go
- * on where they are then. Another one would be made without any delay, and again and again.
+ * Reports whether the successors of these tasks have used up the restart policy's attempts. The old tasks then stay
+ * where they are, because further successors would be created in a tight loop.
  */
 function hasFailedForGood(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
   const after = slot.tasks.slice(1 + slot.tasks.findLastIndex((task) => leaving.includes(task)));
@@ -118,7 +117,7 @@ function hasFailedForGood(service: Service, slot: Slot, leaving: readonly Task[]
   return failed !== undefined && !mayRestart(policy, failed, slot.tasks);
 }
 
-/** Whether the tasks on drained nodes are to stop for `newest`, which does not run yet. */
+/** Reports whether the tasks on drained nodes should stop now, although their successor `newest` is not running yet. */
 function isLeftFor(
   draft: PlanDraft,
   service: Service,
@@ -128,18 +127,18 @@ function isLeftFor(
   const isPrepared = leaving.some(
     (old) =>
       isPreparedFor(newest, old) &&
-      // An update that finds no place for its own stops nothing.
+      // An update whose new task cannot be scheduled does not stop the old one.
       (isReadyFor(draft, newest) || (hasNoPlace(newest) && !isOutdated(old))),
   );
   return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
 }
 
-/** The scheduler or the allocator has looked, and said why not: to wait for more gains nothing. */
+/** Reports whether the scheduler or allocator has rejected the task, so that waiting longer is pointless. */
 function hasNoPlace({ status }: Task): boolean {
   return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }
 
-/** Whether the slot has waited for a node with the newest spec for as long as anybody waits for that. */
+/** Reports whether the slot's up-to-date task has been unscheduled for longer than PLACE_WAIT_MS. */
 function isPlaceless(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const newest = wantedIn(draft, slot).at(-1);
   return (
@@ -161,7 +160,7 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
     : !isOver(draft, newest.createdAtMs, PLACE_WAIT_MS);
 }
 
-/** Whether that wait is over; if not, and it ever will be, the plan is made again then. */
+/** Reports whether the wait has elapsed. If it has not and is finite, schedules a wake-up for its end. */
 function isOver(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
   const atMs = endOfWait(draft, sinceMs, waitMs);
   if (draft.nowMs >= atMs) return true;

@@ -1,14 +1,13 @@
 /**
- * Global services: one task on every node that fits.
+ * The orchestrator for global services, which run one task on every eligible node. For a service, each node is:
  *
- * Each node of the cluster is, for a service, one of:
- *   open     ready, active and fitting: it has a task
- *   closed   paused, or not known to be alive: what is there stays, nothing new comes
- *   barred   drained or not fitting: its task is stopped; once it is open a new one comes
- *   gone     no longer a member: its tasks are removed
+ * - open: ready, active and matching the constraints. It gets a task.
+ * - closed: paused, or not known to be alive. Its task stays, but it gets no new one.
+ * - barred: drained or not matching. Its task is stopped.
+ * - gone: no longer in the cluster. Its tasks are removed.
  *
- * Source: SwarmKit manager/orchestrator/global. Different: an outdated task is replaced by the
- * rolling update only, never at once because of a node's event.
+ * Source: SwarmKit manager/orchestrator/global. Unlike SwarmKit, only the rolling update replaces an outdated task; a
+ * node event never does.
  */
 import type { Service } from "../objects/service.ts";
 import type { Planner } from "../store/plan.ts";

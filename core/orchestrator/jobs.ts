@@ -1,23 +1,24 @@
 /**
- * Jobs: services whose tasks run to their end, once for each slot (replicated) or node (global).
+ * The orchestrator for jobs, whose tasks run to completion once per slot (replicated) or per node (global).
  *
- * Each update of the service begins a new run (iteration): the tasks of the run before are removed,
- * and all slots are to be completed again. Within a run a slot is
+ * Each update of the service starts a new run (iteration): the previous run's tasks are removed, and every slot must
+ * complete again. Within a run, a slot is:
  *
- *   done     some task of it completed: nothing runs in it any more, wherever its node is now
- *   active   a task is wanted in it, also one that waits for its restart delay
- *   stopped  its last task failed and the restart policy forbids another: for the next run
- *   free     no task yet
+ * - done: one of its tasks has completed, so nothing more runs in it.
+ * - active: it has a task that should run, possibly after a restart delay.
+ * - stopped: its last task failed, and the restart policy allows no other until the next run.
+ * - free: it has no task yet.
  *
- * Invariants: 1. at most MaxConcurrent slots of a replicated job are active, those counted in which
- * a task of the run before still stops. 2. A done slot is never left. 3. Slots are taken from the
- * lowest number on, so that the docker CLI finds them without gaps. 4. In a slot one task is wanted.
+ * Invariants:
+ * 1. At most MaxConcurrent slots are active, counting slots in which a task of the previous run is still stopping.
+ * 2. A done slot stays done.
+ * 3. Slots are filled from the lowest number, because the Docker CLI expects no gaps.
+ * 4. A slot has at most one task that should run.
  *
- * The memory is the tasks: the reaper keeps the completed ones of the last run (reaper.ts).
+ * Progress is derived from the tasks, so the reaper keeps the completed tasks of the latest run.
  *
- * Source: SwarmKit manager/orchestrator/jobs. Different: a stopped slot stays stopped (stock makes a
- * new task in it as if it were free); MaxAttempts holds for global jobs as well; a global job runs
- * on nodes that joined after it was created; completed tasks of earlier runs are removed.
+ * Source: SwarmKit manager/orchestrator/jobs. Unlike SwarmKit, a stopped slot stays stopped, MaxAttempts also applies
+ * to global jobs, a global job also runs on nodes that join later, and completed tasks of earlier runs are removed.
  */
 import { isScheduled } from "../objects/job-schedule.ts";
 import { completionsOf, type Service, TASKS_OF_SERVICE_MAX } from "../objects/service.ts";
@@ -57,7 +58,7 @@ export const planJobs: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** Whether a job that runs at times has had no run yet: being made is none. */
+/** Reports whether a cron job has yet to run for the first time. Creating it does not start a run. */
 function isBeforeFirstRun(view: ClusterView, service: Service): boolean {
   if (!isScheduled(service.spec) || service.jobStatus?.iteration !== 0) return false;
   return view.tasksByService(service.id).length === 0;
@@ -75,12 +76,12 @@ function planReplicatedJob(
     const isActive = slot.tasks.length > 0 && settleSlot(draft, service, slot);
     if (isActive || isVacating(draft, service, slot)) active.add(slot.number);
   }
-  // The API takes no more, but older versions did.
+  // The API enforces this limit, but older versions did not.
   const slotMax = Math.min(totalCount, TASKS_OF_SERVICE_MAX);
   for (let number = 1; number <= slotMax; number += 1) {
     const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
     if (slot.tasks.length > 0) continue;
-    // The slot itself may be counted already: its new task waits until the old one has stopped.
+    // The slot may already count as active, in which case its new task waits until the old one has stopped.
     active.add(number);
     if (active.size > concurrentMax) break;
     createTask(draft, { service, slot });
@@ -106,7 +107,7 @@ function planGlobalJob(draft: PlanDraft, service: Service): void {
   }
 }
 
-/** The slots with the tasks of the last run; those of runs before leave them. */
+/** Returns the slots with only the latest run's tasks, and plans the removal of tasks from earlier runs. */
 function slotsOfRun(draft: PlanDraft, service: Service): Slot[] {
   const iteration = service.jobStatus?.iteration;
   const slots = slotsOf(draft.view.tasksByService(service.id));
@@ -122,12 +123,12 @@ function slotsOfRun(draft: PlanDraft, service: Service): Slot[] {
 }
 
 /**
- * Does what an occupied slot needs: ends what a completion made superfluous, replaces what is lost,
- * lets go what was held. True when the slot is active after that.
+ * Reconciles an occupied slot: stops tasks made redundant by a completion, replaces lost tasks, and releases held ones.
+ * Returns true if the slot is still active.
  */
 function settleSlot(draft: PlanDraft, service: Service, slot: Slot): boolean {
   if (slot.tasks.some((task) => task.status.state === "complete")) {
-    // A task on a node that was away may complete after its replacement was made.
+    // A task on a node that was down may complete after its replacement was created.
     for (const task of slot.tasks) if (isUnfinished(task)) end(draft, task);
     return false;
   }
@@ -137,7 +138,7 @@ function settleSlot(draft: PlanDraft, service: Service, slot: Slot): boolean {
   return wantedIn(draft, slot).length > 0;
 }
 
-/** A plan that was proposed twice made two tasks in the slot: the one that got further stays. */
+/** Stops all but the most advanced task in a slot. Duplicates arise when a plan is proposed twice. */
 function endDuplicates(draft: PlanDraft, slot: Slot): void {
   const [, ...rest] = wantedIn(draft, slot).sort(
     (a, b) =>
@@ -146,7 +147,7 @@ function endDuplicates(draft: PlanDraft, slot: Slot): void {
   for (const task of rest) end(draft, task);
 }
 
-/** True while a task of the run before may still run in the slot, but not for ever. */
+/** Reports whether a task of the previous run may still be running in the slot. It waits at most `stopWaitMs`. */
 function isVacating(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const sinceMs = service.jobStatus?.lastExecutionAtMs ?? 0;
   const leaving = slot.leaving.filter((task) => mayStillRun(draft.view, task));

@@ -1,16 +1,15 @@
 /**
- * Updates with order stop-first to another image: the old task goes on until its successor is prepared, so that a
- * service is away for as long as a container takes to start, not for as long as an image takes to come.
+ * Shortens the downtime of a stop-first update to another image. The old task keeps running until its successor has
+ * pulled the image and is prepared, so the slot is down only while the new container starts.
  *
- * The successor is held and names the old task (`replaces`). It is placed as if that one were told to stop already, and
- * the old one is told so
+ * The successor is created with the desired state `ready` and refers to the old task (`replaces`). It is scheduled as
+ * if the old task were already stopping. The old task is stopped when:
  *
- * - when the successor is prepared;
- * - when it has no place, or no address, beside the old one;
+ * - the successor is prepared, or
+ * - the successor cannot get a node or an address while the old task exists.
  *
- * and not at all while the successor fails before that: an image that cannot be had stops nothing.
- *
- * Stateful slots stop first in any case: their address is given on, and their volume.
+ * If the successor fails earlier, for example because its image cannot be pulled, the old task keeps running. Stateful
+ * slots always stop first, because the successor inherits their address and volume.
  */
 import { CLUSTER_KNOWS_HELD_LEVEL, clusterLevel } from "../store/levels.ts";
 import { mayServe } from "../objects/node.ts";
@@ -20,12 +19,12 @@ import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { isInOwnWay } from "../scheduler/blocked-by-predecessor.ts";
 
-/** Whether a task of the service may go on until its successor is prepared. */
+/** Reports whether the service's tasks may keep running until their successors are prepared. */
 export function canBeRelieved(draft: PlanDraft, service: Service): boolean {
   return !isStateful(service.spec) && clusterLevel(draft.view) >= CLUSTER_KNOWS_HELD_LEVEL;
 }
 
-/** The outdated task that is to go on while its successor is prepared; undefined where the slot stops first. */
+/** Returns the outdated task that keeps running while its successor is prepared, or undefined if all stop first. */
 export function servingUntilPrepared(
   draft: PlanDraft,
   service: Service,
@@ -33,7 +32,7 @@ export function servingUntilPrepared(
 ): Task | undefined {
   if (!canBeRelieved(draft, service)) return undefined;
   const { Image, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
-  // What such a tag means is known only once it was pulled.
+  // With this pull policy, the same tag may resolve to a new image.
   const isPulledAnew = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
   return outdated.find(
     ({ status, nodeId = "", spec }) =>
@@ -43,21 +42,21 @@ export function servingUntilPrepared(
   );
 }
 
-/** True for a task that is being prepared while `old` goes on. */
+/** Reports whether `newcomer` is being prepared to replace `old`. */
 export function isPreparedFor(newcomer: Task | undefined, old: Task | undefined): boolean {
   return (
     newcomer !== undefined && newcomer.desiredState === "ready" && newcomer.replaces === old?.id
   );
 }
 
-/** Whether it would start now if the one before it were gone. */
+/** Reports whether the task could start as soon as its predecessor has stopped. */
 export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task): boolean {
   const isPrepared = taskStateAtLeast(status.state, "ready") && !isTaskDead(status.state);
-  // After a failure its time has not come yet; who lets it run then wakes us (releaseHeldTasks).
+  // After a failure, the restart delay must pass too. releaseHeldTasks schedules the wake-up for that.
   return isPrepared && startAfterMs <= draft.nowMs;
 }
 
-/** Tells the old task to stop once nothing is gained by its going on. True when it did. */
+/** Stops the old task once its successor is prepared or is blocked by it. Returns true if it did. */
 export function relieve(draft: PlanDraft, newcomer: Task, old: Task): boolean {
   const { state, err } = newcomer.status;
   const hasNoAddress = state === "new" && err !== undefined;

@@ -1,21 +1,17 @@
 /**
- * How long a rolling update may make no progress before it is given up. Stock Swarm waits for ever:
- * an update to a spec that no node can take stays "updating". A service says otherwise by its label
- * `shoal.update.progress-deadline`, whose value is a Go duration (`90s`, `1h30m`), or `0` or `none`
- * for no bound.
+ * The progress deadline: how long a rolling update may make no progress before it counts as failed. Docker Swarm has
+ * none, so an unschedulable update stays "updating" forever. The service label `shoal.update.progress-deadline` takes a
+ * Go duration (`90s`, `1h30m`), or `0` or `none` to disable it.
  */
 import { parseGoDurationMs } from "../objects/go-duration.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 
 export const PROGRESS_DEADLINE_LABEL = "shoal.update.progress-deadline";
-/**
- * The deadline of a service without the label. Beside it count the start period of the healthcheck, in which a slow
- * starter is not yet unhealthy, and the stop grace, for which the old task may go on.
- */
+/** The default deadline. The health check's start period and the stop grace period are added to it. */
 export const PROGRESS_DEADLINE_DEFAULT_MS = 10 * 60_000;
 
-/** The label's value in milliseconds, `Infinity` for no bound; `undefined` when it is neither. */
+/** Parses the label's value into milliseconds. Returns `Infinity` for no deadline, and undefined if it is invalid. */
 export function parseProgressDeadline(text: string): number | undefined {
   const value = text.trim();
   if (value === "none") return Number.POSITIVE_INFINITY;
@@ -23,14 +19,14 @@ export function parseProgressDeadline(text: string): number | undefined {
   return ms === 0 ? Number.POSITIVE_INFINITY : ms;
 }
 
-/** Why the label cannot be read, for the user who writes it; `undefined` when it can or is absent. */
+/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
 export function progressDeadlineProblem(spec: Pick<ServiceSpec, "Labels">): string | undefined {
   const text = spec.Labels?.[PROGRESS_DEADLINE_LABEL];
   if (text === undefined || parseProgressDeadline(text) !== undefined) return undefined;
-  return `label ${PROGRESS_DEADLINE_LABEL}: "${text}" is no duration: use one such as 90s or 10m, or none`;
+  return `label ${PROGRESS_DEADLINE_LABEL}: "${text}" is not a duration: use a value such as 90s or 10m, or none`;
 }
 
-/** The bound that holds for a service; a label that cannot be read counts as absent. */
+/** Returns the service's progress deadline. An invalid label is ignored. */
 export function progressDeadlineMs(spec: ServiceSpec): number {
   const text = spec.Labels?.[PROGRESS_DEADLINE_LABEL];
   const given = text === undefined ? undefined : parseProgressDeadline(text);
@@ -41,7 +37,7 @@ export function progressDeadlineMs(spec: ServiceSpec): number {
   );
 }
 
-/** As Go writes durations of whole seconds, without zero parts: `10m`, `1h30m`, `90s` as `1m30s`. */
+/** Formats a duration in Go's style, omitting zero parts: `10m`, `1h30m`, `1m30s`. */
 export function showDuration(ms: number): string {
   if (ms < 1_000) return `${Math.round(ms)}ms`;
   const seconds = Math.round(ms / 1_000);

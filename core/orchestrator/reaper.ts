@@ -1,19 +1,19 @@
 /**
- * Forgets tasks: those to be removed once they have stopped, history beyond the limit (by end time), and what is
- * left of services and nodes that are gone.
+ * The task reaper. It deletes stopped tasks with the desired state `remove`, history beyond the retention limit
+ * (earliest end first), and the tasks of removed services and nodes.
  *
- * The history is also the memory of restart.ts and update.ts, so more than the limit is kept where
- * they need it: MaxAttempts and the wanted tasks of a slot, 3 while an update runs, and always the newest task
- * of a slot (else one that its policy has ended for good would be made again), and where a service waits
- * for others one that had a node (else it would wait again). A job's completed
- * tasks are kept as long as its run is the last one: they say which slots are done.
+ * Other planners derive their state from task history, so the reaper exceeds the limit to keep:
+ * - MaxAttempts dead tasks plus the slot's current tasks, for the restart policy;
+ * - three tasks per slot during an update;
+ * - the newest task of a slot, or a slot stopped by its restart policy would be refilled;
+ * - one scheduled task of a service with dependencies, or the service would wait for them again;
+ * - the completed tasks of a job's latest run, which show the slots that are done.
  *
- * A task whose node is gone, or down for ORPHAN_AFTER_MS, becomes `orphaned`: its end can never be
- * observed, but its addresses and resources must be free one day. Not so while nothing else serves in its slot: when
- * its node returns, it does. Nor a stateful slot's at home: a second one on its volume must not start while the
- * first may run.
+ * A task whose node was removed, or has been down for ORPHAN_AFTER_MS, becomes `orphaned`, which releases its addresses
+ * and resources. A task on a down node is exempt while no other task serves its slot, because it resumes serving if the
+ * node returns. So is a stateful task on its pinned node, whose volume must not get a second writer.
  *
- * Source: SwarmKit manager/orchestrator/taskreaper, manager/dispatcher (orphaned).
+ * Source: SwarmKit manager/orchestrator/taskreaper and manager/dispatcher.
  */
 import { mayServe } from "../objects/node.ts";
 import { isUpdateActive, type Service } from "../objects/service.ts";
@@ -36,12 +36,12 @@ import { isPlaced } from "../placement/start-order.ts";
 import { homeOf } from "../placement/stateful.ts";
 
 /**
- * How long a node is down before its tasks are given up as orphaned. Source: SwarmKit manager/dispatcher,
+ * How long a node must be down before its tasks are orphaned. Source: SwarmKit manager/dispatcher,
  * defaultNodeDownPeriod.
  */
 export const ORPHAN_AFTER_MS = 24 * 3_600_000;
 const HISTORY_LIMIT_DEFAULT = 5;
-/** A slot keeps during an update the wanted task, the newest dead one of its version, and one of the version before. */
+/** During an update, a slot keeps its current task, the newest dead task of that version, and one older task. */
 const HISTORY_DURING_UPDATE_MIN = 3;
 
 export const planReaping: Planner = (input) => {
@@ -72,7 +72,7 @@ export const planReaping: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** Removes a task that is to be removed and can be. True when the plan is done with the task. */
+/** Handles a task that is to be removed or whose service is gone. Returns true if it planned an action for the task. */
 function planRemoval(draft: PlanDraft, task: Task): boolean {
   const { view } = draft;
   const isServiceGone = task.serviceId !== "" && !view.service(task.serviceId);
@@ -87,7 +87,7 @@ function planRemoval(draft: PlanDraft, task: Task): boolean {
   return true;
 }
 
-/** Why the task's end can never be observed; `undefined` while it can. */
+/** Returns the reason why the task should be orphaned, or undefined if its node may still report on it. */
 function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (task.nodeId === undefined || isOver(task)) return undefined;
   const node = draft.view.node(task.nodeId);
@@ -97,7 +97,7 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (staysWhenSilent(service?.spec.Labels)) return undefined;
   const isHome = service && homeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
   if (isHome) return undefined;
-  // A node's last change while it is down is at the earliest its going down.
+  // `updatedAtMs` is no earlier than the time at which the node was marked down.
   const orphanAtMs = node.updatedAtMs + ORPHAN_AFTER_MS;
   if (draft.nowMs >= orphanAtMs) return "its node has been down for 24 hours";
   wakeAt(draft, orphanAtMs);
@@ -109,7 +109,7 @@ function isServed(view: ClusterView, slot: readonly Task[]): boolean {
   return slot.some((task) => isServing(task) && mayServe(view.node(task.nodeId ?? "")));
 }
 
-/** True when no container of the task runs or ever will. */
+/** Reports whether the task has no running container: it is dead, or was never assigned. */
 function isOver(task: Task): boolean {
   return isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned");
 }
@@ -151,20 +151,20 @@ function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): T
   );
 }
 
-/** That a service which waits for others has started is told by a task that had a node: one is kept of each slot. */
+/** Returns a scheduled task to keep for a service with dependencies. It shows that the service has already started. */
 function startOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (dependenciesOf(service?.spec.Labels).length === 0) return undefined;
   return tasks.findLast((task) => isWanted(task) && isPlaced(task)) ?? tasks.findLast(isPlaced);
 }
 
-/** By the first task of a slot that an update made and that died, the update's delay and monitor time are counted. */
+/** Returns the first task of the current update that exited. The update's delay and monitor period count from it. */
 function attemptOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (!service || !isUpdateActive(service)) return undefined;
   const startedAtMs = service.updateStatus?.startedAtMs ?? 0;
   return tasks.find((task) => diedByItself(task) && task.createdAtMs >= startedAtMs);
 }
 
-/** How many tasks of a slot are kept, its wanted ones included; negative: all. */
+/** Returns how many tasks a slot retains, including its current ones. A negative value means all. */
 function limitOf(view: ClusterView, serviceId: string, wantedCount: number): number {
   const limit =
     view.cluster()?.spec.Orchestration.TaskHistoryRetentionLimit ?? HISTORY_LIMIT_DEFAULT;
@@ -174,7 +174,7 @@ function limitOf(view: ClusterView, serviceId: string, wantedCount: number): num
   const isUpdating = service !== undefined && isUpdateActive(service);
   return Math.max(
     limit,
-    // Beside the attempts of an update's task the old one may go on.
+    // During an update, the old task may keep running while its successor uses up the attempts.
     attemptsMax > 0 ? attemptsMax + Math.max(1, wantedCount) : 0,
     isUpdating ? HISTORY_DURING_UPDATE_MIN : 0,
   );

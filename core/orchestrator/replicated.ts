@@ -1,10 +1,10 @@
 /**
- * Replicated services: as many occupied slots as replicas are wanted.
+ * The orchestrator for replicated services, which keeps as many slots occupied as there are replicas.
  *
- * A slot is occupied while it has any task that is not to be removed, also when nothing in it runs
- * because its restart policy said so. Too few: the lowest free numbers are taken. Too many: slots
- * that serve nobody go first, then those on the nodes with most tasks of the service. Slots of a stateful
- * service have homes instead (stateful.ts): the highest go first, and what is drained waits at home.
+ * A slot is occupied while it has any task that is not being removed, even if the restart policy has stopped it.
+ * Scaling up fills the lowest free slot numbers. Scaling down removes idle slots first, then slots on the nodes with
+ * the most tasks of the service. For a stateful service it removes the highest slots, and drained slots wait for their
+ * pinned node (placement/stateful.ts).
  *
  * Source: SwarmKit manager/orchestrator/replicated.
  */
@@ -37,7 +37,7 @@ export const planReplicated: Planner = (input) => {
   for (const service of input.view.services()) {
     const replicas = replicasOf(service.spec);
     if (replicas === undefined) continue;
-    // The API takes no more, but older versions did.
+    // The API enforces this limit, but older versions did not.
     planService(draft, service, Math.min(replicas, TASKS_OF_SERVICE_MAX));
   }
   return closeDraft(draft);
@@ -60,12 +60,12 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   }
   const touched = new Set<string>();
   const restless = hasHomes ? kept : kept.filter((slot) => !isQuiet(draft.view, service, slot));
-  // A stateful slot moves nowhere: its successor would hold up the others in vain.
+  // Stateful slots cannot move, so waiting for their successors would only delay the drain.
   const moves = hasHomes ? undefined : planMoves(draft, service, restless);
   for (const slot of restless) {
     if (planSlotRestart(draft, service, slot, moves)) touched.add(slot.key);
   }
-  // One that is under way tells by all slots whether it is done.
+  // An update in progress needs to see all slots to decide whether it is complete.
   const isUpdating = isUpdateActive(service);
   planUpdate(draft, service, isUpdating ? kept : restless, {
     touched,
@@ -77,8 +77,8 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
 }
 
 /**
- * Whether the slot needs nothing: its only task so far is of today's spec and goes on, or comes up, where it is. Nearly
- * all slots of a large service are so at any time, and a plan is to cost what has changed.
+ * Reports whether the slot needs no work: it has a single, up-to-date, live task on a usable node. Nearly all slots of
+ * a large service are like that, so skipping them keeps planning cheap.
  */
 function isQuiet(view: ClusterView, service: Service, { tasks, leaving }: Slot): boolean {
   const [task] = tasks;
@@ -90,12 +90,12 @@ function isQuiet(view: ClusterView, service: Service, { tasks, leaving }: Slot):
   return node !== undefined && node.spec.Availability !== "drain" && node.status.state !== "down";
 }
 
-/** Occupies the lowest free slots. Free ones may still have tasks that leave. */
+/** Creates tasks in the lowest free slots. A free slot may still have tasks that are being removed. */
 function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replicas: number): void {
   const byNumber = new Map(slots.map((slot) => [slot.number, slot]));
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
   const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
-  // Slots that wait for their turn are passed over: they would take the room from others.
+  // Ordered services start one slot at a time, so they do not draw on the plan's budget of new tasks.
   let missing = isInTurn ? allMissing : takeNewTaskRoom(draft, Math.max(0, allMissing));
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
@@ -105,7 +105,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
       continue;
     }
     missing -= 1;
-    // A slot that had a home has run before: it waits for nobody.
+    // A slot that is already pinned has run before, so it does not wait for lower slots.
     if (isHeld && service.slots?.[number] === undefined) continue;
     createTask(draft, { service, slot });
     isHeld ||= isInTurn;
@@ -118,7 +118,7 @@ function isServing(draft: PlanDraft, slot: Slot): boolean {
   );
 }
 
-/** The slots in the order in which they are worth keeping. */
+/** Sorts slots for scaling down, with the ones to keep first. */
 function inKeepOrder(draft: PlanDraft, slots: readonly Slot[]): Slot[] {
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {

@@ -1,13 +1,11 @@
 /**
- * Restarts: what takes the place of a task that died or lost its node.
+ * Replaces tasks that have exited or lost their node.
  *
- * The memory is the slot's history in the store: how often a task of this spec version died tells
- * the attempts, `startAfterMs` of the replacement tells the delay. The reaper therefore keeps
- * MaxAttempts tasks of a slot beside those that are wanted.
+ * All state is derived from the slot's task history. The number of dead tasks with this spec version gives the
+ * attempts, and the replacement's `startAfterMs` holds the delay. The reaper therefore retains MaxAttempts dead tasks.
  *
- * Source: SwarmKit manager/orchestrator/restart. On purpose different: only deaths of the task's
- * own (failed, rejected, complete) use up attempts, not drained nodes; and no delay after a lost
- * node.
+ * Source: SwarmKit manager/orchestrator/restart. Unlike SwarmKit, only a task's own exits (failed, rejected, complete)
+ * use up attempts, and there is no delay after a node is lost.
  */
 import type { UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -31,12 +29,12 @@ import {
 } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
-/** Why a wanted task must be replaced. `moved`: the slot of a stateful service has another home. */
+/** The reason why a task must be replaced. `moved` means that its stateful slot is now pinned to another node. */
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";
 
 /**
- * `undefined` while the task can go on where it is. Nodes of unknown state are left alone; so is a
- * home that is down: what runs there is in service again when it returns. `stateful`: the slot's.
+ * Returns the reason why the task must be replaced, or undefined if it can stay. Tasks stay on nodes in an unknown
+ * state, and on a down node to which their slot is pinned (`stateful`).
  */
 export function lossOf(
   view: ClusterView,
@@ -61,7 +59,7 @@ export function lossOf(
   return isTaskDead(task.status.state) ? "dead" : undefined;
 }
 
-/** When the successor of `task` may start. */
+/** Returns the time at which the successor of `task` may start. */
 function startAfterMs(draft: PlanDraft, service: Service, slot: Slot, task: Task): UnixMs {
   const { view, nowMs } = draft;
   const wasStopped = task.status.state === "shutdown" && !isWanted(task);
@@ -74,7 +72,7 @@ function startAfterMs(draft: PlanDraft, service: Service, slot: Slot, task: Task
   return heldUntilMs + restartDelayMs(service.spec.TaskTemplate.RestartPolicy);
 }
 
-/** The host that the slot leaves with this task, for the journals; undefined where it was the task that ended. */
+/** Returns the node that the slot is leaving and why, for the event log. It is undefined if the task simply exited. */
 function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"] {
   const { nodeId, status } = task;
   if (nodeId === undefined || slot.nodeId !== undefined) return undefined;
@@ -83,7 +81,7 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
   const because = (why: string) => ({ nodeId, why: `${host} ${why}` });
   const loss = lossOf(view, task, slot.stateful);
   if (loss === "node-drained") return because("is drained");
-  if (loss === "moved") return because("is its slot's home no more");
+  if (loss === "moved") return because("is no longer the slot's pinned node");
   if (loss === "node-lost") {
     return because(!node ? "was removed" : hasLeft(node) ? "has left the cluster" : "is down");
   }
@@ -91,9 +89,9 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
 }
 
 /**
- * Replaces what is lost in one occupied slot, and ends it unless it is away (slot.ts); `moves`: of tasks on
- * drained nodes, which else are lost at once. True when a task was made. A slot in which nothing is wanted any more and
- * the policy forbids a successor stays as it is (`isStopped`), for an update to revive.
+ * Replaces the lost tasks of an occupied slot, and stops them unless they are merely disconnected. `moves` paces tasks
+ * on drained nodes, which otherwise count as lost immediately. Returns true if it created a task. If the restart policy
+ * allows no successor, the slot stays stopped (`isStopped`) until an update revives it.
  */
 export function planSlotRestart(
   draft: PlanDraft,
@@ -107,19 +105,19 @@ export function planSlotRestart(
   const lost = wanted.filter((task) => {
     if (moves?.staying.has(task.id)) return false;
     const loss = lossOf(view, task, slot.stateful);
-    // A held task is prepared at once and may be rejected at once (no such image). To replace it
-    // before its time would go round without any delay.
+    // A task waiting for its restart delay is prepared early and may be rejected early (no such image). Replacing it
+    // before its start time would cause a tight loop.
     if (loss !== "dead" || (task.startAfterMs ?? 0) <= nowMs) return loss !== undefined;
     wakeAt(draft, task.startAfterMs ?? 0);
     return false;
   });
   const kept = wanted.filter((task) => !lost.includes(task));
   for (const task of lost) updateTask(draft, task, { desiredState: "shutdown" });
-  // What was wanted is the newest, whatever the clocks of the leaders that made the others said.
+  // Treat the task that was meant to run as the newest, whatever the creation timestamps say.
   const newest = wanted.length > 0 ? lost.at(-1) : lastIn(view, slot);
   const last = newest ?? kept.findLast(isFollowed);
   if (last === undefined) return false;
-  // A start-first update's newcomer that failed is tried again beside the old task.
+  // A failed new task of a start-first update is retried while the old task keeps running.
   const isNeeded =
     kept.every(isFollowed) ||
     (!isTaskDirty(view, service, last) && kept.every((task) => isTaskDirty(view, service, task)));
@@ -137,7 +135,9 @@ export function planSlotRestart(
   return true;
 }
 
-/** True when no task of the slot is wanted, but what is away, and the policy forbids another. */
+/**
+ * Reports whether the slot has no task to run, apart from disconnected ones, and the restart policy allows no other.
+ */
 export function isStopped(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const last = lastIn(draft.view, slot);
   if (last === undefined || wantedIn(draft, slot).length > 0) return false;

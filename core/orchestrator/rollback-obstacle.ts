@@ -1,11 +1,11 @@
-/** Whether a service can go back to a spec of before: what that used may be gone, or another's, by now. */
+/** Checks whether a rollback is still possible: objects that the previous spec used may be gone or taken. */
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
- * Why `apply` would refuse the service with this spec, for its user; `undefined` when it would not. A plan that is
- * refused would be made again for ever.
+ * Returns the reason why `apply` would reject the service with this spec, or undefined if it would accept it. Without
+ * this check, the rejected rollback would be planned again forever.
  */
 export function rollbackObstacle(
   view: ClusterView,
@@ -17,7 +17,7 @@ export function rollbackObstacle(
     const [kind, id = ""] = reference.split("/");
     const isThere =
       kind === "network" ? view.network(id) : kind === "secret" ? view.secret(id) : view.config(id);
-    if (!isThere) return `${kind} ${id}, which the spec before uses, is removed`;
+    if (!isThere) return `${kind} ${id}, which the previous spec uses, has been removed`;
   }
   const { exclusive, shared } = claimsOf("service", next);
   for (const other of view.services()) {
@@ -28,7 +28,7 @@ export function rollbackObstacle(
       shared.find((one) => taken.exclusive.includes(one));
     if (claim === undefined) continue;
     const [kind, ...what] = claim.split("/");
-    return `${kind} ${what.toReversed().join("/")} belongs to service ${other.spec.Name} now`;
+    return `${kind} ${what.toReversed().join("/")} now belongs to service ${other.spec.Name}`;
   }
   return undefined;
 }

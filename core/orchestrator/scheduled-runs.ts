@@ -1,12 +1,11 @@
 /**
- * Begins the runs of jobs that run at times (core/objects/job-schedule.ts).
+ * Starts the runs of cron jobs (core/objects/job-schedule.ts). jobs.ts then creates the tasks.
  *
- * The memory is the store: `jobStatus` says when the last run began, its tasks when it was last heard of. The
- * next time is the first one after that, so a time that comes while a run goes on is left out, and one
- * that nobody led the cluster at is made up for once, as soon as somebody does. jobs.ts does the rest; a run whose
- * tasks find no node goes on.
+ * The next run is due at the first scheduled time after the previous run's last activity, which `jobStatus` and the
+ * tasks record. A time that falls within a run is therefore skipped, and times missed without a leader are made up by a
+ * single run. A run whose tasks cannot be scheduled still counts as in progress.
  *
- * A last run that lies ahead was begun by a clock that has been set back since: it counts as now.
+ * If the last run appears to be in the future, the clock has been set back, and its time is reset to now.
  */
 import type { UnixMs } from "../ids.ts";
 import {
@@ -46,7 +45,7 @@ export const planScheduledRuns: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** When the next run begins, unless one goes on then; `undefined` for a service that is not scheduled. */
+/** Returns when the next run is due, or undefined if the service is not a cron job. */
 export function nextRunAtMs(
   view: ClusterView,
   service: Service,
@@ -63,17 +62,17 @@ export function nextRunAtMs(
   return nextRunAfter(service.spec, sinceMs);
 }
 
-/** Of a run that has ended: its end, which may be heard of long after it. */
+/** Returns the time of the task's last activity. For a dead task that is its exit, which may be reported much later. */
 function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
   if (!isTaskDead(status.state)) return updatedAtMs;
   const endMs = Math.max(status.atMs, status.startedAgain?.atMs ?? 0);
-  // By its node's clock, which may be behind.
+  // `endMs` comes from the node's clock, which may be behind.
   return Math.min(updatedAtMs, endMs + CLOCKS_APART_MS_MAX);
 }
 
 /**
- * Whether nodes that no manager reaches run it themselves (agent/reconciler/local-restart.ts), and nobody else can.
- * What they tell when they are back counts as its last run.
+ * Reports whether the job can run only on disconnected nodes, which start its runs themselves. The runs that they
+ * report after reconnecting then count as the latest run.
  */
 function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
@@ -87,7 +86,7 @@ function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   });
 }
 
-/** The last run is, whether it did well or not, or was lost with its node; so is one that was never begun. */
+/** Reports whether the latest run has succeeded, failed or been lost with its node, or there has been no run yet. */
 function isOver(view: ClusterView, service: Service): boolean {
   const run = lastRun(service, view.tasksByService(service.id));
   if (run.length === 0) return service.jobStatus?.iteration === 0;

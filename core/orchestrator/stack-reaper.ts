@@ -1,9 +1,9 @@
 /**
- * Removes what a stack has left: networks that its newest revision lacks, secrets and configs that none of its kept
- * revisions names, and all of these once the stack is gone; each as soon as nothing uses it. So a deployment
- * need not wait for the tasks of the version before, and is one proposal.
+ * Removes a stack's leftover objects as soon as they are unused: networks that its latest revision lacks, secrets and
+ * configs that no retained revision refers to, and all of these once the stack is removed. A deployment can therefore
+ * be a single proposal that does not wait for old tasks.
  *
- * Only objects with the label of the stack's id: what a user or `docker stack deploy` made is theirs.
+ * Only objects labelled with the stack's ID are removed, never those created by a user or by `docker stack deploy`.
  */
 import { STACK_ID_LABEL, type Stack } from "../objects/stack.ts";
 import type { Planner } from "../store/plan.ts";
@@ -45,7 +45,7 @@ function isWanted(stack: Stack | undefined, kind: Kind, name: string): boolean {
   return stack.revisions.some(({ model }) => model[list].some((one) => one.Name === name));
 }
 
-/** What apply refuses to remove (refusals.ts), and what a rollback needs. */
+/** Returns the objects that are in use (see store/refusals.ts), or that a rollback would need. */
 function usedKeys(view: ClusterView): Set<string> {
   const used = new Set<string>();
   const add = (keys: readonly string[]) => {
@@ -53,7 +53,7 @@ function usedKeys(view: ClusterView): Set<string> {
   };
   for (const service of view.services()) {
     add(referencesOf("service", service));
-    // An update that fails goes back to it, by itself; one that has come to its end does not.
+    // An unfinished update may still roll back automatically to the previous spec.
     const { previousSpec, updateStatus } = service;
     const isOver = updateStatus?.state === "completed";
     if (previousSpec && !isOver) add(referencesOf("service", { ...service, spec: previousSpec }));

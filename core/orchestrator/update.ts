@@ -1,23 +1,23 @@
 /**
- * Rolling updates and rollbacks of one service, slot by slot.
+ * Rolling updates and rollbacks of a service, slot by slot.
  *
- * The memory is the store: tasks carry the spec version they were made from, `updateStatus` says
- * whether an update goes on, a task's `runningAtMs` since when it ran. From these alone each slot
- * is classified anew:
+ * All progress is derived from the store: each task's spec version and `runningAtMs`, and the service's `updateStatus`.
+ * In every round, each slot is classified as:
  *
- *   waiting    only tasks of an outdated spec            → may be started, if parallelism allows
- *   in work    a new task that has not run or died yet, or within Delay after it did
- *   attempted  a task of the current spec version ran or died
- *   untouched  never outdated: not part of the update
+ * - waiting: it has only outdated tasks, and may be started if the parallelism allows.
+ * - in progress: its new task has not yet run or exited, or did so less than `Delay` ago.
+ * - attempted: a task with the current spec version has run or exited.
+ * - untouched: it was never outdated, and is not part of the update.
  *
- * Invariants: 1. at most `Parallelism` slots are in work. 2. Nothing is started while paused. 3.
- * The old task of a start-first slot is not stopped before a new one runs, unless it has the new
- * one's place (`giveWay`). 4. A slot is attempted once; what fails then is the restart policy's
- * affair. 5. An update in which slots are in work and nothing has come forward for the progress
- * deadline is given up (`planDeadline`).
+ * Invariants:
+ * 1. At most `Parallelism` slots are in progress.
+ * 2. No slot is started while the update is paused.
+ * 3. With start-first, the old task stops only once a new one runs, unless it blocks the new one (`giveWay`).
+ * 4. Each slot is attempted once. Later failures are handled by the restart policy.
+ * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
  *
- * Relies on: the API unsets `updateStatus` when a user changes the spec, and sets it to
- * `rollback_started` for a rollback by hand; the reaper keeps 3 tasks a slot while an update runs.
+ * It relies on the API to clear `updateStatus` when the spec changes and to set `rollback_started` for a manual
+ * rollback, and on the reaper to keep three tasks per slot during an update.
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
@@ -67,21 +67,21 @@ type Progress = {
   slot: Slot;
   clean: Task[];
   dirty: Task[];
-  /** Tasks of the current spec version that ran or died. */
+  /** The tasks with the current spec version that have run or exited. */
   attempts: Task[];
-  /** When the first of them did, by the leader's clock; absent while none has. */
+  /** When the first of the `attempts` ran or exited, by the leader's clock. */
   attemptedAtMs?: UnixMs;
   isWaiting: boolean;
-  /** Some task of the slot, wanted or dead, is of an outdated spec. */
+  /** Some task in the slot, live or dead, has an outdated spec. */
   hasOutdated: boolean;
-  /** Part of the running update, done or not. */
+  /** The slot is part of the current update, whether or not it has finished. */
   isPart: boolean;
 };
 
 /**
- * Plans the next step of the service's update. `slots`: the occupied ones that are to stay.
- * `touched`: keys of slots in which this plan has made a task already; those of slots started here
- * are added. `moves`: slots that leave drained nodes meanwhile; they count as in work.
+ * Plans the next step of the service's update. `slots` are the occupied slots that the service keeps. `touched` has the
+ * keys of the slots in which this plan has already created a task, and is extended here. Slots that are leaving drained
+ * nodes (`moves`) count as in progress.
  */
 export function planUpdate(
   draft: PlanDraft,
@@ -93,7 +93,7 @@ export function planUpdate(
   const config = settingsOf(service);
   const progress = slots.map((slot) => {
     const item = classify(draft, service, slot, moves);
-    // Without the newcomer that it has ended the slot waits for its turn.
+    // If the slot's unschedulable new task was stopped, classify it again, because it is now waiting.
     const hasNoPlace = endDuplicates(draft, item, config.order);
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isLeftBegun(left);
@@ -109,7 +109,7 @@ export function planUpdate(
   recordRunning(draft, service, progress);
   if (isActive) {
     if (planFailure(draft, service, progress, config)) return;
-    // In a slot that this plan has made a task in, the new one is not among its tasks yet.
+    // A task created earlier in this plan is not among the slot's tasks yet.
     const isJustMade = ({ slot, attemptedAtMs, hasOutdated }: Progress) =>
       touched.has(slot.key) && attemptedAtMs === undefined && hasOutdated;
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
@@ -117,7 +117,7 @@ export function planUpdate(
   if (planWait(draft, service, config)) return;
   if ((isActive || isBegun) && config.order === "start-first") giveWay(draft, service, progress);
   if (isActive && planDeadline(draft, service, progress, config)) return;
-  // What it moved for may have been ended above: then only the task that serves is left.
+  // The move's successor may have been stopped above, leaving only the running task.
   const isMoving = ({ slot, clean, isWaiting }: Progress) =>
     !isWaiting &&
     moves?.moving.has(slot.key) === true &&
@@ -133,8 +133,8 @@ export function planUpdate(
 }
 
 /**
- * The service with an update that began now, if it would begin later: by the clock of the leader before, or since the
- * clock was set back. What fails before its begin would count for nothing, and a broken spec would go everywhere.
+ * Resets an update's start time to now if it lies in the future, after a clock change or a change of leader. Failures
+ * before the start time are ignored, so a broken spec would otherwise be rolled out everywhere.
  */
 function withPastStart(draft: PlanDraft, service: Service): Service {
   const { updateStatus } = service;
@@ -146,8 +146,8 @@ function withPastStart(draft: PlanDraft, service: Service): Service {
 }
 
 /**
- * A slot whose old task goes on beside a newcomer that was never tried: of an update that another change of the
- * service, a scale for one, has cut off. Without an update nobody would give way, nor give up.
+ * Reports whether the slot was left mid-update, with an old task and an untried new one, because another change (such
+ * as scaling) cleared `updateStatus`. The update must resume, or the slot could stay like that forever.
  */
 function isLeftBegun({ clean, dirty, attemptedAtMs }: Progress): boolean {
   const isRetry = (task: Task) => task.startAfterMs !== undefined || task.recentFailures;
@@ -156,13 +156,13 @@ function isLeftBegun({ clean, dirty, attemptedAtMs }: Progress): boolean {
   );
 }
 
-/** The message of an update that waits for nothing but its own tasks, or how it begins. */
+/** The status message of an update that is not waiting for dependencies. Details may be appended to it. */
 export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 
 /**
- * Holds an update while the service waits for others; what has not been placed may be replaced at once. One
- * that would wait for ever is given up. True when nothing more is to be done in this round: an update that was
- * held begins in the next one, by whose status its time counts from now.
+ * Holds an update while the service waits for its dependencies, and fails it if the wait can never end. A service that
+ * has never been scheduled is not held here. Returns true if the round is finished: a released update starts in the
+ * next round, once its start time has been reset.
  */
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
@@ -170,10 +170,10 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
   const wait = waitOf(draft.view, service);
   const isHeld = wait !== undefined && !wait.isFirst;
   if (isHeld && wait.isHopeless) {
-    giveUp(draft, service, config, `since it ${wait.message}; then update ${spec.Name} again`);
+    giveUp(draft, service, config, `because it ${wait.message}; then update ${spec.Name} again`);
     return true;
   }
-  // It may say more, until it is held or ends.
+  // Keep any details that have been appended to the message.
   const isSaid = !isHeld && before?.message.startsWith(UPDATE_IN_PROGRESS) === true;
   const message = isHeld ? `update ${wait.message}` : UPDATE_IN_PROGRESS;
   if (isSaid || before?.message === message) return isHeld;
@@ -182,8 +182,8 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
 }
 
 /**
- * Start-first where no node has room for both tasks of a slot: the old one has the port, the memory or the only place
- * there is. It is stopped first, and the update says so. One slot at a time: what stops may make room for others.
+ * Falls back to stop-first when no node can hold both tasks of a slot, because the old task has the port, the memory or
+ * the last replica place. It handles one slot at a time, since stopping one task may make space for others.
  */
 function giveWay(draft: PlanDraft, service: Service, progress: readonly Progress[]): void {
   const { view } = draft;
@@ -202,10 +202,10 @@ function giveWay(draft: PlanDraft, service: Service, progress: readonly Progress
     if (!newcomer || !old) continue;
     updateTask(draft, old, { desiredState: "shutdown" });
     const place = slot.nodeId === undefined ? `slot ${slot.number}` : `node ${slot.nodeId}`;
-    const why = `${place} stops before it starts, as no node has room for both: ${newcomer.status.err}`;
+    const why = `${place} is updated stop-first, because no node can hold both its old and new task: ${newcomer.status.err}`;
     draft.reasons.push({ objectId: service.id, message: why });
     const { updateStatus } = service;
-    // A rollback's message says why there is one.
+    // Keep a rollback's message, which explains why it started.
     if (updateStatus?.state !== "updating") return;
     const message = `${UPDATE_IN_PROGRESS}: ${why}`;
     updateService(draft, service, { updateStatus: { ...updateStatus, message } });
@@ -214,14 +214,14 @@ function giveWay(draft: PlanDraft, service: Service, progress: readonly Progress
 }
 
 type Settings = {
-  /** 0: all at once. */
+  /** The number of slots updated at a time, or 0 for all. */
   parallelism: number;
   delayMs: number;
   monitorMs: number;
   failureAction: NonNullable<UpdateConfig["FailureAction"]>;
   failureRatioMax: number;
   order: NonNullable<UpdateConfig["Order"]>;
-  /** Stateful: from the highest slot to the lowest, whether they serve or not. */
+  /** For stateful services: update from the highest slot to the lowest, instead of idle slots first. */
   isHighestFirst: boolean;
 };
 
@@ -236,7 +236,7 @@ function settingsOf(service: Service): Settings {
     monitorMs: config.Monitor ? config.Monitor / NS_PER_MS : MONITOR_DEFAULT_MS,
     failureAction: config.FailureAction ?? "pause",
     failureRatioMax: config.MaxFailureRatio ?? 0,
-    // The API refuses start-first of a stateful service; two of a slot would write to one volume.
+    // Stateful services always stop first, because two tasks of a slot would write to the same volume.
     order: isHighestFirst ? "stop-first" : (config.Order ?? "stop-first"),
     isHighestFirst,
   };
@@ -247,11 +247,11 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const wanted = wantedIn(draft, slot);
   const dirty = wanted.filter(isDirty);
   const others = wanted.filter((task) => !dirty.includes(task));
-  // Beside its successor a task that leaves a drained node is no duplicate; alone it is the slot's.
+  // A task that is leaving a drained node is not a duplicate of its successor. Without one, it represents the slot.
   const successors = others.filter((task) => !moves?.staying.has(task.id));
   const clean = successors.length > 0 ? successors : others;
   const current = slot.tasks.filter((task) => task.specVersion === service.specVersion);
-  // One that managers have ended says nothing while an outdated task goes on, or is back with its node.
+  // A task that the managers stopped does not count as an attempt while an outdated task still serves the slot.
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
@@ -266,7 +266,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const isWaiting =
     clean.length === 0 && attempts.length === 0 && (dirty.length > 0 || isRevivable);
   const hasOutdated = slot.tasks.some(isDirty);
-  // A task of an earlier version, of the same spec, that came back with its node before the newcomer ran.
+  // An equivalent task of an earlier spec version came back with its node before the new task ran.
   const isTakenBack =
     attempts.length === 0 &&
     clean.some((task) => !current.includes(task) && task.status.state === "running");
@@ -288,13 +288,12 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
 }
 
 /**
- * Ends the tasks that have been superseded within their slot. Of outdated ones a start-first update keeps the one that
- * serves: updates that follow each other closely would else leave one each, and all of them would go on for as long as
- * the newest spec cannot be placed.
+ * Stops the superseded tasks in a slot. Among outdated tasks, only the one that serves is kept. Otherwise each of
+ * several quick updates would leave one running for as long as the newest spec cannot be scheduled.
  *
- * With stop-first an outdated task stands beside a new one only when it was away (placement/disconnected-tasks.ts): it
- * too serves until the new one runs. A new one that no node has taken goes instead, for it may be the old one that is
- * in its way; true then.
+ * With stop-first, an outdated task coexists with a new one after its node has reconnected, and serves until the new
+ * one runs. If the new task is still unscheduled, it is stopped instead, because the old task may be blocking it.
+ * Returns true in that case.
  */
 function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);
@@ -317,7 +316,7 @@ function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"
   return hasNoPlace;
 }
 
-/** Orders tasks: what `isFirst` says, those that run, those that could at once, then the older ones. */
+/** Sorts tasks with the ones to keep first: those matching `isFirst`, then running, then prepared, then the oldest. */
 function inKeepOrder(tasks: readonly Task[], isFirst: (task: Task) => boolean = () => false) {
   const rank = (task: Task) => {
     const { state } = task.status;
@@ -344,7 +343,7 @@ function isInWork(
   return true;
 }
 
-/** Slots that serve nobody first, then by number. */
+/** Sorts waiting slots for updating: slots without a running task first, then by number. */
 function inStartOrder(waiting: Progress[]): Progress[] {
   const isServing = (item: Progress) => item.dirty.some((task) => task.status.state === "running");
   return [...waiting].sort((a, b) => Number(isServing(a)) - Number(isServing(b)));
@@ -367,10 +366,7 @@ function startSlot(
   createTask(draft, { service, slot: item.slot, ...(serving ? { replaces: serving } : {}) });
 }
 
-/**
- * Keeps since when new tasks run, so that a later death tells whether it was within the monitor
- * time.
- */
+/** Records when new tasks started running, to determine later whether an exit fell within the monitor period. */
 function recordRunning(draft: PlanDraft, service: Service, progress: readonly Progress[]): void {
   for (const item of progress) {
     if (!item.isPart) continue;
@@ -384,10 +380,7 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
   }
 }
 
-/**
- * The first task of the slot made by this update that died before it ran, or within the monitor
- * time after.
- */
+/** Returns the slot's first task of this update that exited before it ran or within the monitor period. */
 function failureOf(item: Progress, startedAtMs: UnixMs, monitorMs: number): Task | undefined {
   return item.attempts.find(
     (task) =>
@@ -397,7 +390,7 @@ function failureOf(item: Progress, startedAtMs: UnixMs, monitorMs: number): Task
   );
 }
 
-/** Pauses or rolls back when too many slots failed. True when it did. */
+/** Pauses or rolls back the update if too many slots have failed. Returns true if it did. */
 function planFailure(
   draft: PlanDraft,
   service: Service,
@@ -413,18 +406,18 @@ function planFailure(
     .sort((a, b) => a.status.atMs - b.status.atMs || compareTasks(a, b));
   const last = failures.at(-1);
   if (last === undefined || failures.length / parts.length <= config.failureRatioMax) return false;
-  // Stock names the task alone, which the reaper may have taken when somebody looks.
+  // Docker Swarm names only the task. Add its error, because the task may be reaped before a user looks.
   const why = last.status.err === undefined ? "" : `: ${last.status.err}`;
   giveUp(draft, service, config, `due to failure or early termination of task ${last.id}${why}`);
   return true;
 }
 
 /**
- * Gives up an update that waits for tasks which neither run nor die: no node takes them, an image
- * does not come, a container does not become healthy. True when it did.
+ * Fails an update whose tasks neither run nor exit, because they cannot be scheduled, their image does not arrive, or
+ * they never become healthy. Returns true if it did.
  *
- * Progress is a slot that was attempted, and a task that was made, moved on to another state, or
- * whose node was lost and came back. While that node is unknown nothing can be told.
+ * Progress means that a slot was attempted, a task was created or changed state, or its node changed state. The
+ * deadline does not fire while such a node's state is unknown.
  */
 function planDeadline(
   draft: PlanDraft,
@@ -435,7 +428,7 @@ function planDeadline(
   const { view, nowMs } = draft;
   const deadlineMs = progressDeadlineMs(service.spec);
   let progressAtMs = service.updateStatus?.startedAtMs ?? nowMs;
-  /** What was written by a clock that has been set back since says nothing. */
+  /** Records progress, ignoring timestamps far in the future, which predate a backward clock change. */
   const progressAt = (atMs: UnixMs) => {
     if (atMs <= nowMs + deadlineMs) progressAtMs = Math.max(progressAtMs, atMs);
   };
@@ -471,7 +464,7 @@ function planDeadline(
   return true;
 }
 
-/** When the task last came forward. A reason that is written anew while it waits is no progress. */
+/** Returns when the task last made progress. A changed error message on an unscheduled task does not count. */
 function movedAtMs(view: ClusterView, task: Task): UnixMs {
   if (!taskStateAtLeast(task.status.state, "assigned")) return task.createdAtMs;
   const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
@@ -486,7 +479,7 @@ function isNodeUnknown(view: ClusterView, task: Task): boolean {
   return node !== undefined && (isUnknown(node) || node.status.state === "disconnected");
 }
 
-/** Pauses or rolls back, as the settings say and as it can; a failing rollback is only ever paused. */
+/** Pauses or rolls back a failed update, according to its failure action. A failed rollback is always paused. */
 function giveUp(draft: PlanDraft, service: Service, config: Settings, cause: string): void {
   const { previousSpec } = service;
   const isToGoBack = config.failureAction === "rollback" && previousSpec !== undefined;
@@ -515,9 +508,7 @@ function giveUp(draft: PlanDraft, service: Service, config: Settings, cause: str
   }
 }
 
-/**
- * Ends the update once every slot was attempted and watched for the monitor time. True when it did.
- */
+/** Completes the update once every slot has been attempted and monitored. Returns true if it did. */
 function planCompletion(
   draft: PlanDraft,
   service: Service,

@@ -1,11 +1,11 @@
 /**
- * Placement constraints: `key == value` or `key != value`, all of which must hold.
+ * Placement constraints, of the form `key == value` or `key != value`. A node must satisfy all of them.
  *
- * Keys: node.id, node.hostname, node.ip (address or CIDR), node.role, node.platform.os,
- * node.platform.arch, node.labels.<name>, engine.labels.<name>. An unknown key never matches; a
- * missing label counts as empty, so that `!=` matches. Values are compared whole and without regard
- * to case. Source: SwarmKit manager/constraint. Different: x86_64 and amd64 (aarch64 and arm64) are
- * the same architecture.
+ * The keys are node.id, node.hostname, node.ip (address or CIDR), node.role, node.platform.os, node.platform.arch,
+ * node.labels.<name> and engine.labels.<name>. An unknown key never matches. A missing label counts as empty, so `!=`
+ * matches. Values are compared in full, ignoring case.
+ *
+ * Source: SwarmKit manager/constraint. Unlike in SwarmKit, x86_64 equals amd64, and aarch64 equals arm64.
  */
 import { ClusterError } from "../errors.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../ipv4.ts";
@@ -18,8 +18,8 @@ const KEY_PATTERN = /^[a-z_][a-z0-9\-_.]+$/i;
 const VALUE_PATTERN = /^[a-z0-9:\-_\s.*()?+[\]\\^$|/]+$/i;
 
 /**
- * The constraints of a spec.
- * @throws {ClusterError} invalid-argument for the first one that cannot be read.
+ * Parses a spec's constraints.
+ * @throws {ClusterError} invalid-argument for the first invalid constraint.
  */
 export function parseConstraints(list: readonly string[]): Constraint[] {
   return list.map((text) => {
@@ -29,7 +29,7 @@ export function parseConstraints(list: readonly string[]): Constraint[] {
   });
 }
 
-/** One constraint, or why it is none, in stock Swarm's words. */
+/** Parses one constraint, or returns Docker Swarm's error message for it. */
 function parseConstraint(text: string): Constraint | string {
   for (const operator of OPERATORS) {
     const at = text.indexOf(operator);
@@ -43,7 +43,7 @@ function parseConstraint(text: string): Constraint | string {
   return `constraint expected one operator from ${OPERATORS.join(", ")}`;
 }
 
-/** As `parseConstraints`, but `undefined` when one cannot be read: no node matches then. */
+/** Like `parseConstraints`, but returns undefined if a constraint is invalid, in which case no node matches. */
 export function readConstraints(list: readonly string[]): Constraint[] | undefined {
   const constraints: Constraint[] = [];
   for (const text of list) {
@@ -54,7 +54,7 @@ export function readConstraints(list: readonly string[]): Constraint[] | undefin
   return constraints;
 }
 
-/** As `satisfiesAll` for unparsed constraints; one that cannot be read matches no node. */
+/** Like `satisfiesAll`, for unparsed constraints. An invalid constraint matches no node. */
 export function matchesConstraints(list: readonly string[], node: NodeObject): boolean {
   const constraints = readConstraints(list);
   return constraints !== undefined && satisfiesAll(constraints, node);
@@ -81,7 +81,9 @@ function lower(text: string): string {
   return text.toLowerCase();
 }
 
-/** The value compared; empty when the node has none, `undefined` for unknown keys. */
+/**
+ * Returns the node's value for a constraint key. It is empty if the node has none, and undefined for an unknown key.
+ */
 export function attributeOf(node: NodeObject, key: string, lowerKey: string): string | undefined {
   switch (lowerKey) {
     case "node.id":
@@ -117,7 +119,7 @@ export function labelOf(node: NodeObject, key: string): string | undefined {
   return undefined;
 }
 
-/** One name for each architecture: Docker's (`amd64`), not uname's (`x86_64`). */
+/** Normalizes an architecture from uname's name (`x86_64`) to Docker's (`amd64`). */
 export function architectureOf(name: string): string {
   const lowerName = name.toLowerCase();
   if (lowerName === "x86_64") return "amd64";
@@ -125,7 +127,7 @@ export function architectureOf(name: string): string {
   return lowerName;
 }
 
-/** `undefined` when either text is no IPv4 address (or, for `range`, CIDR). */
+/** Reports whether `address` lies in `range` (an address or CIDR block). Returns undefined if either is invalid. */
 function isAddressIn(address: string, range: string): boolean | undefined {
   const value = parseIpv4(address);
   const block = parseIpv4Block(range.includes("/") ? range : `${range}/32`);

@@ -1,10 +1,10 @@
 /**
- * Tasks that are away: let run, on a node that is down. Silence is not death, so they are replaced and not stopped,
- * count for nothing meanwhile, and are in service again when their node returns; then the slot has one too many,
- * and the one that serves longest stays (`endDuplicates` in update.ts and jobs.ts).
+ * Disconnected ("away") tasks are those that should be running on a node that is down. They may well still be running,
+ * so they are replaced but not stopped, and are not counted meanwhile. When the node returns, the slot has one task too
+ * many, and the longest-serving one stays (`endDuplicates` in update.ts and jobs.ts).
  *
- * Nothing is written for it: a task is away by what its node is. So a leader that knows no such tasks, of an older
- * version, finds one that is wanted on a node that is down, and ends it as it always did.
+ * This state is not stored; it follows from the node's status. A leader of an older version therefore just sees a task
+ * on a down node, and stops it as usual.
  */
 import { hasLeft } from "../objects/node.ts";
 import { isStateful } from "../objects/stateful.ts";
@@ -13,9 +13,8 @@ import { staysWhenSilent } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
 
 /**
- * False where a user has drained the node or had it leave: that is an order to go. A stateful slot's task has rules of
- * its own (stateful.ts): at home it is waited for, elsewhere it is stopped. One that stays with its host by the
- * service's label is waited for as well.
+ * Reports whether the task is disconnected. It is not if the node was drained or has left, since the task must then
+ * stop. Stateful tasks (stateful.ts) and tasks with `shoal.when-silent=stay` follow their own rules.
  */
 export function isAway(view: TaskView, task: Task): boolean {
   const { desiredState, status, nodeId } = task;

@@ -1,6 +1,6 @@
 /**
- * What a node must fulfil to get a task, in the order in which it is checked, with the words that
- * tell the user how many nodes failed. Source: SwarmKit manager/scheduler/filter.go.
+ * The scheduler's filters, in the order in which they are checked, each with its message for nodes that fail it.
+ * Source: SwarmKit manager/scheduler/filter.go.
  */
 import { encryptionLack } from "../encryption/mesh-keys.ts";
 import type { ServiceId, TaskId } from "../ids.ts";
@@ -11,20 +11,20 @@ import type { ClusterView } from "../store/view.ts";
 import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "./constraint.ts";
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 
-/** What the tasks of one service version ask of a node. */
+/** A task's requirements for a node. */
 export type Wish = {
   serviceId: ServiceId;
   reservations: Amounts;
   plugins: { type: string; name: string }[];
-  /** `undefined`: one cannot be read. */
+  /** Undefined if a constraint is invalid. */
   constraints: readonly Constraint[] | undefined;
   platforms: readonly Platform[];
   hostPorts: string[];
-  /** 0: no limit. */
+  /** The maximum number of replicas per node, or 0 for no limit. */
   maxReplicas: number;
-  /** The task whose place it takes, which does not count for that limit. */
+  /** The task that this one replaces, which does not count towards `maxReplicas`. */
   replaces: TaskId | undefined;
-  /** It is on an encrypted network. */
+  /** The task is attached to an encrypted network. */
   isEncrypted: boolean;
 };
 
@@ -33,14 +33,11 @@ export type Platform = { Architecture?: string; OS?: string };
 export type Filter = {
   name: string;
   check(wish: Wish, info: NodeInfo): boolean;
-  /** `nodeCount` is at least 1. */
+  /** Returns the message for `nodeCount` nodes (at least 1) that failed this filter. */
   explain(nodeCount: number): string;
 };
 
-/**
- * What the task asks of a node, parsed once per task and not once per node. A placement that was not
- * given wishes for nothing; constraints that cannot be read match no node.
- */
+/** Extracts a task's requirements, so that they are parsed once instead of once per node. */
 export function wishOf(task: Task, view: Pick<ClusterView, "network">): Wish {
   const placement = task.spec.Placement;
   return {
@@ -81,7 +78,7 @@ export const FILTERS: readonly Filter[] = [
     name: "plugin",
     check: ({ plugins }, { node }) => {
       const found = node.description?.Engine.Plugins;
-      // A node that lists no plugins may have them all the same.
+      // A node that does not report its plugins may still have them.
       if (plugins.length === 0 || !found || found.length === 0) return true;
       return plugins.every(({ type, name }) =>
         found.some(
@@ -120,7 +117,7 @@ export const FILTERS: readonly Filter[] = [
   },
 ];
 
-/** Tasks of the service that the node has beside the one that is to be placed. */
+/** Returns the number of the service's tasks on the node that count towards `maxReplicas`. */
 export function countBeside({ serviceId, replaces }: Wish, info: NodeInfo): number {
   let count = info.countByService.get(serviceId) ?? 0;
   for (const [taskId, ofService] of info.replaced) {
@@ -134,9 +131,9 @@ export function failedFilter(wish: Wish, info: NodeInfo): Filter | undefined {
   return FILTERS.find((filter) => !filter.check(wish, info));
 }
 
-/** The text for the user, from the number of nodes that failed each filter; most failures first. */
+/** Builds the "no suitable node" message from the number of nodes that failed each filter, most failures first. */
 export function explain(failures: ReadonlyMap<Filter, number>): string {
-  // Equal counts stand in the filters' order, so that the text does not hang on the nodes' ids.
+  // Break ties by filter order, so that the message does not depend on node IDs.
   const parts = [...failures].sort(
     ([one, a], [other, b]) => b - a || FILTERS.indexOf(one) - FILTERS.indexOf(other),
   );
@@ -144,7 +141,7 @@ export function explain(failures: ReadonlyMap<Filter, number>): string {
   return `no suitable node (${parts.map(([filter, count]) => filter.explain(count)).join("; ")})`;
 }
 
-/** True when the list is empty or names the node's platform; an empty field stands for any. */
+/** Reports whether the list is empty or includes the node's platform. An empty field matches anything. */
 export function supportsPlatform(platforms: readonly Platform[], node: NodeObject): boolean {
   if (platforms.length === 0) return true;
   const found = node.description?.Platform;
@@ -161,19 +158,19 @@ function nodes(count: number): string {
   return count === 1 ? "1 node" : `${count} nodes`;
 }
 
-/** Drivers of logs, volumes and networks that the task needs and that not every node has. */
+/** Returns the log, volume and network drivers that the task needs and that a node might lack. */
 function pluginsOf(task: Task, view: Pick<ClusterView, "network">): Wish["plugins"] {
   const plugins: Wish["plugins"] = [];
   for (const { networkId } of task.networks ?? []) {
     const network = view.network(networkId);
-    // An overlay network is the agent's own work (net/mesh), a predefined one every engine has.
+    // The agent implements overlay networks itself, and every engine has the predefined ones.
     if (!network || network.predefined || network.spec.Driver === "overlay") continue;
     plugins.push({ type: "Network", name: network.spec.Driver });
   }
   const log = logDriverOf(task)?.Name ?? "";
   if (log !== "" && log !== "none") plugins.push({ type: "Log", name: log });
   for (const mount of task.spec.ContainerSpec.Mounts ?? []) {
-    // The mount is stored as the Docker API has it; only this path of it matters here.
+    // Mounts are stored in the Docker API's shape. Only this field is needed here.
     const options = mount["VolumeOptions"] as { DriverConfig?: { Name?: string } } | undefined;
     const driver = options?.DriverConfig?.Name ?? "";
     if (mount["Type"] === "volume" && driver !== "" && driver !== "local") {

@@ -1,19 +1,17 @@
-/** Whether a task that has ended gets a successor, by its service's restart policy. */
+/** Evaluates restart policies. */
 import type { UnixMs } from "../ids.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { RestartPolicy, Task } from "../objects/task.ts";
 
-/**
- * True for tasks that ended by themselves, not because a manager wanted it or their node is gone.
- */
+/** Reports whether the task exited or was rejected, as opposed to being stopped by a manager or orphaned. */
 export function diedByItself(task: Task): boolean {
   const { state } = task.status;
   return state === "failed" || state === "rejected" || state === "complete";
 }
 
 /**
- * Whether the service's policy wants a successor for `task`, which is dead or lost. `history`: all
- * retained tasks of its slot.
+ * Reports whether the restart policy allows a successor for a dead or lost task. `history` is all retained tasks of its
+ * slot.
  */
 export function mayRestart(
   policy: RestartPolicy | undefined,
@@ -37,7 +35,7 @@ export function mayRestart(
   );
 }
 
-/** Whether the policy has one more attempt after an end at `endedAtMs`. `earlierMs`: when those before it were. */
+/** Reports whether the policy allows another attempt after an exit at `endedAtMs`, given the earlier exit times. */
 export function hasAttemptLeft(
   policy: RestartPolicy | undefined,
   endedAtMs: UnixMs,
@@ -45,7 +43,7 @@ export function hasAttemptLeft(
 ): boolean {
   const attemptsMax = policy?.MaxAttempts ?? 0;
   const windowMs = (policy?.Window ?? 0) / NS_PER_MS;
-  // One that lies ahead is of a clock that has been set back since.
+  // An earlier exit can have a later timestamp if the clock was set back.
   const isWithin = (ms: UnixMs) => Math.abs(endedAtMs - ms) <= windowMs;
   const counted = earlierMs.filter((ms) => windowMs === 0 || isWithin(ms));
   return attemptsMax === 0 || counted.length < attemptsMax;

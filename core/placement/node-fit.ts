@@ -3,7 +3,7 @@ import type { Service } from "../objects/service.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
 
-/** What the node is to a global service or job; see global.ts. */
+/** Classifies a node for a global service or job. See orchestrator/global.ts for the meaning of the results. */
 export function nodeFit(service: Service, node: NodeObject): "open" | "closed" | "barred" {
   const placement = service.spec.TaskTemplate.Placement;
   const isFitting =

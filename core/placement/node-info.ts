@@ -1,4 +1,4 @@
-/** What the scheduler knows of each node: what is free, and which tasks it has. */
+/** The scheduler's view of each node: its free resources and its tasks. */
 import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import { type GenericResource, readGenericResources } from "../objects/generic-resource.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -6,17 +6,15 @@ import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objec
 import { isAway } from "./disconnected-tasks.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/**
- * Deaths older than this do not count against a node. Source: SwarmKit scheduler, monitorFailures.
- */
+/** Failures older than this do not count against a node. Source: SwarmKit scheduler, monitorFailures. */
 export const FAILURE_WINDOW_MS = 5 * 60_000;
-/** From so many deaths of a service version on, a node is chosen last. */
+/** A node on which a service version has failed this often is chosen last. */
 export const FAILURES_MAX = 5;
 
 /** Amounts by kind: `nanoCpus`, `memoryBytes`, `generic/<Kind>`. */
 export type Amounts = ReadonlyMap<string, number>;
 
-/** What is kept free on a node for a slot whose home it is (scheduler/reserved-capacity.ts). */
+/** Capacity reserved on a node for a stateful slot that is pinned to it (scheduler/reserved-capacity.ts). */
 export type KeptRoom = {
   serviceId: ServiceId;
   serviceName: string;
@@ -25,22 +23,22 @@ export type KeptRoom = {
   hostPorts: readonly string[];
 };
 
-/** A node while a plan is being made: placing a task changes it. */
+/** A node's state during a planning round. It is updated as tasks are placed. */
 export type NodeInfo = {
   node: NodeObject;
   free: Map<string, number>;
-  /** By kind: named generic resources that no task has. */
+  /** The unassigned named generic resources, by kind. */
   freeNames: Map<string, string[]>;
   /** `<protocol>/<port>` of host-mode ports in use. */
   hostPorts: Set<string>;
-  /** Wanted tasks, by service and in total. */
+  /** The number of tasks that should run on the node, by service and in total. */
   countByService: Map<ServiceId, number>;
   count: number;
-  /** Tasks that run until their successors are prepared: not in the counts, for those are placed as if they were gone. */
+  /** Tasks that run only until their successors are prepared. They are excluded from the counts above. */
   replaced: Map<TaskId, ServiceId>;
-  /** By `failureKey`: recent deaths of tasks. */
+  /** The number of recent task failures, by `failureKey`. */
   failures: Map<string, number>;
-  /** By service and slot: taken from `free` and added to `hostPorts` already. */
+  /** The reservations for stateful slots, which `free` and `hostPorts` already account for. */
   kept: Map<string, KeptRoom>;
 };
 
@@ -50,10 +48,10 @@ export function failureKey(serviceId: ServiceId, specVersion: RaftIndex): string
   return `${serviceId}/${specVersion}`;
 }
 
-/** Failures kept in a task's memory, the newest ones. */
+/** The maximum length of a task's `recentFailures`. The newest are kept. */
 const FAILURES_KEPT_MAX = 32;
 
-/** The recent failures that a task's successor in the slot should know: the task's own and those it knew. */
+/** Returns the recent failures to pass on to a task's successor: those that the task inherited, plus its own. */
 export function failuresUpTo(
   task: Pick<Task, "id" | "nodeId" | "status" | "recentFailures">,
   nowMs: UnixMs,
@@ -67,7 +65,7 @@ export function failuresUpTo(
   return failures.filter(({ atMs }) => atMs > nowMs - FAILURE_WINDOW_MS).slice(-FAILURES_KEPT_MAX);
 }
 
-/** All nodes with the tasks that occupy them and are counted. O(nodes + tasks). */
+/** Builds the NodeInfo of every node from the tasks for which `isCounted` is true. It runs in O(nodes + tasks). */
 export function observeNodes(
   view: ClusterView,
   nowMs: UnixMs,
@@ -87,7 +85,7 @@ export function observeNodes(
       kept: new Map(),
     });
   }
-  // A failure is known by its task and again by the tasks that succeeded it in the slot.
+  // Deduplicate failures, since each is recorded by the failed task and again by its successors.
   const seen = new Set<string>();
   const tasks = view.tasks();
   const replaced = new Set(tasks.map((task) => (isHeld(task) ? task.replaces : undefined)));
@@ -117,7 +115,7 @@ function isHeld({ desiredState, status }: Task): boolean {
   return desiredState === "ready" && !isTaskDead(status.state);
 }
 
-/** Takes what the task needs; it is on the node until it is dead, but counts only while wanted and not away. */
+/** Deducts a task's resources and ports from the node. Stopping and disconnected tasks are left out of the counts. */
 export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
   for (const [kind, amount] of reservationsOf(task.spec)) {
     info.free.set(kind, (info.free.get(kind) ?? 0) - amount);
@@ -134,17 +132,14 @@ export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
   info.countByService.set(task.serviceId, (info.countByService.get(task.serviceId) ?? 0) + 1);
 }
 
-/** `<protocol>/<port>` of the task's host-mode ports; those the engine chooses are free anyway. */
+/** Returns the task's fixed host-mode ports as `<protocol>/<port>`. Ports that the engine chooses cannot conflict. */
 export function hostPortsOf(task: Pick<Task, "ports">): string[] {
   return (task.ports ?? [])
     .filter((port) => port.PublishMode === "host" && port.PublishedPort !== 0)
     .map((port) => `${port.Protocol}/${port.PublishedPort}`);
 }
 
-/**
- * The generic resources that a task which fits is given: names where the node has names, else
- * amounts.
- */
+/** Chooses the generic resources for a task that fits on the node: names if the node has them, otherwise amounts. */
 export function takeGenericResources(info: NodeInfo, task: Task): GenericResource[] {
   const taken: GenericResource[] = [];
   for (const [kind, amount] of reservationsOf(task.spec)) {
@@ -159,7 +154,7 @@ export function takeGenericResources(info: NodeInfo, task: Task): GenericResourc
   return taken;
 }
 
-/** What the node has in all. */
+/** Returns the node's total resources. */
 export function capacityOf(node: NodeObject): Amounts {
   const resources = node.description?.Resources;
   return new Map([
@@ -169,7 +164,7 @@ export function capacityOf(node: NodeObject): Amounts {
   ]);
 }
 
-/** What the spec reserves; kinds of amount 0 are left out. */
+/** Returns the spec's resource reservations, omitting zero amounts. */
 export function reservationsOf(spec: TaskSpec): Amounts {
   const reservations = spec.Resources?.Reservations;
   const amounts = new Map<string, number>();
@@ -182,7 +177,7 @@ export function reservationsOf(spec: TaskSpec): Amounts {
   return amounts;
 }
 
-/** Named resources count one each. */
+/** Sums generic resources by kind. Each named resource counts as one. */
 function genericAmounts(resources: readonly unknown[]): Map<string, number> {
   const amounts = new Map<string, number>();
   for (const resource of readGenericResources(resources)) {
@@ -195,7 +190,7 @@ function genericAmounts(resources: readonly unknown[]): Map<string, number> {
   return amounts;
 }
 
-/** Its named generic resources, by kind. */
+/** Returns the node's named generic resources, by kind. */
 export function namesOf(node: NodeObject): Map<string, string[]> {
   const names = new Map<string, string[]>();
   const resources = node.description?.Resources.GenericResources ?? [];

@@ -6,27 +6,27 @@ import type { Plan, PlanInput, Reason } from "../store/plan.ts";
 import type { StoreAction, UpdateAction } from "../store/action.ts";
 
 /**
- * New tasks of one plan. The rest are made by the next ones: so what is made already gets addresses and nodes
- * meanwhile, and a plan costs a few thousand tasks at a time, not all that are missing.
+ * The budget of new tasks per plan. Later plans create the rest, so that the first tasks get addresses and nodes
+ * meanwhile, and no round takes too long.
  */
 const NEW_TASKS_MAX = 8_000;
-/** A service that many others come before has this much. */
+/** Each service may create this many tasks per plan, even if other services have used up the budget. */
 const NEW_TASKS_OF_SERVICE_MIN = 100;
 
-/** A plan while it is being made. */
+/** A plan under construction. */
 export type PlanDraft = PlanInput & {
   actions: StoreAction[];
   reasons: Reason[];
   wakeAtMs: UnixMs | undefined;
   /** Tasks whose desired state this plan sets to `shutdown` or `remove`. */
   endedIds: Set<TaskId>;
-  /** What this plan changes of services. */
+  /** This plan's update action for each service. */
   serviceUpdates: Map<ServiceId, UpdateAction>;
-  /** How many tasks it may still make for slots that were never filled. */
+  /** The remaining budget of new tasks for empty slots. */
   newTaskRoom: number;
 };
 
-/** An empty plan over what the planner is given. */
+/** Starts an empty plan for a planner's input. */
 export function openDraft(input: PlanInput): PlanDraft {
   return {
     ...input,
@@ -44,7 +44,7 @@ export function closeDraft(draft: PlanDraft): Plan {
   return { actions, reasons, ...(wakeAtMs === undefined ? {} : { wakeAtMs }) };
 }
 
-/** How many of a service's missing tasks this plan makes: half of what it has room for, so that each gets some. */
+/** Returns how many of a service's missing tasks to create now. It gets up to half of the remaining budget. */
 export function takeNewTaskRoom(draft: PlanDraft, missing: number): number {
   const most = Math.max(Math.floor(draft.newTaskRoom / 2), NEW_TASKS_OF_SERVICE_MIN);
   const taken = Math.min(missing, most);
@@ -52,15 +52,15 @@ export function takeNewTaskRoom(draft: PlanDraft, missing: number): number {
   return taken;
 }
 
-/** Asks to be planned again at `atMs`, which lies in the future; the earliest wish wins. */
+/** Requests another planning round at `atMs`, which must be in the future. The earliest request wins. */
 export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
   assert(atMs > draft.nowMs, `Wake time ${atMs} is not after ${draft.nowMs}`);
   draft.wakeAtMs = Math.min(draft.wakeAtMs ?? atMs, atMs);
 }
 
 /**
- * When a wait ends that began at `sinceMs`. A beginning that lies further ahead than the wait is long was written by a
- * clock that has been set back since: nobody waits for that clock, and the wait is over.
+ * Returns the end of a wait that began at `sinceMs`. If that start lies more than `waitMs` in the future, the clock has
+ * been set back, and the wait ends now.
  */
 export function endOfWait(
   { nowMs }: Pick<PlanDraft, "nowMs">,
@@ -73,9 +73,8 @@ export function endOfWait(
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Changes a task as it was seen: dropped by apply when it has changed since. But for its end alone: that
- * holds whatever its node has reported meanwhile, and a successor may be in the same plan, which would
- * otherwise stand beside it.
+ * Plans a task update, which `apply` drops if the task has changed meanwhile. An update that only stops the task is
+ * unconditional: the same plan may create its successor, and the two must not end up running together.
  */
 export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: string[]): void {
   const isEnd = set.desiredState === "shutdown" || set.desiredState === "remove";
@@ -94,8 +93,8 @@ export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: s
 type ServiceSet = Partial<Omit<Service, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Changes a service as it was seen: dropped by apply when it has changed since. All changes of one plan
- * are one action, or the first would make the others late.
+ * Plans a service update, which `apply` drops if the service has changed meanwhile. All changes in a plan are merged
+ * into one action, because the first would otherwise make the others conflict.
  */
 export function updateService(
   draft: PlanDraft,
@@ -121,7 +120,7 @@ export function updateService(
   draft.actions.push(action);
 }
 
-/** The service with the changes of this plan so far. */
+/** Returns the service with this plan's changes so far. */
 export function plannedService(draft: PlanDraft, service: Service): Service {
   const planned = draft.serviceUpdates.get(service.id);
   return planned?.table === "service" ? { ...service, ...planned.set } : service;

@@ -1,4 +1,4 @@
-/** How far a service is: counts of its tasks. */
+/** A service's task counts. */
 import { mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
@@ -15,8 +15,7 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
   const tasks = view.tasksByService(service.id);
   if (isJob(service.spec)) return jobStatus(service, view, tasks);
   const wanted = tasks.filter((task) => task.desiredState === "running" && !isAway(view, task));
-  // Unlike stock, a task that is being replaced is not counted: its status can stay "running" for
-  // as long as its node is silent.
+  // Unlike Docker Swarm, do not count tasks on unreachable nodes, whose status can stay "running" indefinitely.
   const running = wanted.filter(
     ({ status, nodeId = "" }) =>
       status.state === "running" && !status.hasExited && mayServe(view.node(nodeId)),
@@ -32,8 +31,8 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
 }
 
 /**
- * Nodes on which a global service should run, and does not: its restart policy allows no more attempts there. Unlike
- * stock, where a service that failed on two nodes of three is 1/1.
+ * Counts the nodes on which a global service should run but has exhausted its restart attempts. Docker Swarm omits
+ * them, and shows 1/1 for a service that has failed on two of three nodes.
  */
 function nodesGivenUp(service: Service, view: TaskView, tasks: readonly Task[]): number {
   return slotsOf(tasks).filter((slot) => {
@@ -46,9 +45,9 @@ function nodesGivenUp(service: Service, view: TaskView, tasks: readonly Task[]):
 }
 
 /**
- * The status of a job's last run. Completions are counted by slot: two tasks of one, the first of which was thought
- * lost, are one completion. A global job's desired ones are those yet to complete, as the CLI adds the completed ones
- * itself; failed ones that are not tried again are among them.
+ * Returns the counts for a job's latest run. Completions are counted per slot, so a task and its replacement count
+ * once. For a global job, DesiredTasks covers only the slots that have not completed (including those that failed
+ * permanently), because the Docker CLI adds the completed ones itself.
  */
 function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): ServiceStatus {
   const run = lastRun(service, tasks);
@@ -65,10 +64,10 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
   return completions ? { ...status, DesiredTasks: completions.concurrentMax } : status;
 }
 
-/** True for a job of whose last run every slot has completed. */
+/** Reports whether the service is a job whose latest run has completed in every slot. */
 export function hasCompleted(service: Service, view: TaskView): boolean {
   const tasks = view.tasksByService(service.id);
-  // A global job that nobody has looked at yet has nothing to complete.
+  // A global job has no tasks until the orchestrator has seen it, which must not count as complete.
   if (!isJob(service.spec) || lastRun(service, tasks).length === 0) return false;
   const { DesiredTasks, CompletedTasks } = jobStatus(service, view, tasks);
   return (
@@ -76,14 +75,14 @@ export function hasCompleted(service: Service, view: TaskView): boolean {
   );
 }
 
-/** The task by which a job's last run can complete no more: its restart policy forbids another in its slot. */
+/** Returns a failed task that the restart policy will not replace, and that so prevents the job from completing. */
 export function failedForGood(job: Service, view: TaskView): Task | undefined {
   return lastAttempts(job, view).find(diedByItself);
 }
 
 /**
- * Of a job's last run, in each slot that has not completed and gets no other task: the last one. It has failed, was
- * stopped for good, or is away and may complete all the same.
+ * Returns the last task of each slot in a job's latest run that has not completed and will get no further task. Such a
+ * task has failed, was stopped, or is disconnected and may still complete.
  */
 export function lastAttempts(job: Service, view: TaskView): Task[] {
   const policy = job.spec.TaskTemplate.RestartPolicy;
@@ -97,7 +96,7 @@ export function lastAttempts(job: Service, view: TaskView): Task[] {
   });
 }
 
-/** The tasks of a job that are of the run that was begun last. */
+/** Returns the tasks that belong to the job's latest run. */
 export function lastRun(job: Service, tasks: readonly Task[]): Task[] {
   return tasks.filter((task) => task.jobIteration === job.jobStatus?.iteration);
 }

@@ -1,13 +1,10 @@
 /**
- * Slots: the numbered place of a replicated service, or the node of a global one, in which tasks
- * succeed each other.
+ * Slots. A slot is a replica number, or a node of a global service, in which tasks succeed each other.
  *
- * Owns: grouping tasks into slots, what counts as wanted or as possibly still running, and how a
- * new task looks. Does not decide when a task is made: that is restart.ts, update.ts and the
- * planner of the mode.
+ * This module groups tasks into slots and builds new tasks. The orchestrators decide when to create them.
  *
- * Invariant: a task is created held back (desired `ready`) whenever a task that leaves the slot may
- * still run, so that two tasks of a slot run at once only in a start-first update.
+ * Invariant: a new task is held (desired state `ready`) while a task that is leaving the slot may still be running. Two
+ * tasks of a slot therefore run at once only in a start-first update.
  */
 import { type NodeId, newId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -26,12 +23,12 @@ import type { ClusterView, TaskView } from "../store/view.ts";
 import { isAway } from "./disconnected-tasks.ts";
 import { endOfWait, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
-/** Source: moby api/types/container, the grace of a container that has none of its own. */
+/** Docker's default stop grace period. Source: moby api/types/container. */
 const STOP_GRACE_DEFAULT_MS = 10_000;
-/** How long a container that is killed may take to be gone, beyond its grace. */
+/** How long a killed container may take to disappear after its grace period. */
 const STOP_MARGIN_MS = 50_000;
 
-/** Ports that a task is told of: those of its service now, and some that it had before. */
+/** The maximum length of `portsSeenBefore`, which covers the service's current ports and some earlier ones. */
 const PORTS_SEEN_MAX = 32;
 /** Source: SwarmKit api/defaults/service.go. */
 const RESTART_DELAY_DEFAULT_MS = 5_000;
@@ -47,15 +44,15 @@ export type Slot = {
   number: number;
   /** Global services only. */
   nodeId?: NodeId;
-  /** Oldest first; without those to be removed. */
+  /** The slot's tasks, oldest first, except those with the desired state `remove`. */
   tasks: Task[];
   /** Tasks with desired state `remove`: not part of the slot's history, but they may still run. */
   leaving: Task[];
-  /** Present for stateful services: its home, as long as it has one (stateful.ts). */
+  /** Present for stateful services. `homeId` is the node to which the slot is pinned, if any (stateful.ts). */
   stateful?: { homeId?: NodeId };
 };
 
-/** Creation order; ids decide between tasks of one proposal. */
+/** Orders tasks by creation time, and by ID within one proposal. */
 export function compareTasks(a: Task, b: Task): number {
   return orderMsOf(a) - orderMsOf(b) || (a.id < b.id ? -1 : a.id > b.id ? 1 : 0);
 }
@@ -88,29 +85,28 @@ export function slotsOf(tasks: readonly Task[]): Slot[] {
   );
 }
 
-/**
- * True while the managers want the task to run, now or after its delay. Stays true for a job's task
- * that has completed.
- */
+/** Reports whether the task should run, now or after a delay. It stays true for a job's completed task. */
 export function isWanted(task: Task): boolean {
   return task.desiredState !== "shutdown" && task.desiredState !== "remove";
 }
 
 /**
- * How long a held task waits for these to stop; then it starts beside them. Their service's own grace counts: two
- * containers would else write to one volume. Source: SwarmKit updater, OldTaskTimeout (a minute, whatever the grace).
+ * Returns how long a held task waits for these tasks to stop before it starts anyway. It includes their stop grace
+ * period, so that two containers do not write to one volume. SwarmKit's OldTaskTimeout is a fixed minute.
  */
 export function stopWaitMs(leaving: readonly Task[]): number {
   const graces = leaving.map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
   return Math.max(STOP_GRACE_DEFAULT_MS, ...graces.map((ns) => ns / NS_PER_MS)) + STOP_MARGIN_MS;
 }
 
-/** What is wanted of a task that is not held back: a job's runs to its end. */
+/** Returns the desired state of a task that is allowed to start: `complete` for jobs, otherwise `running`. */
 function runningState(task: { jobIteration?: number }): "running" | "complete" {
   return task.jobIteration === undefined ? "running" : "complete";
 }
 
-/** The slot's wanted tasks but those that this plan ends and those that are away. Oldest first. */
+/**
+ * Returns the slot's tasks that should run, oldest first, without those that this plan stops or that are disconnected.
+ */
 export function wantedIn(draft: PlanDraft, slot: Slot): Task[] {
   return slot.tasks.filter(
     (task) => isWanted(task) && !draft.endedIds.has(task.id) && !isAway(draft.view, task),
@@ -118,9 +114,9 @@ export function wantedIn(draft: PlanDraft, slot: Slot): Task[] {
 }
 
 /**
- * The task by which the policy decides of a slot in which nothing is wanted but what is away: the newest. A
- * successor made since the node went down counts before the task that is away, whatever the clocks of the
- * leaders said: one that fails for good must not be made again and again.
+ * Returns the newest task, to which the restart policy applies when a slot has nothing to run. A successor created
+ * after the node went down takes precedence over the disconnected task, regardless of timestamps. Otherwise a successor
+ * that has failed permanently would be recreated forever.
  */
 export function lastIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
   const away = slot.tasks.findLast((task) => isAway(view, task));
@@ -130,9 +126,8 @@ export function lastIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefi
 }
 
 /**
- * True when the task's container may be running on a node that is thought alive. A task of a down
- * node may run as well, but waiting for it would block its successor for as long as the node is
- * away; which is what a stateful slot does on its home, `homeId`.
+ * Reports whether a successor must assume that the task's container is still running. Tasks on down nodes are ignored,
+ * because they would block it for the whole outage, except on a stateful slot's pinned node (`homeId`).
  */
 export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boolean {
   if (isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned")) {
@@ -143,8 +138,8 @@ export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boo
 }
 
 /**
- * Adds a task of the service's current spec to the slot. `beside`: tasks of the slot that it may
- * run together with (start-first update); any other that may still run holds it back, `replaces` above all.
+ * Plans a new task with the service's current spec. It may run together with the tasks in `beside` (start-first). It is
+ * held while any other task of the slot, including `replaces`, may still be running.
  */
 export function createTask(
   draft: PlanDraft,
@@ -196,26 +191,26 @@ export function createTask(
   if (isDelayed) wakeAt(draft, startAfterMs);
 }
 
-/** What the newest task of the slot and of this spec version knows; a slot bound to its node needs none. */
+/** Returns the recent failures for a new task in this slot. A global task cannot change nodes, so it needs none. */
 function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
   if (slot.nodeId !== undefined) return [];
   const last = slot.tasks.findLast((task) => task.specVersion === service.specVersion);
   return last === undefined ? [] : failuresUpTo(last, nowMs);
 }
 
-/** Where the service listens, as far as its task knows: one that hardly ran has it from those before. */
+/** Merges a task's own port observations with the inherited ones, which matter if it ran only briefly. */
 function portsSeenIn(last: Task | undefined): PortSeen[] {
   const known = [...(last?.portsSeenBefore ?? []), ...(last?.status.portsSeen ?? [])];
   return [...new Map(known.map((seen) => [seen.port, seen])).values()].slice(-PORTS_SEEN_MAX);
 }
 
-/** Lets held tasks run once their delay is over and the tasks that leave the slot have stopped. */
+/** Starts held tasks once their restart delay has passed and their predecessors have stopped. */
 export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
   const { view, nowMs } = draft;
   const wanted = wantedIn(draft, slot);
   for (const task of wanted) {
     if (task.desiredState !== "ready") continue;
-    // A later time is of a clock that has been set back since.
+    // Cap the start time, in case the clock has been set back since it was chosen.
     const latestMs =
       nowMs + restartDelayMs(task.spec.RestartPolicy) + replacedAfterMs(task.serviceLabels);
     const startAfterMs = Math.min(task.startAfterMs ?? 0, latestMs);
@@ -224,19 +219,19 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
       wakeAt(draft, startAfterMs);
       continue;
     }
-    // It has not been told to stop yet.
+    // The task that this one replaces has not been told to stop yet.
     if (wanted.some(({ id }) => id === task.replaces)) continue;
     const leaving = [...slot.tasks, ...slot.leaving].filter(
       (other) => !wanted.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
     );
     const isBlocked = leaving.length > 0;
-    // Two of them would write to one volume, however long it takes.
+    // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;
     // A node cannot stop a container without its engine, and this service must never run twice.
     const isUnstoppable = ({ nodeId = "" }: Task) =>
       engineOutageOf(view.node(nodeId)) !== undefined;
     if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
-    // One that was prepared first may have been made long before the other was told.
+    // A prepared task may be much older than the request to stop its predecessor, so count from that request.
     const before = leaving.find(({ id }) => id === task.replaces);
     const toldAtMs = before && draft.endedIds.has(before.id) ? nowMs : before?.updatedAtMs;
     const sinceMs = Math.max(task.createdAtMs, toldAtMs ?? 0);

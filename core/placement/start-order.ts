@@ -1,15 +1,12 @@
 /**
- * Start order: when a service that waits for others (label `shoal.depends-on`) may start.
+ * Decides when a service with dependencies (label `shoal.depends-on`) may start.
  *
- *   first start, and each run of a job   until every condition holds and nothing that it waits for is
- *                                        being updated
- *   update                               until the jobs that it waits for have completed their run and
- *                                        nothing else that it waits for is being updated
- *   afterwards                           not at all: what dies is replaced whatever became of the others
+ * - A first start, and each run of a job, waits until every condition holds and no dependency is being updated.
+ * - An update waits until the jobs among its dependencies have completed and no other dependency is being updated.
+ * - Restarts and rollbacks never wait.
  *
- * A first start is held at the scheduler, so that its tasks are there and say what they wait for; an
- * update at the updater, so that what runs goes on running. The memory is the tasks: one that was given a
- * node by the present spec is the end of the waiting. A rollback waits for nobody.
+ * The scheduler holds a first start, so the tasks exist and show what they are waiting for. The updater holds an
+ * update, so the old tasks keep running. The wait ends once any task with the current spec has been scheduled.
  */
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
@@ -22,16 +19,16 @@ import { failedForGood, hasCompleted, serviceStatus } from "./service-status.ts"
 import { isWanted } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
-/** Why a service waits, for its user. */
+/** The reason why a service is waiting, for display. */
 export type Wait = {
   message: string;
-  /** No task of it was ever given a node: there is nothing that could go on running meanwhile. */
+  /** This is a first start or a job's run, so there are no old tasks to keep running. */
   isFirst: boolean;
-  /** It ends by a user's doing only: a job has failed for good. */
+  /** Only a user can end the wait, because a job has failed permanently. */
   isHopeless: boolean;
 };
 
-/** `undefined` for a service that may start. */
+/** Returns the reason why the service must wait for its dependencies, or undefined if it may start. */
 export function waitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
   if (dependencies.length === 0) return undefined;
@@ -46,7 +43,7 @@ export function waitOf(view: ClusterView, service: Service): Wait | undefined {
   return undefined;
 }
 
-/** True for a task that was given a node, whatever became of it. */
+/** Reports whether the task was ever assigned to a node. */
 export function isPlaced(task: Task): boolean {
   return task.nodeId !== undefined && taskStateAtLeast(task.status.state, "assigned");
 }
@@ -59,9 +56,9 @@ function isOfPresentSpec(view: ClusterView, service: Service, task: Task): boole
 type Lack = Pick<Wait, "message"> & { isHopeless?: boolean };
 
 function missing({ serviceName }: Dependency, isFirst: boolean): Lack | undefined {
-  // What runs has no need of it.
+  // A service that is already running does not wait for a missing dependency.
   if (!isFirst) return undefined;
-  return { message: `waits for ${serviceName}, which is not there: create it` };
+  return { message: `waits for ${serviceName}, which does not exist: create it` };
 }
 
 function lackOf(
@@ -72,12 +69,13 @@ function lackOf(
 ): Lack | undefined {
   const { serviceName: name, condition } = dependency;
   const misfit = misfitOf(dependency, other.spec);
-  if (misfit !== undefined) return isFirst ? { message: `waits for ever: ${misfit}` } : undefined;
+  if (misfit !== undefined)
+    return isFirst ? { message: `dependency can never be met: ${misfit}` } : undefined;
   if (condition === "completed") return jobLack(view, other);
   if (isBeingUpdated(view, other)) return { message: `waits for the update of ${name}` };
   if (!isFirst) return undefined;
   if (replicasOf(other.spec) === 0) {
-    // There is nothing to start, as with compose; what is to be healthy has to run.
+    // As in Compose, a service with no replicas counts as started, but not as healthy.
     if (condition === "started") return undefined;
     return { message: `waits for ${name}, which is scaled to 0: scale it up` };
   }
@@ -88,7 +86,7 @@ function lackOf(
     return isStarted ? undefined : { message: `waits for ${name} to be started` };
   }
   const { RunningTasks, DesiredTasks } = serviceStatus(other, view);
-  // Before the first look at a global service nothing is wanted.
+  // A global service has 0 desired tasks until the orchestrator has seen it, so require at least one.
   if (RunningTasks >= Math.max(1, DesiredTasks)) return undefined;
   return {
     message: `waits for ${name} to be healthy: ${RunningTasks} of ${DesiredTasks} tasks run`,
@@ -107,12 +105,12 @@ function jobLack(view: ClusterView, job: Service): Lack | undefined {
   const { err, message } = failed.status;
   const why = `${taskName(failed)} has failed: ${err || message || failed.status.state}`;
   return {
-    message: `waits for ${name} to complete, and ${why}: mend it, and run it again (docker service update --force ${name})`,
+    message: `waits for ${name} to complete, and ${why}: fix the job, and run it again (docker service update --force ${name})`,
     isHopeless: true,
   };
 }
 
-/** True for a task that runs, or is on its way to, and for a job's that is done. */
+/** Reports whether the task is starting, running or complete. */
 export function hasStarted(task: Task): boolean {
   const { state } = task.status;
   if (state === "complete") return true;
@@ -122,11 +120,11 @@ export function hasStarted(task: Task): boolean {
 function isBeingUpdated(view: ClusterView, service: Service): boolean {
   if (isUpdateActive(service)) return true;
   const state = service.updateStatus?.state;
-  // A user has to look after it; others are not held up by that.
+  // A paused update needs a user's attention, and does not block dependent services.
   if (state === "paused" || state === "rollback_paused" || isJob(service.spec)) return false;
   return view.tasksByService(service.id).some((task) => {
     if (!isWanted(task) || isAway(view, task) || !isTaskDirty(view, service, task)) return false;
-    // A global service leaves what it has on a paused node as it is, for as long as it is paused.
+    // A global service's outdated task on a paused node is not updated, so it must not count.
     const node = view.node(task.nodeId ?? "");
     return service.spec.Mode.Global === undefined || (node !== undefined && isOpen(service, node));
   });

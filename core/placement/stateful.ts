@@ -1,18 +1,16 @@
 /**
- * The slots of stateful services (objects/stateful.ts): where each one's home is, and what is remembered
- * of it on the service.
+ * Tracks the pinned node ("home") and the addresses of each slot of a stateful service (objects/stateful.ts).
  *
- * 1. A slot's home is the node of its first task; its tasks are placed only there, whatever becomes of the
- *    node, until the node is removed, was down for `replace-after`, or a user moves the home.
- * 2. `Service.slots` is written from the tasks that are there, after they were placed; what is not written
- *    yet is read from them in the same way (`homeOf`, `addressesOf`), so a lost or late write loses nothing.
- * 3. A home that is written is good until it is given up: a task elsewhere follows it, not it the task.
- * 4. An address is remembered with the home, from the slot's task that serves there, else from its newest
- *    one; of a network that the service has left, until no task of the service has it and no update can be
- *    rolled back to it.
+ * 1. A slot is pinned to the node of its first task. That changes only if the node is removed, is down for
+ *    `replace-after`, or a user moves the slot.
+ * 2. `Service.slots` is written after the tasks have been placed. Until then, the same values are derived from the
+ *    tasks (`homeOf`, `addressesOf`), so a lost or late write is harmless.
+ * 3. A recorded node takes precedence over the tasks: a task on another node is moved back.
+ * 4. Addresses are recorded from the slot's serving task, or else its newest one. Addresses on a network that the
+ *    service has left are kept until no task uses it and no rollback can restore it.
  *
- * Not here: placing (scheduler/schedule.ts), giving addresses (allocator/slot-addresses.ts), the order in
- * which slots are made, updated and removed (replicated.ts, update.ts).
+ * See scheduler/schedule.ts for placement, allocator/slot-addresses.ts for address allocation, and the orchestrator for
+ * the order in which slots are created, updated and removed.
  */
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -26,7 +24,7 @@ import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-dr
 import { compareTasks, isWanted, type Slot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
-/** The node on which the slot's next task is placed; `undefined` while any may have it. */
+/** Returns the node to which the slot is pinned, or undefined if its next task may run anywhere. */
 export function homeOf(
   view: ClusterView,
   service: Service,
@@ -40,7 +38,7 @@ export function homeOf(
   return nodeId;
 }
 
-/** The addresses that the slot's next task should have. */
+/** Returns the addresses that the slot's next task should inherit. */
 export function addressesOf(
   view: ClusterView,
   service: Service,
@@ -50,7 +48,7 @@ export function addressesOf(
   return memory?.addresses ?? addressesIn(view, tasksOf(view, service, slotNumber));
 }
 
-/** The numbers of the slots that the service shall have now: as replicated.ts keeps and fills them. */
+/** Returns the slot numbers that the service should have now, as the replicated orchestrator would choose them. */
 export function wantedSlots(service: Service, tasks: readonly Task[]): Set<number> {
   const replicas = replicasOf(service.spec) ?? 0;
   const occupied = new Set(
@@ -61,12 +59,12 @@ export function wantedSlots(service: Service, tasks: readonly Task[]): Set<numbe
   return wanted;
 }
 
-/** When the slots of a node that is down leave it, if ever. */
+/** Returns when the service's slots are unpinned from a node that is out of service. It may be `Infinity`. */
 function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
-  // A node's last change while it is down is at the earliest its going down.
+  // `updatedAtMs` is no earlier than the time at which the node was marked down.
   let sinceMs = node.updatedAtMs;
   if (node.status.state !== "down") {
-    // A container can outlive its engine by hours, and that time is no outage of the service.
+    // A container can keep running for hours after its engine has stopped, so count from the task's last change.
     for (const task of view.tasksByNode(node.id)) {
       if (task.serviceId === service.id) sinceMs = Math.max(sinceMs, task.updatedAtMs);
     }
@@ -74,7 +72,7 @@ function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixM
   return sinceMs + replaceAfterMs(service.spec.Labels);
 }
 
-/** True once a node is nobody's home any more, of this service. */
+/** Reports whether the service's slots are released from this node, because it is removed or was down for too long. */
 function isGivenUp(view: ClusterView, service: Service, nodeId: NodeId, nowMs: UnixMs): boolean {
   const node = view.node(nodeId);
   if (node === undefined) return true;
@@ -90,8 +88,8 @@ function isOutOfService(view: ClusterView, service: Service, node: NodeObject): 
 }
 
 /**
- * Gives the slots of a stateful service their homes, and remembers what is new of them. `slots`: all that
- * have tasks.
+ * Sets `stateful` on each slot, and plans recording any new pinned nodes and addresses. `slots` must include all slots
+ * that have tasks.
  */
 export function planHomes(draft: PlanDraft, service: Service, slots: readonly Slot[]): void {
   if (!isStateful(service.spec)) return;
@@ -115,9 +113,8 @@ export function planHomes(draft: PlanDraft, service: Service, slots: readonly Sl
 }
 
 /**
- * Forgets what will not be needed again, once this plan knows whether the service's update goes on: until it
- * has ended it may be rolled back, and the service have its label and networks again. All slots of a service that
- * is stateful no longer, and the addresses of networks that it has left.
+ * Discards slot records that are no longer needed: all of them if the service is no longer stateful, and addresses on
+ * networks that it has left. Call it after planning the update, because a rollback may still need them.
  */
 export function forgetLeft(draft: PlanDraft, service: Service): void {
   const planned = plannedService(draft, service);
@@ -132,7 +129,7 @@ export function forgetLeft(draft: PlanDraft, service: Service): void {
   if (Object.keys(left).length > 0) updateService(draft, service, { slots: { ...slots, ...left } });
 }
 
-/** What is to be remembered of the slot from now on; `undefined` until it has a home. */
+/** Returns the slot's updated record, or undefined if the slot has not been pinned yet. */
 function memoryOf(
   { view, nowMs }: PlanDraft,
   service: Service,
@@ -146,12 +143,12 @@ function memoryOf(
     nodeId = lastNodeOf(view, tasks);
     if (nodeId === undefined || isGone(nodeId)) return undefined;
   } else if (nodeId === undefined) {
-    // The user gave it up: a task on a node that is away or to be emptied is no reason to take it back.
+    // The user unpinned the slot. Do not pin it again to a node that is down or drained.
     nodeId = wanted.findLast((task) => isOpen(view, task.nodeId))?.nodeId;
   } else if (isGone(nodeId)) {
     nodeId = wanted.findLast(({ nodeId: id }) => id !== undefined && !isGone(id))?.nodeId ?? nodeId;
   }
-  // Addresses of a task elsewhere are not the slot's: it leaves, or dates from before the service was stateful.
+  // Ignore the addresses of tasks on other nodes, which are leaving or predate the stateful label.
   const own = memory ? wanted.filter((task) => task.nodeId === nodeId) : tasks;
   const found = addressesIn(view, own);
   return makeMemory(nodeId, { ...memory?.addresses, ...found });
@@ -164,7 +161,7 @@ function makeMemory(nodeId: NodeId | undefined, addresses: Record<NetworkId, str
   };
 }
 
-/** The slots with addresses of networks that the service has left, without those. */
+/** Returns the slots that have addresses on networks that the service has left, with those addresses removed. */
 function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotMemory> {
   const shorter: Record<number, SlotMemory> = {};
   const own = networksOf(view, service);
@@ -176,7 +173,7 @@ function withoutLeftNetworks(view: ClusterView, service: Service): Record<number
   return shorter;
 }
 
-/** The service is on them, is about to leave them or may return to them: no update to be rolled back is lost. */
+/** Returns the networks that the service uses, that its tasks still use, or that a rollback would restore. */
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   const found = new Set<NetworkId>();
   const specs = [service.spec];
@@ -196,7 +193,7 @@ function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   return found;
 }
 
-/** True while an update has begun and may be rolled back, by its failure action or by a user. */
+/** Reports whether an update is unfinished, and so may still be rolled back automatically or by a user. */
 function isUnderWay({ updateStatus }: Service): boolean {
   const state = updateStatus?.state;
   return state !== undefined && state !== "completed" && state !== "rollback_completed";
@@ -208,8 +205,8 @@ function isOpen(view: ClusterView, nodeId: NodeId | undefined): boolean {
 }
 
 /**
- * The node that a slot's tasks were on last, given in the order of their creation. All were on one node, unless the
- * service was not stateful then: one that runs has the data, whatever came after it.
+ * Returns the node that last ran the slot, given its tasks in creation order. If they ran on several nodes before the
+ * service became stateful, the running task's node wins, because it has the data.
  */
 function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefined {
   return (servingOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined))?.nodeId;
@@ -217,7 +214,7 @@ function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefin
 
 function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const serving = tasks.filter((task) => isWanted(task) && task.status.state === "running");
-  // Until the service is stateful a task on a silent node is wanted beside its successor.
+  // Before the service became stateful, a disconnected task and its successor may both have been left running.
   return serving.find(({ nodeId }) => mayServe(view.node(nodeId ?? ""))) ?? serving[0];
 }
 

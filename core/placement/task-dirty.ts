@@ -5,19 +5,19 @@ import { supportsPlatform } from "./filters.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
- * True when the task does not do what its service's spec says, so that an update must replace it.
- * Changes of replicas, labels, update and restart settings of the service's own do not count; nor
- * does a change of placement alone, while the task's node still fits; nor registry credentials once
- * the image is there (before that, and after a failed pull, they may be what was wrong).
- * Source: SwarmKit manager/orchestrator/task.go IsTaskDirty. Different: a change of the endpoint
- * mode alone needs no new tasks, since names and VIPs are answered by the mesh.
+ * Reports whether an update must replace the task because it differs from its service's spec. Changes to the replica
+ * count and to the service's own labels and update settings do not count. Neither does a placement change that the
+ * task's node still satisfies, nor a change of registry credentials once the image has been pulled.
+ *
+ * Source: SwarmKit manager/orchestrator/task.go, IsTaskDirty. Unlike in SwarmKit, changing only the endpoint mode
+ * replaces no tasks, because the mesh serves names and VIPs.
  */
 export function isTaskDirty(view: ClusterView, service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   if (isOutdated(service, task)) return true;
   const wanted = service.spec.TaskTemplate;
   if (isSameSpec(task.spec.Placement, wanted.Placement)) return false;
-  // Not placed yet: it may wait for ever for what is no longer asked of a node.
+  // Replace an unscheduled task, which could otherwise wait forever for its old constraints.
   if (task.nodeId === undefined) return true;
   const node = view.node(task.nodeId);
   if (node === undefined) return false;
@@ -27,9 +27,7 @@ export function isTaskDirty(view: ClusterView, service: Service, task: Task): bo
   );
 }
 
-/**
- * As `isTaskDirty`, wherever the task is: its container, resources or ports are no longer wanted.
- */
+/** Like `isTaskDirty`, but ignores placement: it compares only the container, resources and ports. */
 export function isOutdated(service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   const { state } = task.status;
@@ -43,10 +41,10 @@ function comparable(spec: TaskSpec, isPulled: boolean): Record<string, unknown> 
   const { Placement: _placement, ContainerSpec, ...rest } = spec;
   const container = { ...ContainerSpec };
   if (isPulled) delete container.PullOptions;
-  // Go clients write the names of the defaults.
+  // Go clients spell out these defaults.
   if (rest.Runtime === "container") delete rest.Runtime;
   if (container.Isolation === "default") delete container.Isolation;
-  // Of mounts on a desktop; stacks of earlier versions have it from the short notation.
+  // `Consistency` matters only on Docker Desktop, and stacks deployed by earlier versions may have it set.
   if (container.Mounts) {
     container.Mounts = container.Mounts.map(({ Consistency: _desktop, ...mount }) => mount);
   }
@@ -74,10 +72,10 @@ function hasPorts(found: NonNullable<Task["ports"]>, wanted: readonly PortConfig
   return true;
 }
 
-/** Fields whose zero is a choice and differs from "not given". */
+/** The fields in which a zero value differs from an absent one. */
 const MEANINGFUL_ZEROS = new Set(["Delay", "Init"]);
 
-/** Maps of texts: what is there is there, also when it is empty, as in `--label a`. */
+/** The fields that are string maps. An entry with an empty value still counts, as in `--label a`. */
 export const MAP_FIELDS: ReadonlySet<string> = new Set([
   "Labels",
   "Options",
@@ -89,8 +87,8 @@ export const MAP_FIELDS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Equality of specs as a Go client sees them, which writes zeros, empty lists and empty objects
- * where nothing was given: those are the same as an absent field. The order of keys is free.
+ * Compares specs, ignoring key order. Zero values, empty lists and empty objects equal absent fields, because Go
+ * clients send them for unset fields.
  */
 export function isSameSpec(a: unknown, b: unknown): boolean {
   if (a === b) return true;
@@ -114,7 +112,7 @@ export function isSameSpec(a: unknown, b: unknown): boolean {
 }
 
 function isSameMap(a: unknown, b: unknown): boolean {
-  // A tmpfs has a list of options.
+  // A tmpfs mount's `Options` is a list, not a map.
   if (Array.isArray(a) || Array.isArray(b)) return isSameSpec(a, b);
   const left = isObject(a) ? a : {};
   const right = isObject(b) ? b : {};

@@ -1,11 +1,10 @@
 /**
- * CRC-32 (IEEE 802.3, as zlib's): damage detection, no protection from intent. In pure code for the
- * simulator; the worker puts the runtime's own in its place, which takes 0.1 µs for an entry of 500
- * bytes where this takes 8.
+ * CRC-32 (IEEE 802.3, as in zlib), for detecting accidental corruption. The simulator uses this pure implementation.
+ * The worker installs the runtime's native one, which takes 0.1 µs instead of 8 µs for a 500-byte entry.
  */
 import { assert } from "../assert.ts";
 
-/** Eight tables: eight bytes a round ("slicing by 8"), about eight times the speed of one table. */
+/** Lookup tables for "slicing by 8", which processes eight bytes per step and is about eight times as fast. */
 const TABLES = makeTables();
 
 function makeTables(): Uint32Array[] {
@@ -17,11 +16,11 @@ function makeTables(): Uint32Array[] {
   }
   const tables = [first];
   for (let t = 1; t < 8; t++) {
-    const previous = tables[t - 1] as Uint32Array; // pushed in the round before
+    const previous = tables[t - 1] as Uint32Array; // The previous iteration pushed it.
     const table = new Uint32Array(256);
     for (let n = 0; n < 256; n++) {
-      const c = previous[n] as number; // 256 entries
-      table[n] = ((c >>> 8) ^ (first[c & 0xff] as number)) >>> 0; // 256 entries
+      const c = previous[n] as number; // The table has 256 entries.
+      table[n] = ((c >>> 8) ^ (first[c & 0xff] as number)) >>> 0; // The index is masked to 8 bits.
     }
     tables.push(table);
   }
@@ -29,7 +28,7 @@ function makeTables(): Uint32Array[] {
 }
 
 const [T0, T1, T2, T3, T4, T5, T6, T7] = TABLES as [
-  // makeTables gives exactly eight
+  // makeTables returns exactly eight tables.
   Uint32Array,
   Uint32Array,
   Uint32Array,
@@ -43,15 +42,15 @@ const [T0, T1, T2, T3, T4, T5, T6, T7] = TABLES as [
 export type Crc32 = (bytes: Uint8Array, previous?: number) => number;
 let implementation: Crc32 = crc32InCode;
 
-/** The CRC-32 of `bytes`; `previous` continues an earlier one. */
+/** Returns the CRC-32 of `bytes`. Pass `previous` to continue an earlier checksum. */
 export function crc32(bytes: Uint8Array, previous = 0): number {
   return implementation(bytes, previous);
 }
 
-/** Has `native` compute every CRC-32 of this thread from now on; its values are the same. */
+/** Makes this thread use `native` for all checksums, after verifying that it gives the same result on a sample. */
 export function useNativeCrc32(native: Crc32): void {
   const sample = Uint8Array.of(1, 2, 3, 4, 5, 6, 7, 8, 9);
-  assert(native(sample, 7) === crc32InCode(sample, 7), "The runtime's CRC-32 is zlib's");
+  assert(native(sample, 7) === crc32InCode(sample, 7), "The runtime's CRC-32 differs from zlib's");
   implementation = native;
 }
 

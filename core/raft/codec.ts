@@ -1,11 +1,11 @@
 /**
- * Consensus messages as bytes. One frame carries all messages of a loop turn to one peer:
+ * Encodes and decodes Raft messages. One frame carries all messages that a loop iteration sends to one peer:
  *
- *     version(1) │ { length varint · crc32 u32 · message }*
+ * version(1) │ { length varint · crc32 u32 · message }*
  *
- * A message is its type's number, its term, and its fields in the order of messages.ts; numbers are
- * varints (7 bits a byte, low first), texts and bytes have their length before them. Whatever does
- * not decode is dropped by itself: a peer may be of another version, or broken.
+ * A message consists of its type number, its term, and its fields in the order of messages.ts. Numbers are varints (7
+ * bits per byte, least significant first); strings and byte arrays are length-prefixed. A message that fails to decode
+ * is dropped without affecting the others, because the peer may be faulty or run another version.
  */
 import { unreachable } from "../assert.ts";
 import { crc32 } from "./checksum.ts";
@@ -14,7 +14,7 @@ import { type Entry, type Message, NO_BYTES, type SnapshotMeta } from "./message
 
 export const CODEC_VERSION = 1;
 
-/** Numbers on the wire: never reused, never reordered. */
+/** The wire numbers of the message types. Never reuse or change a number. */
 const TYPE_NUMBERS = {
   "pre-vote": 1,
   "pre-vote-response": 2,
@@ -32,10 +32,10 @@ const TYPE_NUMBERS = {
   "read-index-response": 14,
 } as const satisfies Record<Message["type"], number>;
 
-/** Entries in one message, checked before memory is taken for them. */
+/** The maximum number of entries in a message, checked before memory is allocated for them. */
 const ENTRIES_MAX = 1_000_000;
 
-/** All messages to one peer of one loop turn. */
+/** Encodes the messages for one peer as a single frame. */
 export function encodeFrame(messages: readonly Message[]): Uint8Array {
   const out = newWriter(64 * messages.length + 64);
   writeByte(out, CODEC_VERSION);
@@ -51,7 +51,7 @@ export function encodeFrame(messages: readonly Message[]): Uint8Array {
   return out.bytes.slice(0, out.length);
 }
 
-/** The messages of a frame, and how many of it were damaged or of an unknown kind. */
+/** Decodes a frame. Messages that are corrupt or of an unknown type are skipped and counted. */
 export function decodeFrame(frame: Uint8Array): { messages: Message[]; damagedCount: number } {
   const messages: Message[] = [];
   const input: Reader = { bytes: frame, at: 0 };
@@ -72,7 +72,7 @@ export function decodeFrame(frame: Uint8Array): { messages: Message[]; damagedCo
     }
   } catch (error) {
     if (!(error instanceof RangeError)) throw error;
-    damagedCount++; // the frame is cut short: what came before counts
+    damagedCount++; // The frame is truncated; keep the messages decoded so far.
   }
   return { messages, damagedCount };
 }
@@ -234,14 +234,14 @@ function readMessage(input: Reader): Message | undefined {
 
 function readEntries(input: Reader, previousIndex: number): Entry[] {
   const count = readNumber(input);
-  if (count > ENTRIES_MAX) throw new RangeError(`An append has ${count} entries`);
+  if (count > ENTRIES_MAX) throw new RangeError(`An append message has too many entries: ${count}`);
   const entries: Entry[] = [];
   for (let i = 1; i <= count; i++) {
     const term = readNumber(input);
     const type = readByte(input) === 0 ? "normal" : "configuration";
     const bytes = readBytes(input);
-    if (type === "configuration") decodeConfiguration(bytes); // refuse it here, not in the log
-    // A copy: an entry lives long, and must not keep the whole frame in memory.
+    if (type === "configuration") decodeConfiguration(bytes); // Fail here, not in the log.
+    // Copy the bytes, so that a long-lived entry does not keep the whole frame in memory.
     const data = bytes.length === 0 ? NO_BYTES : bytes.slice();
     entries.push({ index: previousIndex + i, term, type, data });
   }
@@ -291,7 +291,7 @@ function writeByte(out: Writer, value: number): void {
   out.bytes[out.length++] = value;
 }
 
-/** Up to 2^53 - 1, so no bit operations: they have 32 bits. */
+/** Writes a varint of up to 2^53 - 1. It uses division because JavaScript's shifts are limited to 32 bits. */
 function writeNumber(out: Writer, value: number): void {
   reserve(out, 8);
   let rest = value;
@@ -315,7 +315,7 @@ function writeBytes(out: Writer, bytes: Uint8Array): void {
 
 function readByte(input: Reader): number {
   const byte = input.bytes[input.at++];
-  if (byte === undefined) throw new RangeError("The frame ends too early");
+  if (byte === undefined) throw new RangeError("The frame is truncated");
   return byte;
 }
 
@@ -334,9 +334,9 @@ function readNumber(input: Reader): number {
   throw new RangeError("A number is longer than 53 bits");
 }
 
-/** A view, not a copy. */
+/** Returns a view into the input, not a copy. */
 function readRaw(input: Reader, length: number): Uint8Array {
-  if (length > input.bytes.length - input.at) throw new RangeError("The frame ends too early");
+  if (length > input.bytes.length - input.at) throw new RangeError("The frame is truncated");
   const bytes = input.bytes.subarray(input.at, input.at + length);
   input.at += length;
   return bytes;

@@ -2,19 +2,19 @@ import { assert } from "../assert.ts";
 import type { NodeId } from "../ids.ts";
 import type { Configuration, ConfigurationMember } from "./messages.ts";
 
-/** A configuration in its one order, so that equal ones have equal bytes. */
+/** Builds a configuration with its members sorted by node ID, so that equal configurations encode identically. */
 export function configurationOf(members: readonly ConfigurationMember[]): Configuration {
   const sorted = members.toSorted((a, b) => (a.nodeId < b.nodeId ? -1 : 1));
   for (let i = 1; i < sorted.length; i++) {
     assert(
       sorted[i]?.nodeId !== sorted[i - 1]?.nodeId,
-      `Member ${sorted[i]?.nodeId} is there twice`,
+      `Duplicate Raft member ${sorted[i]?.nodeId}`,
     );
   }
   return { members: sorted };
 }
 
-/** Undefined when the node takes no part. */
+/** Returns the member with this node ID, or undefined if the node is not in the configuration. */
 export function findMember(
   configuration: Configuration,
   nodeId: NodeId,
@@ -36,21 +36,24 @@ export function encodeConfiguration(configuration: Configuration): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(rows));
 }
 
-/** @throws {Error} when the bytes are not a configuration; codec.ts checks what peers send. */
+/**
+ * Decodes a configuration. codec.ts also uses it to validate entries received from peers.
+ * @throws {Error} if the bytes are not a valid configuration.
+ */
 export function decodeConfiguration(bytes: Uint8Array): Configuration {
   const rows: unknown = JSON.parse(new TextDecoder().decode(bytes));
-  if (!Array.isArray(rows)) throw new SyntaxError("A configuration is a list of members");
+  if (!Array.isArray(rows)) throw new SyntaxError("A Raft configuration must be an array");
   const members = rows.map((row: unknown): ConfigurationMember => {
-    if (!Array.isArray(row)) throw new SyntaxError("A member is a list");
+    if (!Array.isArray(row)) throw new SyntaxError("A Raft member must be an array");
     const [nodeId, addr, isLearner, addedAtIndex] = row as unknown[];
     if (typeof nodeId !== "string" || typeof addr !== "string" || typeof isLearner !== "boolean") {
-      throw new SyntaxError("A member is [nodeId, addr, isLearner]");
+      throw new SyntaxError("A Raft member must start with [nodeId, addr, isLearner]");
     }
-    if (typeof addedAtIndex !== "number") throw new SyntaxError("addedAtIndex is a number");
+    if (typeof addedAtIndex !== "number") throw new SyntaxError("addedAtIndex must be a number");
     return { nodeId, addr, isLearner, addedAtIndex };
   });
   if (new Set(members.map(({ nodeId }) => nodeId)).size < members.length) {
-    throw new SyntaxError("A configuration has each member once");
+    throw new SyntaxError("The Raft configuration has a duplicate member");
   }
   return configurationOf(members);
 }

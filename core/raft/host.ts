@@ -1,14 +1,14 @@
 /**
- * The loop between the consensus core and its ports: the same code in the worker (SQLite, threads,
- * real ticks) and in the simulator (fakes), so there is one implementation of the order.
+ * The loop that connects the Raft state machine to storage, the network and the store. The worker and the simulator
+ * both run it, so the order of operations has a single implementation.
  *
- * A turn: gather inputs → step each → per Ready: (1) send what may leave early, (2) make the batch
- * durable, (3) send the rest, (4) hand over a snapshot, then committed entries, (5) answer. Between
- * any two of these the process may die.
+ * Each turn (loop iteration) steps through the queued inputs and then, for each Ready: (1) sends the messages that need
+ * not wait for the disk, (2) persists the batch, (3) sends the remaining messages, (4) passes any snapshot and then the
+ * committed entries to the store, (5) responds to requests. The process may crash between any two of these steps.
  *
- * Owns: queues and their bounds, framing, when to ask for a snapshot and how it gets to disk. Decides
- * nothing about consensus. Ports must not throw for reasons of the outside world, except storage,
- * whose failure ends the thread: what is on disk is unknown then, and a restart finds out.
+ * This module owns the input queue, framing, and the scheduling and staging of snapshots. It makes no consensus
+ * decisions. Injected dependencies must not throw on external failures, except for storage: a storage error terminates
+ * the thread, because the disk's contents are then unknown until a restart reads them.
  */
 import { assert, unreachable } from "../assert.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
@@ -35,32 +35,32 @@ import {
   UNCOMMITTED_BYTES_MAX,
 } from "./raft.ts";
 
-/** Applied entries after which the log is compacted, and log bytes that have the same effect. */
+/** The log is compacted after this many applied entries, or when it reaches SNAPSHOT_LOG_BYTES. */
 export const SNAPSHOT_ENTRIES = 10_000;
 export const SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024;
-/** Entries kept before a snapshot, so that a member that is only a little behind needs none. */
+/** The number of entries kept before a snapshot, so that a slightly lagging member can catch up from the log. */
 export const TAIL_ENTRIES = 500;
 export const SNAPSHOT_PIECE_BYTES = 512 * 1024;
-/** While a member is being sent the stored snapshot, the log may grow so many times longer. */
+/** While a snapshot is being sent to a member, the compaction thresholds are multiplied by this factor. */
 const GROWTH_WHILE_STREAMING = 4;
-/** Inputs waiting; peers' messages beyond it are dropped, requests refused as busy. */
+/** The input queue's capacity. When it is full, peer messages are dropped and requests are rejected as busy. */
 export const INPUTS_MAX = 20_000;
-/** Inputs of one turn: bounds how long a heartbeat may wait. */
+/** The maximum number of inputs per turn, which bounds how long a heartbeat can be delayed. */
 export const TURN_INPUTS_MAX = 4_096;
-/** How many Readys are carried out in one turn. */
+/** The maximum number of Ready batches processed per turn. */
 const TURN_READIES_MAX = 16;
 
-/** Durable storage of one member. Everything is synchronous: a return means it is on disk. */
+/** A member's durable storage. All methods are synchronous, and data is on disk when they return. */
 export type LogStorage = {
-  /** One transaction, one fsync. */
+  /** Writes the batch in one transaction with one fsync. */
   persist(batch: PersistBatch): void;
-  /** A piece of an own snapshot, written ahead of the batch that puts the snapshot in force. */
+  /** Stores a chunk of a local snapshot, ahead of the batch that activates the snapshot. */
   stageSnapshotPiece(index: RaftIndex, piece: number, data: Uint8Array): void;
-  /** Undefined when that snapshot is not the stored one (any more). */
+  /** Returns a snapshot chunk, or undefined if the stored snapshot has a different index. */
   readSnapshotPiece(index: RaftIndex, piece: number): Uint8Array | undefined;
 };
 
-/** The state machine; it works in order and reports by `state-applied` and `state-snapshot`. */
+/** The replicated state machine. It handles calls in order, and replies with `state-applied` and `state-snapshot`. */
 export type StatePort = {
   apply(entries: readonly Entry[]): void;
   restore(snapshot: { index: RaftIndex; term: number; data: Uint8Array }): void;
@@ -75,7 +75,7 @@ export type HostPorts = {
   answer(answer: RaftAnswer): void;
   statusChanged(status: RaftStatus): void;
   removed(): void;
-  /** A message was not taken. Told once a turn of each sender at most. */
+  /** Reports a rejected message, at most once per sender and turn. */
   rejected(rejection: Rejection): void;
 };
 
@@ -100,21 +100,21 @@ export type Host = {
   ports: HostPorts;
   options: Required<HostOptions>;
   inputs: HostInput[];
-  /** A `take-snapshot` is under way; so is at most one. */
+  /** A snapshot has been requested and is not stored yet. Only one can be in progress. */
   isSnapshotWanted: boolean;
   staged: StagedSnapshot | undefined;
   told: Leadership;
-  /** The last turn ended at its bound. */
+  /** The last turn stopped at TURN_READIES_MAX, so more Ready batches may be pending. */
   hasMoreDuties: boolean;
-  /** Frames or messages that could not be read. */
+  /** The number of frames or messages that could not be decoded. */
   damagedCount: number;
-  /** Frames that came faster than they could be taken in. */
+  /** The number of inputs dropped because the queue was full. */
   overflowCount: number;
 };
 
 /**
- * Begins from what is on disk. When the state machine is behind the cut-off log (its file was lost),
- * it is given the stored snapshot first.
+ * Creates the host from the stored Raft state. If the state machine is behind the compacted log, for example because
+ * its file was lost, the stored snapshot is restored first.
  */
 export function createHost(
   options: HostOptions,
@@ -125,7 +125,7 @@ export function createHost(
   let applied = appliedIndex;
   if (applied < stored.base.index) {
     const { snapshot } = stored;
-    assert(snapshot, "A log that was cut off has a snapshot");
+    assert(snapshot, "The compacted log has no snapshot");
     const { index, term } = snapshot;
     ports.state.restore({ index, term, data: readSnapshot(ports.storage, snapshot) });
     applied = index;
@@ -166,7 +166,7 @@ export function pushInput(host: Host, input: HostInput): void {
     case "peer-frame":
     case "peer-unreachable":
     case "commit-notice":
-      host.overflowCount++; // raft sends again
+      host.overflowCount++; // Raft retransmits lost messages.
       break;
     case "proposal":
     case "conf-change":
@@ -174,7 +174,7 @@ export function pushInput(host: Host, input: HostInput): void {
     case "transfer":
       if (input.requestId !== undefined) {
         const { requestId } = input;
-        const message = `Cannot take the request: ${host.inputs.length} inputs wait; try again later`;
+        const message = `Cannot accept the request: the Raft input queue is full (${host.inputs.length} inputs); try again later`;
         host.ports.answer({ type: "refused", requestId, refusal: { code: "busy", message } });
       }
       break;
@@ -182,7 +182,7 @@ export function pushInput(host: Host, input: HostInput): void {
     case "named":
     case "state-applied":
     case "state-snapshot":
-      // A few per turn at most, and never to be lost.
+      // These inputs must not be lost, and there are only a few per turn.
       host.inputs.push(input);
       break;
     default:
@@ -190,12 +190,12 @@ export function pushInput(host: Host, input: HostInput): void {
   }
 }
 
-/** Whether another turn has something to do. */
+/** Reports whether another turn is needed. */
 export function hasWork(host: Host): boolean {
   return host.inputs.length > 0 || host.staged !== undefined || host.hasMoreDuties;
 }
 
-/** One turn of the loop. */
+/** Runs one iteration of the loop. */
 export function runTurn(host: Host): void {
   const { raft } = host;
   stageNextPiece(host);
@@ -241,7 +241,7 @@ function stepInput(host: Host, input: HostInput): void {
   }
 }
 
-/** The duties of a Ready, in the order that safety depends on (raft.ts, I1 and I4). */
+/** Processes a Ready. Safety depends on the order of these steps (I1 and I4 in raft.ts). */
 function carryOut(host: Host, ready: Ready): void {
   const { raft, ports } = host;
   sendAll(host, ready.messagesBefore);
@@ -250,7 +250,7 @@ function carryOut(host: Host, ready: Ready): void {
     step(raft, { type: "persisted" });
   }
   sendAll(host, ready.messagesAfter);
-  // A leader that lost its role must not be told the entries of the next one first.
+  // The state machine must learn that it has lost leadership before it receives the next leader's entries.
   if (host.told.isLeader && !(isLeaderReady(raft) && raft.term === host.told.term)) {
     tellLeadership(host);
   }
@@ -265,7 +265,7 @@ function carryOut(host: Host, ready: Ready): void {
   if (ready.isRemoved) ports.removed();
 }
 
-/** One frame per peer; the pieces of a snapshot are read only here. */
+/** Sends one frame per peer. Snapshot chunks are read from storage only at this point. */
 function sendAll(host: Host, outgoing: readonly OutgoingMessage[]): void {
   const byPeer = new Map<NodeId, Message[]>();
   for (const { to, message } of outgoing) {
@@ -286,7 +286,7 @@ function fillPiece(
   return data && { ...message, data };
 }
 
-/** Tells who leads, after the entries before it, so that a leader's planners see everything committed. */
+/** Reports a leadership change after the preceding entries, so that a new leader's planners see every commit. */
 function tellLeadership(host: Host): void {
   const { raft, told } = host;
   const isLeader = isLeaderReady(raft);
@@ -296,7 +296,7 @@ function tellLeadership(host: Host): void {
     return;
   }
   if (told.isLeader && isLeader) {
-    // Leader again, of a later term: planners of the old term must stop first.
+    // Re-elected in a later term: stop the planners of the old term first.
     host.ports.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
   }
   host.told = now;
@@ -312,7 +312,7 @@ function wantSnapshot(host: Host): void {
   const growth = isSnapshotInUse(raft) ? GROWTH_WHILE_STREAMING : 1;
   const appliedEntries = log.appliedIndex - (raft.snapshot?.index ?? 0);
   const isLong = appliedEntries >= options.snapshotEntries * growth;
-  // What a snapshot cannot shorten, because it is not applied or is the tail, is no reason for one.
+  // A large log triggers a snapshot only if compaction would remove entries: unapplied and tail entries stay.
   const isBig =
     log.sizeBytes >= options.snapshotLogBytes * growth && appliedEntries > options.tailEntries;
   if (!isLong && !isBig) return;
@@ -321,17 +321,17 @@ function wantSnapshot(host: Host): void {
 }
 
 function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
-  assert(host.isSnapshotWanted, `Snapshot ${index} came without being asked for`);
+  assert(host.isSnapshotWanted, `Received snapshot ${index} without requesting it`);
   step(host.raft, { type: "applied", index });
   if (index <= (host.raft.snapshot?.index ?? 0)) {
-    host.isSnapshotWanted = false; // a leader's has overtaken it
+    host.isSnapshotWanted = false; // A newer snapshot has arrived from the leader.
     return;
   }
   const pieceCount = Math.max(1, Math.ceil(data.byteLength / host.options.snapshotPieceBytes));
   host.staged = { index, data, pieceCount, nextPiece: 0 };
 }
 
-/** One piece a turn, so that a big snapshot does not hold up heartbeats. */
+/** Writes one snapshot chunk per turn, so that a large snapshot does not delay heartbeats. */
 function stageNextPiece(host: Host): void {
   const { staged, ports, raft, options } = host;
   if (!staged) return;
@@ -360,13 +360,13 @@ function readSnapshot(
   const pieces: Uint8Array[] = [];
   for (let piece = 0; piece < snapshot.pieceCount; piece++) {
     const data = storage.readSnapshotPiece(snapshot.index, piece);
-    assert(data, `Piece ${piece} of snapshot ${snapshot.index} is stored`);
+    assert(data, `Snapshot ${snapshot.index} is missing chunk ${piece}`);
     pieces.push(data);
   }
   return concat(pieces);
 }
 
-/** The pieces of a snapshot as one. */
+/** Joins a snapshot's chunks into one buffer. */
 export function concat(pieces: readonly Uint8Array[]): Uint8Array {
   const whole = new Uint8Array(pieces.reduce((sum, piece) => sum + piece.byteLength, 0));
   let at = 0;

@@ -1,14 +1,16 @@
 /**
- * The replicated log as one member knows it, in memory as a whole (bounded by compaction: 10,000
- * entries or 64 MiB, plus a tail), beside the copy on disk that the host keeps from Ready batches.
+ * A member's in-memory copy of the Raft log. Compaction bounds it to 10,000 entries or 64 MiB, plus a tail. The host
+ * maintains the on-disk copy from Ready batches.
  *
- *     1 … base │ base+1 … applied … handed … commit … last
- *      cut off │            persisted may lie anywhere between commit's entries and last
+ * The indexes are ordered base ≤ applied ≤ handed ≤ commit ≤ last. Entries up to base have been compacted away.
  *
- * Invariants: (L1) entries are consecutive from base.index + 1; (L2) terms never fall;
- * (L3) applied ≤ handed ≤ min(commit, persisted); (L4) base ≤ applied;
- * (L5) nothing at or before commit is ever removed or changed, except by compaction;
- * (L6) `configurations` has the configuration at base, then each one in the entries.
+ * Invariants:
+ * - L1: Entries are consecutive from base.index + 1.
+ * - L2: Terms never decrease.
+ * - L3: applied ≤ handed ≤ min(commit, persisted).
+ * - L4: base ≤ applied.
+ * - L5: Committed entries are never changed, and are removed only by compaction.
+ * - L6: `configurations` holds the configuration at base, followed by each configuration in the entries.
  */
 import { assert } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -19,20 +21,20 @@ export type RaftLog = {
   base: LogBase;
   entries: Entry[];
   configurations: { index: RaftIndex; configuration: Configuration }[];
-  /** First index that no Ready has handed out for persisting yet. */
+  /** The first index that has not yet been included in a Ready for persisting. */
   unstableFrom: RaftIndex;
-  /** Durable up to here. */
+  /** The last index that is on disk. */
   persistedIndex: RaftIndex;
   commitIndex: RaftIndex;
-  /** Given to the state machine up to here. */
+  /** The last index passed to the state machine. */
   handedIndex: RaftIndex;
-  /** Reported as applied by the state machine. */
+  /** The last index that the state machine reported as applied. */
   appliedIndex: RaftIndex;
   /** The size of all entries in memory. */
   sizeBytes: number;
 };
 
-/** The log as found on disk: everything is persisted. */
+/** Builds the in-memory log from the stored entries, all of which count as persisted. */
 export function openLog(stored: {
   base: LogBase;
   entries: Entry[];
@@ -55,11 +57,17 @@ export function openLog(stored: {
   const last = lastIndex(log);
   log.unstableFrom = last + 1;
   log.persistedIndex = last;
-  assert(stored.appliedIndex <= last, `Applied ${stored.appliedIndex} is beyond the log's ${last}`);
-  assert(stored.commitIndex <= last, `Commit ${stored.commitIndex} is beyond the log's ${last}`);
+  assert(
+    stored.appliedIndex <= last,
+    `Applied index ${stored.appliedIndex} is beyond the last index ${last}`,
+  );
+  assert(
+    stored.commitIndex <= last,
+    `Commit index ${stored.commitIndex} is beyond the last index ${last}`,
+  );
   log.appliedIndex = Math.max(base.index, stored.appliedIndex);
   log.handedIndex = log.appliedIndex;
-  // What was applied was committed, even when the commit index was not written in time.
+  // An applied entry was committed, even if the stored commit index lags behind.
   log.commitIndex = Math.max(stored.commitIndex, log.appliedIndex);
   return log;
 }
@@ -72,7 +80,7 @@ export function lastTerm(log: RaftLog): number {
   return log.entries.at(-1)?.term ?? log.base.term;
 }
 
-/** Undefined when the index was cut off (and is not the base itself) or is not there yet. */
+/** Returns the term of the entry or base at `index`, or undefined if the index is compacted or beyond the log. */
 export function termAt(log: RaftLog, index: RaftIndex): number | undefined {
   if (index === log.base.index) return log.base.term;
   return log.entries[index - log.base.index - 1]?.term;
@@ -83,14 +91,18 @@ export function entryAt(log: RaftLog, index: RaftIndex): Entry | undefined {
 }
 
 /**
- * Entries `from` … `to` inclusive, as many as fit in `sizeBytesMax`, at least one when there is one.
+ * Returns the entries `from` to `to` inclusive, limited to `sizeBytesMax`. The first entry is returned even if it
+ * exceeds the limit.
  */
 export function sliceEntries(
   log: RaftLog,
   range: { from: RaftIndex; to: RaftIndex; sizeBytesMax: number },
 ): Entry[] {
   const start = range.from - log.base.index - 1;
-  assert(start >= 0, `Entries from ${range.from} were cut off at ${log.base.index}`);
+  assert(
+    start >= 0,
+    `Cannot read entries from ${range.from}: the log is compacted up to ${log.base.index}`,
+  );
   const end = Math.min(range.to - log.base.index, log.entries.length);
   let sizeBytes = 0;
   let stop = start;
@@ -102,7 +114,7 @@ export function sliceEntries(
   return log.entries.slice(start, stop);
 }
 
-/** Adds entries at the end; the caller has checked that they follow. */
+/** Appends entries, which must directly follow the last entry of the log. */
 export function appendEntries(log: RaftLog, entries: readonly Entry[]): void {
   for (const entry of entries) {
     assert(
@@ -111,7 +123,7 @@ export function appendEntries(log: RaftLog, entries: readonly Entry[]): void {
     );
     assert(
       entry.term >= lastTerm(log),
-      `Term ${entry.term} of entry ${entry.index} falls from ${lastTerm(log)}`,
+      `Term ${entry.term} of entry ${entry.index} is lower than the last term ${lastTerm(log)}`,
     );
     log.entries.push(entry);
     log.sizeBytes += entrySizeBytes(entry);
@@ -125,7 +137,10 @@ export function appendEntries(log: RaftLog, entries: readonly Entry[]): void {
 }
 
 function truncateFrom(log: RaftLog, index: RaftIndex): void {
-  assert(index > log.commitIndex, `Truncating at ${index} would undo commit ${log.commitIndex}`);
+  assert(
+    index > log.commitIndex,
+    `Truncating at ${index} would remove committed entry ${log.commitIndex}`,
+  );
   for (const entry of log.entries.splice(index - log.base.index - 1)) {
     log.sizeBytes -= entrySizeBytes(entry);
   }
@@ -137,10 +152,9 @@ function truncateFrom(log: RaftLog, index: RaftIndex): void {
 }
 
 /**
- * Takes a leader's entries after (previousIndex, previousTerm): keeps what agrees, removes what
- * conflicts, adds what is new. Returns the last index that now equals the leader's log, or undefined
- * when the previous entry does not match. `truncatedFrom` tells whether own entries were removed.
- * Source: raft §5.3.
+ * Appends a leader's entries after `previous`, replacing local entries that conflict with them. Returns the last index
+ * known to match the leader's log, or undefined if `previous` does not match. `truncatedFrom` is set if local entries
+ * were removed. Source: Raft paper §5.3.
  */
 export function tryAppend(
   log: RaftLog,
@@ -165,8 +179,8 @@ export function tryAppend(
 }
 
 /**
- * The latest index at or before `index` whose term is not above `term`: where two logs may agree.
- * Skips a whole term per round instead of one entry. Source: raft §5.3 (end), etcd's log probing.
+ * Finds the last entry at or before `index` whose term is at most `term`, which is the latest point where two logs can
+ * match. This lets a probe skip a whole term per round trip. Source: Raft paper §5.3 (end), etcd's log probing.
  */
 export function findMatchCandidate(
   log: RaftLog,
@@ -182,7 +196,7 @@ export function findMatchCandidate(
   return { index: candidate, term: termAt(log, candidate) ?? 0 };
 }
 
-/** Whether a log ending in (lastIndex, lastTerm) may lead this one. Source: raft §5.4.1. */
+/** Reports whether a candidate's log is at least as up to date as this log. Source: Raft paper §5.4.1. */
 export function isUpToDate(
   log: RaftLog,
   other: { lastIndex: RaftIndex; lastTerm: number },
@@ -191,7 +205,7 @@ export function isUpToDate(
   return other.lastTerm > own || (other.lastTerm === own && other.lastIndex >= lastIndex(log));
 }
 
-/** The configuration in force at an index: the last one at or before it. */
+/** Returns the configuration in effect at `index`, which is the last one at or before it. */
 export function configurationAt(
   log: RaftLog,
   index: RaftIndex,
@@ -201,20 +215,23 @@ export function configurationAt(
     if (candidate && candidate.index <= index) return candidate;
   }
   const first = log.configurations[0];
-  assert(first, "The log has a configuration at its base");
+  assert(first, "The log has no base configuration");
   return first;
 }
 
-/** Forgets the entries up to `index`, which a snapshot covers. */
+/** Discards the entries up to `index`, which a snapshot must cover. */
 export function compactLog(log: RaftLog, index: RaftIndex): void {
   if (index <= log.base.index) return;
   assert(
     index <= log.appliedIndex,
-    `Compacting to ${index} goes beyond applied ${log.appliedIndex}`,
+    `Cannot compact to ${index}: the applied index is ${log.appliedIndex}`,
   );
-  assert(index <= log.persistedIndex, `Compacting to ${index} goes beyond ${log.persistedIndex}`);
+  assert(
+    index <= log.persistedIndex,
+    `Cannot compact to ${index}: only ${log.persistedIndex} is persisted`,
+  );
   const term = termAt(log, index);
-  assert(term !== undefined, `Entry ${index} is in the log`);
+  assert(term !== undefined, `Entry ${index} is missing from the log`);
   const { configuration } = configurationAt(log, index);
   for (const entry of log.entries.splice(0, index - log.base.index)) {
     log.sizeBytes -= entrySizeBytes(entry);
@@ -226,7 +243,7 @@ export function compactLog(log: RaftLog, index: RaftIndex): void {
   log.base = { index, term, configuration };
 }
 
-/** Replaces everything by a snapshot of the leader. */
+/** Resets the log to the base of a snapshot received from the leader. */
 export function restoreLog(log: RaftLog, base: LogBase): void {
   assert(
     base.index > log.commitIndex,

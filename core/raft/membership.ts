@@ -1,8 +1,8 @@
 /**
- * Rules for changing who takes part: one member at a time (thesis §4.1), so that any majority of the
- * old and any majority of the new configuration share a voter; new members learn first (thesis
- * §4.2.1). That only one change is under way, and that the leader has committed an entry of its own
- * term before (the correction to thesis §4.1), is checked by raft.ts, which knows the log.
+ * Rules for Raft membership changes. Members change one at a time (thesis §4.1), so that majorities of the old and new
+ * configurations always overlap, and new members start as learners (thesis §4.2.1). raft.ts checks the two rules that
+ * depend on the log: only one change may be in flight, and the leader must have committed an entry in its own term (the
+ * correction to thesis §4.1).
  */
 import { unreachable } from "../assert.ts";
 import type { ErrorCode } from "../errors.ts";
@@ -12,27 +12,27 @@ import { configurationOf, findMember, votersOf } from "./configuration.ts";
 import type { Configuration, ConfigurationMember } from "./messages.ts";
 import { majority } from "./quorum.ts";
 
-/** Why an input was not carried out, in the form of a ClusterError. */
+/** The reason why a request was rejected, in the shape of a ClusterError. */
 export type Refusal = { code: ErrorCode; message: string; details?: Record<string, unknown> };
 
-/** What the leader knows of the members at this moment. */
+/** The leader's current knowledge about the members. */
 export type MembershipFacts = {
-  /** Answered within an election timeout. */
+  /** Reports whether the member has responded within the last election timeout. */
   isActive(nodeId: NodeId): boolean;
-  /** Where the member's log is known to equal ours; undefined while it is not being replicated to. */
+  /** Returns the last index known to be replicated to the member, or undefined if replication is not active. */
   matchIndex(nodeId: NodeId): RaftIndex | undefined;
-  /** The change's own entry would follow this one. */
+  /** The leader's last log index. The configuration entry would be appended after it. */
   lastIndex: RaftIndex;
 };
 
-/** Bound of a configuration; stock Swarm advises at most 7 managers. */
+/** The maximum number of Raft members. Docker recommends at most 7 managers. */
 export const MEMBERS_MAX = 31;
-/** A learner this close to the end of the log is caught up: less than a round trip under load. */
+/** A learner at most this many entries behind counts as caught up. Under load, this is less than a round trip. */
 export const PROMOTE_LAG_ENTRIES_MAX = 500;
 
 /**
- * The configuration after a change; `unchanged` when it already is so (a repeated request), or why
- * not. Source of the quorum rule for removals: SwarmKit manager/state/raft CanRemoveMember.
+ * Computes the configuration that results from a change, or rejects the change. A repeated request returns `unchanged`.
+ * The quorum rule for removals comes from CanRemoveMember in SwarmKit's manager/state/raft.
  */
 export function planMembership(
   configuration: Configuration,
@@ -46,7 +46,7 @@ export function planMembership(
       if (member) return replaceAddr(members, member, change.addr);
       if (members.length >= MEMBERS_MAX) {
         return refuse(
-          `Cannot add "${change.nodeId}": the cluster has ${members.length} managers, the most allowed`,
+          `Cannot add "${change.nodeId}": the cluster already has the maximum of ${members.length} managers`,
         );
       }
       return changed([
@@ -64,10 +64,10 @@ export function planMembership(
       if (!member.isLearner) return { type: "unchanged" };
       const match = facts.matchIndex(change.nodeId);
       const lag = facts.lastIndex - (match ?? 0);
-      // Before its own addition it would not vote (joinedIndex), whatever the quorum needs.
+      // A member does not vote until its log contains the entry that added it (see joinedIndex).
       const hasJoined = match !== undefined && match >= member.addedAtIndex;
       if (!hasJoined || lag > PROMOTE_LAG_ENTRIES_MAX) {
-        const state = match === undefined ? "is not reached yet" : `is ${lag} entries behind`;
+        const state = match === undefined ? "is not reachable yet" : `is ${lag} entries behind`;
         return refuse(`Cannot promote "${change.nodeId}": it ${state}; try again later`);
       }
       return changed(
@@ -85,7 +85,7 @@ export function planMembership(
       const activeCount = voters.filter((voter) => facts.isActive(voter)).length;
       if (activeCount < majority(voters.length)) {
         return refuse(
-          `Cannot remove "${change.nodeId}": only ${activeCount} of the ${voters.length} managers that would remain can be reached, which is no quorum; bring a manager back first`,
+          `Cannot remove "${change.nodeId}": only ${activeCount} of the ${voters.length} remaining managers are reachable, so quorum would be lost; bring a manager back first`,
         );
       }
       return { type: "changed", configuration: rest };

@@ -1,57 +1,57 @@
-/** The words of consensus: entries, configurations, snapshots, and what members say to each other. */
+/** Raft's data types: entries, configurations, snapshots and the messages between members. */
 import type { NodeId, RaftIndex } from "../ids.ts";
 import type { Member } from "../threads/protocol.ts";
 
 export type ConfigurationMember = Member & {
   /**
-   * The entry that added it. Tells the memberships of one node apart: a manager may be removed,
-   * delete its log, and be added again under the same id. See `epoch` and `joinedIndex`.
+   * The index of the entry that added this member. It distinguishes successive memberships of one node, because a
+   * manager can be removed, delete its log, and be added again with the same ID. See `epoch` and `joinedIndex`.
    */
   addedAtIndex: RaftIndex;
 };
 
-/** Who takes part. Invariant: sorted by nodeId, no nodeId twice. Empty: not in any cluster yet. */
+/** The Raft members, sorted by node ID and without duplicates. It is empty until the node joins a cluster. */
 export type Configuration = { members: readonly ConfigurationMember[] };
 
 export type Entry = {
   index: RaftIndex;
   term: number;
-  /** `configuration`: data is `encodeConfiguration`'s, in force as soon as it is in the log. */
+  /** A `configuration` entry holds the output of `encodeConfiguration`, and takes effect as soon as it is appended. */
   type: "normal" | "configuration";
-  /** Empty for the entry with which a leader opens its term. */
+  /** Empty for the no-op entry with which a leader starts its term. */
   data: Uint8Array;
 };
 
-/** Written before any answer that depends on it. `commitIndex` may lag behind the truth. */
+/** The state that must be persisted before sending any response that depends on it. `commitIndex` may lag. */
 export type HardState = {
   term: number;
   votedFor: NodeId | undefined;
   commitIndex: RaftIndex;
   /**
-   * This node votes and campaigns only once its log reaches this entry, the one that added it;
-   * undefined until a leader has told. An earlier life of the node may have answered for entries
-   * that this log does not have before.
+   * The index of the entry that added this node, or undefined until a leader has sent it. The node neither votes nor
+   * campaigns until its log reaches this index, because in an earlier membership it may have acknowledged entries that
+   * its current log still lacks.
    */
   joinedIndex: RaftIndex | undefined;
 };
 
-/** The point up to which the log was cut off, and what must be known about it. */
+/** The last compacted entry, with the configuration in effect at that index. */
 export type LogBase = { index: RaftIndex; term: number; configuration: Configuration };
 
 export type SnapshotMeta = LogBase & { pieceCount: number; sizeBytes: number };
 
 /**
- * What one member says to another; the sender's id comes from the transport. Every message carries
- * the sender's term (a pre-vote the term that the sender would campaign for).
+ * A message between members. The transport supplies the sender's ID. Every message carries the sender's term, except a
+ * pre-vote, which carries the term that the sender would campaign for.
  *
- * `epoch` is the member's addedAtIndex. The member echoes it, so that a late answer of its earlier
- * life does not let the leader count entries that are gone.
+ * `epoch` is the follower's addedAtIndex. The follower echoes it, so that the leader can ignore delayed responses from
+ * an earlier membership, whose log has since been deleted.
  */
 export type Message =
-  /** Would you vote for me in `term`? Changes nothing at the receiver. Source: thesis §9.6. */
+  /** Asks whether the receiver would vote in `term`, without changing its state. Source: thesis §9.6. */
   | { type: "pre-vote"; term: number; lastIndex: RaftIndex; lastTerm: number }
   | { type: "pre-vote-response"; term: number; isGranted: boolean }
-  /** `isForced`: the leader asked for this election, so its stickiness does not count. */
+  /** `isForced` marks a leadership transfer: the receiver votes even if it is in contact with a leader. */
   | { type: "vote"; term: number; lastIndex: RaftIndex; lastTerm: number; isForced: boolean }
   | { type: "vote-response"; term: number; isGranted: boolean }
   | {
@@ -63,9 +63,9 @@ export type Message =
       epoch: number;
       entries: readonly Entry[];
     }
-  /** The sender's log equals the leader's up to `index`, durably. */
+  /** The sender has persisted the leader's log up to `index`. */
   | { type: "append-response"; term: number; epoch: number; index: RaftIndex }
-  /** The log has no entry (previousIndex, previousTerm); the hint is the latest that may match. */
+  /** The sender's log lacks the entry (previousIndex, previousTerm). The hint is the last entry that may match. */
   | {
       type: "append-reject";
       term: number;
@@ -74,7 +74,7 @@ export type Message =
       hintIndex: RaftIndex;
       hintTerm: number;
     }
-  /** `readId`: highest read round to confirm. `removedAtIndex`: the receiver was removed there, else 0. */
+  /** `readId` is the latest read round to confirm. `removedAtIndex` is the entry that removed the receiver, or 0. */
   | {
       type: "heartbeat";
       term: number;
@@ -90,7 +90,7 @@ export type Message =
       commitIndex: RaftIndex;
       readId: number;
     }
-  /** `data` is read from storage by the host just before it leaves. */
+  /** The host fills in `data` from storage just before sending. */
   | {
       type: "snapshot-piece";
       term: number;
@@ -99,7 +99,7 @@ export type Message =
       piece: number;
       data: Uint8Array;
     }
-  /** All pieces before `nextPiece` have arrived. */
+  /** Acknowledges all snapshot chunks before `nextPiece`. */
   | {
       type: "snapshot-ack";
       term: number;
@@ -107,9 +107,9 @@ export type Message =
       snapshotIndex: RaftIndex;
       nextPiece: number;
     }
-  /** Campaign now: leadership transfer. Source: thesis §3.10. */
+  /** Tells the receiver to campaign immediately, for a leadership transfer. Source: thesis §3.10. */
   | { type: "timeout-now"; term: number }
-  /** A member asks the leader for a read index. `readId` is unique over the sender's restarts. */
+  /** Requests a read index from the leader. `readId` is unique across restarts of the sender. */
   | { type: "read-index"; term: number; readId: number }
   | { type: "read-index-response"; term: number; readId: number; index: RaftIndex };
 
@@ -118,7 +118,7 @@ export type OutgoingMessage = { to: NodeId; message: Message };
 export const NO_BYTES = new Uint8Array(0);
 export const EMPTY_CONFIGURATION: Configuration = { members: [] };
 
-/** Memory and log cost of an entry, for every size bound. */
+/** Returns an entry's size, including overhead, as counted by all size limits. */
 export function entrySizeBytes(entry: Entry): number {
   return entry.data.byteLength + ENTRY_OVERHEAD_BYTES;
 }

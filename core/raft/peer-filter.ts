@@ -1,19 +1,19 @@
 /**
- * Who has a say. Raft itself hears everybody who speaks its language; but a certificate is good for months, and a node
- * that was removed may go on sending, or be started again from an old disk. From its removal on it has no say:
+ * Decides which peers' Raft messages are accepted. Plain Raft accepts messages from any node, but a removed manager's
+ * certificate stays valid for months, and the node may keep running or restart from an old disk. The rules:
  *
- *  S1  A member of the configuration in force is heard, and one of the committed configuration: a removal that is not
- *      committed may be replaced yet, by the entries of the very member that it was to remove.
- *  S2  The own log may be behind, and who leads now be in no configuration of it yet. So the managers that a leader
- *      has named outside of consensus are heard too, until the log has reached the entry by which they were that.
- *  S3  Before a node has joined they alone are heard: it replays configurations of long ago.
- *  S4  A removed member that is still replicated to is heard by its answers, or it would not learn of its removal.
- *  S5  A member may return when every manager that it knew has been replaced, and so find nobody who names the new
- *      ones. After ALONE_ELECTIONS without a word of anybody known it follows a leader that it has never seen in a
- *      configuration: its certificate says that it is a manager, and the log that it brings, who it is.
+ * - S1: Members of the latest configuration are accepted, and so are members of the committed one. An uncommitted
+ *   removal can still be overwritten, even by the member that it removes.
+ * - S2: The local log may be too far behind to contain the current leader. So the managers learned from the node's
+ *   session are accepted too, until the log has committed the entry at which that list was valid.
+ * - S3: Until this node has joined, only the session's list counts, because the log is replaying old configurations.
+ * - S4: Responses from a removed member are accepted while the leader is still informing it of its removal.
+ * - S5: A member may come back after every manager it knew has been replaced. After ALONE_ELECTIONS election timeouts
+ *   without contact, it follows a leader that appears in none of its configurations. The leader's certificate proves
+ *   that it is a manager.
  *
- * Whoever is not heard gets no answer. And what a member says is looked at for what no leader can say: it may be
- * broken, which must not break this node.
+ * Rejected senders get no response. Accepted messages are also checked for contents that no correct leader sends, so
+ * that a faulty peer cannot crash this node.
  */
 import type { NodeId } from "../ids.ts";
 import type { NamedManagers } from "../threads/protocol.ts";
@@ -25,14 +25,14 @@ import type { Raft } from "./raft.ts";
 export const NOBODY_NAMED: NamedManagers = { nodeIds: [], asOf: 0 };
 
 /**
- * Whether this node itself has one (I8). One that begins with an empty log replays the cluster's history, in which it
- * may be a voter of long ago: until it has its own addition it must not act on that.
+ * Reports whether the log contains the entry that added this node (I8). A node that starts with an empty log replays
+ * old configurations, which may list it as a voter, and must not act on them.
  */
 export function hasJoined(raft: Raft): boolean {
   return raft.joinedIndex !== undefined && lastIndex(raft.log) >= raft.joinedIndex;
 }
 
-/** Whether a message of that kind from there counts (S1–S4). */
+/** Reports whether a message of this type from this sender is accepted (S1–S5). */
 export function isHeard(raft: Raft, from: NodeId, type: Message["type"]): boolean {
   const { log, named } = raft;
   const isJoined = hasJoined(raft);
@@ -43,17 +43,17 @@ export function isHeard(raft: Raft, from: NodeId, type: Message["type"]): boolea
   if ((!isJoined || named.asOf > log.commitIndex) && named.nodeIds.includes(from)) return true;
   if (isJoined && LEADERS_WORDS.has(type) && isAlone(raft) && !wasMember(raft, from)) return true;
   if (ANSWERS.has(type) && raft.progress.get(from)?.leaving) return true;
-  // The last word of a leader whose own removal has just been committed.
+  // Accept the final handover from a leader whose own removal has just been committed.
   return type === "timeout-now" && raft.leaderId === from;
 }
 
-/** A member that heard nobody for so many election timeouts is alone: one that is reached at all hears some other. */
+/** A member counts as isolated after this many election timeouts without a message from any other member. */
 const ALONE_ELECTIONS = 20;
 const isAlone = (raft: Raft) =>
   raft.role !== "leader" &&
   raft.tick - raft.heardTick >= ALONE_ELECTIONS * raft.options.electionTicks;
 
-/** Whether the node was a member, as far as the log goes back. */
+/** Reports whether the node appears in any configuration that is still in the log. */
 const wasMember = ({ log }: Raft, nodeId: NodeId) =>
   log.configurations.some(({ configuration }) => findMember(configuration, nodeId));
 
@@ -69,13 +69,13 @@ const ANSWERS: ReadonlySet<Message["type"]> = new Set([
   "snapshot-ack",
 ]);
 
-/** What is wrong with a message that no leader sends; undefined when it can be taken. */
+/** Checks a message for contents that no correct leader sends. Returns the problem, or undefined if it is valid. */
 export function faultOf(message: Message): string | undefined {
   if (message.type === "append") {
     let term = message.previousTerm;
     for (const entry of message.entries) {
       if (entry.term < term) {
-        return `the term of entry ${entry.index} falls from ${term} to ${entry.term}`;
+        return `the term decreases from ${term} to ${entry.term} at entry ${entry.index}`;
       }
       ({ term } = entry);
     }
@@ -86,5 +86,5 @@ export function faultOf(message: Message): string | undefined {
   if (snapshot.term > term) return `a snapshot of term ${snapshot.term} in term ${term}`;
   return piece < snapshot.pieceCount
     ? undefined
-    : `piece ${piece} of a snapshot of ${snapshot.pieceCount}`;
+    : `snapshot chunk ${piece} is out of range (${snapshot.pieceCount} chunks)`;
 }

@@ -1,57 +1,59 @@
 /**
- * What the leader knows of one member, and how fast it may send to it. Source: etcd-io/raft's
- * progress design.
+ * The leader's replication state and flow control for one member. Source: etcd-io/raft's progress design.
  *
- *     probe ──answer──▶ replicate        probe: one append at a time, to find where the logs agree
- *       ▲ ◀─reject, unreachable─┘        replicate: a window of appends in flight, `nextIndex` optimistic
- *       └──installed── snapshot ◀─ log cut off    snapshot: a window of pieces in flight
+ * - probe: sends one append at a time, to find where the logs match. An acknowledgement leads to replicate.
+ * - replicate: keeps a window of appends in flight and advances `nextIndex` optimistically. A rejection or an
+ *   unreachable member leads back to probe.
+ * - snapshot: keeps a window of snapshot chunks in flight, because the needed entries have been compacted.
  *
- * Invariants: matchIndex < nextIndex; matchIndex never falls while the leader leads.
+ * Invariants: matchIndex < nextIndex, and matchIndex never decreases within a term.
  */
 import { unreachable } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
 
-/** Appends on their way to one member. */
+/** The maximum number of unacknowledged appends per member. */
 export const INFLIGHT_APPENDS_MAX = 128;
 export const INFLIGHT_BYTES_MAX = 8 * 1024 * 1024;
-/** Snapshot pieces on their way to one member. */
+/** The maximum number of unacknowledged snapshot chunks per member. */
 export const INFLIGHT_PIECES_MAX = 4;
 
 export type SnapshotProgress = {
   index: RaftIndex;
   pieceCount: number;
-  /** All before it have arrived. */
+  /** The number of chunks that the member has acknowledged. */
   ackedPieces: number;
-  /** Next to send. */
+  /** The next chunk to send. */
   nextPiece: number;
-  /** Tick of the last news; after a silence the window is sent again. */
+  /** The tick at which the transfer last made progress. If it stalls, the window is sent again. */
   newsTick: number;
 };
 
 export type Progress = {
-  /** Which membership of this node it is about, see messages.ts. */
+  /** The member's addedAtIndex, which identifies this membership of the node (see messages.ts). */
   readonly epoch: number;
   state: "probe" | "replicate" | "snapshot";
   matchIndex: RaftIndex;
   nextIndex: RaftIndex;
-  /** Probe: an append is under way and unanswered. */
+  /** In the probe state: an append has been sent and is awaiting its response. */
   isProbing: boolean;
   inflights: { lastIndex: RaftIndex; sizeBytes: number; sentTick: number }[];
   inflightBytes: number;
-  /** Tick of the last message from it. */
+  /** The tick at which the member's last message arrived. */
   activeTick: number;
-  /** Highest commit index told to it. */
+  /** The highest commit index sent to the member. */
   commitSent: RaftIndex;
-  /** Highest read round it confirmed this leader in. */
+  /** The highest read round that the member has acknowledged. */
   readAck: number;
   /** A heartbeat is due with the next Ready. */
   isHeartbeatDue: boolean;
   snapshot?: SnapshotProgress;
-  /** Removed at this index, but kept until it has been told, or until the tick. */
+  /**
+   * Set for a member removed at `index`. Replication continues until it learns of its removal, or until `untilTick`.
+   */
   leaving?: { index: RaftIndex; untilTick: number };
 };
 
-/** Nothing is known yet; the first append tries `nextIndex`. */
+/** Creates the progress for a member whose log is unknown. The first probe tries `nextIndex`. */
 export function newProgress(nextIndex: RaftIndex, tick: number, epoch: number): Progress {
   return {
     epoch,
@@ -68,7 +70,7 @@ export function newProgress(nextIndex: RaftIndex, tick: number, epoch: number): 
   };
 }
 
-/** Whether another append with entries may leave now. */
+/** Reports whether flow control allows another append with entries. */
 export function canAppend(progress: Progress): boolean {
   switch (progress.state) {
     case "probe":
@@ -85,7 +87,7 @@ export function canAppend(progress: Progress): boolean {
   }
 }
 
-/** Begins again behind what is known to match. */
+/** Switches to the probe state, restarting after the last index known to match. */
 export function becomeProbe(progress: Progress): void {
   progress.state = "probe";
   progress.isProbing = false;
@@ -94,7 +96,7 @@ export function becomeProbe(progress: Progress): void {
   delete progress.snapshot;
 }
 
-/** The logs are known to agree up to matchIndex: send ahead from there. */
+/** Switches to the replicate state, which pipelines appends after `matchIndex`. */
 export function becomeReplicate(progress: Progress): void {
   progress.state = "replicate";
   progress.isProbing = false;
@@ -103,7 +105,7 @@ export function becomeReplicate(progress: Progress): void {
   delete progress.snapshot;
 }
 
-/** The log the member needs was cut off: it is sent the stored snapshot. */
+/** Switches to the snapshot state, for a member that needs entries that have been compacted. */
 export function becomeSnapshot(
   progress: Progress,
   snapshot: { index: RaftIndex; pieceCount: number },
@@ -119,7 +121,7 @@ function clearInflights(progress: Progress): void {
   progress.inflightBytes = 0;
 }
 
-/** An append has left. */
+/** Records a sent append in the in-flight window. */
 export function addInflight(
   progress: Progress,
   inflight: { lastIndex: RaftIndex; sizeBytes: number; sentTick: number },
@@ -128,7 +130,7 @@ export function addInflight(
   progress.inflightBytes += inflight.sizeBytes;
 }
 
-/** Appends up to `index` have arrived. */
+/** Removes the appends acknowledged up to `index` from the in-flight window. */
 export function freeInflights(progress: Progress, index: RaftIndex): void {
   let count = 0;
   for (const inflight of progress.inflights) {
@@ -139,7 +141,7 @@ export function freeInflights(progress: Progress, index: RaftIndex): void {
   if (count > 0) progress.inflights.splice(0, count);
 }
 
-/** The member's log equals ours up to `index`; false when that was known. */
+/** Records that the member's log matches up to `index`. Returns false if that was already known. */
 export function advanceMatch(progress: Progress, index: RaftIndex): boolean {
   const isNews = index > progress.matchIndex;
   if (isNews) {
@@ -151,8 +153,8 @@ export function advanceMatch(progress: Progress, index: RaftIndex): boolean {
 }
 
 /**
- * The member had no entry before `rejectedIndex + 1`; `hintIndex` is the latest that may agree.
- * False when the rejection is old news (delayed or repeated).
+ * Moves `nextIndex` back after the member rejected an append that followed `rejectedIndex`. `hintIndex` is the last
+ * entry that may match. Returns false if the rejection is stale (delayed or duplicated).
  */
 export function retreat(
   progress: Progress,

@@ -1,25 +1,22 @@
-/** Counting: what a majority of the voters agrees on. Source: raft §5.2, §5.3. */
+/** Quorum arithmetic. Source: Raft paper §5.2 and §5.3. */
 import type { NodeId } from "../ids.ts";
 
-/** How many of `count` voters are a majority. */
+/** Returns the size of a majority of `count` voters. */
 export function majority(count: number): number {
   return Math.floor(count / 2) + 1;
 }
 
-/**
- * The highest value that a majority of the voters has reached. 0 without voters: an empty
- * configuration agrees on nothing.
- */
+/** Returns the highest value that a majority of the voters has reached, or 0 if there are no voters. */
 export function quorumValue(voters: readonly NodeId[], valueOf: (voter: NodeId) => number): number {
   if (voters.length === 0) return 0;
   const values = voters.map(valueOf).sort((a, b) => b - a);
   return values[majority(voters.length) - 1] ?? 0;
 }
 
-/** The state of an election: `lost` when the votes still missing cannot make a majority. */
+/** The state of an election. It is `lost` once the outstanding votes can no longer produce a majority. */
 export type VoteResult = "won" | "lost" | "pending";
 
-/** How the votes cast so far decide. */
+/** Returns the state of an election, given the votes received so far. */
 export function voteResult(
   voters: readonly NodeId[],
   votes: ReadonlyMap<NodeId, boolean>,

@@ -1,25 +1,24 @@
 /**
- * Consensus as a synchronous state machine: `step` takes an input, `takeReady` gives the duties that
- * follow from it. No clock (ticks are counted), no I/O, and no random source but the one passed in,
- * so the same inputs always give the same duties.
+ * Raft as a synchronous state machine: `step` consumes an input, and `takeReady` returns the resulting work. It has no
+ * clock (it counts ticks), does no I/O and uses only the injected random source, so it is deterministic.
  *
- * Its neighbours: log.ts knows the log, progress.ts one member's replication, quorum.ts counting,
- * membership.ts the rules of change, peer-filter.ts who is heard, read-index.ts waiting reads. host.ts
- * carries out the duties, in order, for production and for the simulator alike.
+ * Related modules: log.ts (the log), progress.ts (replication to one member), quorum.ts (vote counting), membership.ts
+ * (membership changes), peer-filter.ts (message admission) and read-index.ts (pending reads). host.ts performs the
+ * work, both in production and in the simulator.
  *
- * Invariants (cited below):
- *  I1  One vote per term, durable before it is told; the term never falls.
- *  I2  A leader never removes or changes entries of its log.
- *  I3  Only entries of the leader's own term are committed by counting (raft §5.4.2).
- *  I4  A member counts (own vote, own match, append-response) only what is durable.
- *  I5  A configuration is in force as soon as it is in the log; the next one is proposed only after
- *      it is committed, and only by a leader that has committed an entry of its own term.
- *  I6  A read is confirmed by a majority after it began.
- *  I7  A member that is no voter in its configuration never campaigns.
- *  I8  A node neither votes nor campaigns before its log has the entry that added it.
+ * Invariants, cited below:
+ * - I1: A member casts one vote per term and persists it before responding. The term never decreases.
+ * - I2: A leader never removes or changes entries in its log.
+ * - I3: Only entries from the leader's own term are committed by counting replicas (Raft paper §5.4.2).
+ * - I4: A member counts its own vote and log position, and acknowledges appends, only once they are persisted.
+ * - I5: A configuration takes effect as soon as it is in the log. The next one is proposed only after it is committed,
+ *   and only by a leader that has committed an entry in its own term.
+ * - I6: A majority confirms each read after the read began.
+ * - I7: A member that is not a voter in its configuration never campaigns.
+ * - I8: A node neither votes nor campaigns until its log contains the entry that added it.
  *
- * Not here: forwarding of proposals (net/rpc does it), leases (reads always ask a majority), joint
- * consensus (one member at a time is enough for managers).
+ * Not implemented here: proposal forwarding (see net/rpc), leases (reads always contact a majority) and joint consensus
+ * (changing one member at a time is enough for managers).
  */
 import { assert, unreachable } from "../assert.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
@@ -84,30 +83,30 @@ import {
 } from "./read-index.ts";
 import { faultOf, hasJoined, isHeard, NOBODY_NAMED } from "./peer-filter.ts";
 
-/** Bytes that are proposed and not yet committed; more is refused as busy. */
+/** The limit on proposed but uncommitted bytes. Further proposals are rejected as busy. */
 export const UNCOMMITTED_BYTES_MAX = 32 * 1024 * 1024;
-/** Entries of one append message (one bigger entry travels alone). */
+/** The size limit for the entries in one append message. A larger entry is sent on its own. */
 export const APPEND_BYTES_MAX = 1024 * 1024;
-/** Entries handed to the state machine in one batch, and waiting for it in all. */
+/** Limits on the size of one batch passed to the state machine, and on the number of entries it has yet to apply. */
 export const APPLY_BATCH_BYTES_MAX = 4 * 1024 * 1024;
 export const APPLY_PENDING_MAX = 8192;
-/** A campaign without result is repeated after this share of the election timeout at the earliest. */
+/** An undecided election is retried no sooner than the election timeout divided by this number. */
 const RETRY_SHARE = 5;
 
 export type RaftOptions = {
   nodeId: NodeId;
-  /** Ticks without a leader before an election: drawn between it and its double. */
+  /** The minimum election timeout. The actual timeout is random, between this value and twice this value. */
   electionTicks: number;
   heartbeatTicks: number;
   random: Random;
   proposalBytesMax?: number;
   uncommittedBytesMax?: number;
   appendBytesMax?: number;
-  /** What is wrong with a snapshot that a leader has sent; it is looked at before it replaces anything. */
+  /** Validates a snapshot from the leader before it is installed. Returns the problem, or undefined if it is valid. */
   snapshotFault?: (pieces: readonly Uint8Array[]) => string | undefined;
 };
 
-/** What the disk held when the process began. */
+/** The Raft state read from disk at startup. */
 export type StoredRaft = {
   hardState: HardState;
   base: LogBase;
@@ -118,21 +117,21 @@ export type StoredRaft = {
 export type Role = "follower" | "pre-candidate" | "candidate" | "leader";
 
 export type RaftInput =
-  /** `isLate`: the clock was stalled; messages may wait unread, so nothing is concluded from silence. */
+  /** `isLate` means that the thread was stalled. Messages may be waiting unread, so this tick triggers no election. */
   | { type: "tick"; isLate?: boolean }
   | { type: "message"; from: NodeId; message: Message }
   /**
-   * Without `requestId` nobody is told what became of it. With `term` it is for this leader of that
-   * term only: one that was long under way must not be appended after it was brought to another.
+   * Without `requestId`, the outcome is not reported. With `term`, the proposal is accepted only in that term: a
+   * delayed proposal must not be appended after its sender has retried it with another leader.
    */
   | { type: "proposal"; requestId?: number; data: Uint8Array; term?: number | undefined }
   | { type: "conf-change"; requestId: number; change: MembershipChange }
   | { type: "read-index"; requestId: number }
   | { type: "transfer"; requestId: number; to?: NodeId }
-  /** The last Ready's batch is durable. */
+  /** The last Ready's batch has been persisted. */
   | { type: "persisted" }
   | { type: "applied"; index: RaftIndex }
-  /** The host has stored a snapshot of the state at `index`; the log before `keepFrom` may go. */
+  /** The host has stored a snapshot of the state at `index`. Entries before `keepFrom` can be compacted. */
   | {
       type: "snapshot-taken";
       index: RaftIndex;
@@ -141,9 +140,9 @@ export type RaftInput =
       keepFrom: RaftIndex;
     }
   | { type: "peer-unreachable"; nodeId: NodeId }
-  /** A leader has named the managers outside of consensus. */
+  /** The current list of managers, received from the leader over the node's session instead of through the log. */
   | { type: "named"; managers: NamedManagers }
-  /** Members that lack word of a commit get it now, not with the next append or heartbeat. */
+  /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
   | { type: "commit-notice" };
 
 export type RaftAnswer =
@@ -152,44 +151,44 @@ export type RaftAnswer =
   | { type: "done"; requestId: number }
   | { type: "refused"; requestId: number; refusal: Refusal };
 
-/** A message that was not taken: its sender has no say here, or it broke a rule (`fault`). */
+/** Describes a rejected message. Either the sender is not a known manager, or the message is invalid (`fault`). */
 export type Rejection = { from: NodeId; fault: string | undefined };
 
-/** What is to be made durable as a whole, in this order. */
+/** The changes to persist atomically, in the order of the fields. */
 export type PersistBatch = {
   hardState: HardState;
-  /** A snapshot in place of the stored one; its pieces, or staged by the host before when undefined. */
+  /** Replaces the stored snapshot. `pieces` is undefined if the host has already staged the chunks. */
   snapshot?: { meta: SnapshotMeta; pieces: Uint8Array[] | undefined };
   /** The whole log is replaced by the snapshot. */
   isLogCleared: boolean;
-  /** Entries up to here are deleted. */
+  /** Entries up to this base are deleted. */
   base?: LogBase;
-  /** Entries from the first one's index on are deleted, then these are added. */
+  /** These entries replace all stored entries from the first one's index onwards. */
   entries: Entry[];
 };
 
-/** Duties, to be carried out in the order of the fields; then `persisted` when there was a batch. */
+/** Work for the host, to be done in the order of the fields. After persisting a batch, the host steps `persisted`. */
 export type Ready = {
-  /** May leave before the batch is durable. */
+  /** Messages that can be sent before the batch is persisted. */
   messagesBefore: OutgoingMessage[];
   persist: PersistBatch | undefined;
-  /** Must not leave before the batch is durable. */
+  /** Messages that must be sent only after the batch is persisted. */
   messagesAfter: OutgoingMessage[];
-  /** Replace the state machine by this snapshot. */
+  /** A snapshot that replaces the state machine's state. */
   restore: { meta: SnapshotMeta; pieces: Uint8Array[] } | undefined;
-  /** Commit order, no gaps. */
+  /** Committed entries to apply, in order and without gaps. */
   committed: Entry[];
   answers: RaftAnswer[];
   isStatusChanged: boolean;
-  /** Messages that were not taken, one of each sender at most. */
+  /** Rejected messages, at most one per sender. */
   rejections: Rejection[];
-  /** This node is no longer a member, and that is committed. */
+  /** This node's removal from the cluster has been committed. */
   isRemoved: boolean;
 };
 
 type Waiter = { index: RaftIndex; term: number; requestId: number };
 type Transfer = {
-  /** Undefined once the leadership is given up. */
+  /** The transfer's target. It becomes undefined once this node has stepped down. */
   to: NodeId | undefined;
   requestId: number | undefined;
   startedTick: number;
@@ -208,26 +207,26 @@ export type Raft = {
   leaderId: NodeId | undefined;
   log: RaftLog;
   snapshot: SnapshotMeta | undefined;
-  /** The configuration in force: the last in the log. */
+  /** The configuration in effect, which is the last one in the log. */
   configuration: Configuration;
   configurationIndex: RaftIndex;
   voters: NodeId[];
-  /** See peer-filter.ts. */
+  /** The managers learned from the node's session (see peer-filter.ts). */
   named: NamedManagers;
 
-  /** Ticks since the start; only differences matter. */
+  /** The number of ticks since startup. Only differences are meaningful. */
   tick: number;
-  /** When a member of the configuration was heard last. */
+  /** The tick of the last message from any member of the configuration. */
   heardTick: number;
   electionElapsed: number;
   electionTimeout: number;
-  /** The connection to the leader broke, and nothing was heard of it since. */
+  /** The connection to the leader broke, and no message from the leader has arrived since. */
   isLeaderSuspect: boolean;
   votes: Map<NodeId, boolean>;
 
-  // Leader only.
+  // The following fields are used only by a leader.
   progress: Map<NodeId, Progress>;
-  /** The entry with which this term was opened. */
+  /** The index of the no-op entry that started this term. */
   noopIndex: RaftIndex;
   heartbeatElapsed: number;
   isCommitNoticeDue: boolean;
@@ -235,15 +234,15 @@ export type Raft = {
   transfer: Transfer | undefined;
 
   waiters: Waiter[];
-  /** When waiters are given up after the leadership has ended. */
+  /** After leadership is lost, pending proposals fail at this tick. */
   waitersUntilTick: number;
   reads: ReadState;
   incoming: IncomingSnapshot | undefined;
-  /** The entry that removed this node, as a leader told, or as it saw when it was one. */
+  /** The index of the entry that removed this node, as reported by the leader or committed by this node as leader. */
   removedAtIndex: RaftIndex;
   isRemovalReported: boolean;
 
-  // Collected for the next Ready.
+  // The following fields collect the output for the next Ready.
   outbox: OutgoingMessage[];
   answers: RaftAnswer[];
   durable: HardState;
@@ -251,13 +250,16 @@ export type Raft = {
   isBaseChanged: boolean;
   isStatusChanged: boolean;
   rejections: Map<NodeId, Rejection>;
-  /** Between takeReady with a batch and `persisted`. */
+  /** Set from the moment `takeReady` returns a batch until the `persisted` input. */
   persisting: { hardState: HardState; lastIndex: RaftIndex } | undefined;
-  /** Messages that made no sense, or came from strangers. */
+  /** The number of messages dropped because they were invalid or came from non-members. */
   droppedCount: number;
 };
 
-/** @param appliedIndex where the state machine stands; replay begins after it. */
+/**
+ * Creates a follower from the stored state.
+ * @param appliedIndex The state machine's applied index. Replay starts after it.
+ */
 export function createRaft(
   options: RaftOptions,
   stored: StoredRaft,
@@ -265,7 +267,7 @@ export function createRaft(
 ): Raft {
   assert(
     options.electionTicks > options.heartbeatTicks,
-    "An election takes longer than a heartbeat",
+    "electionTicks must be greater than heartbeatTicks",
   );
   const log = openLog({ ...stored, commitIndex: stored.hardState.commitIndex, appliedIndex });
   const raft: Raft = {
@@ -321,11 +323,11 @@ export function createRaft(
   return raft;
 }
 
-/** Takes one input; what follows from it comes out of takeReady(). Never refuses: answers are duties. */
+/** Processes one input. All results, including rejections of requests, are returned by `takeReady`. */
 export function step(raft: Raft, input: RaftInput): void {
   assert(
     raft.persisting === undefined || input.type === "persisted",
-    `Input ${input.type} came between a Ready and its persisted`,
+    `Received input ${input.type} while a Ready was being persisted`,
   );
   switch (input.type) {
     case "tick":
@@ -385,9 +387,9 @@ function stepTick(raft: Raft, isLate: boolean): void {
   }
   if (raft.role !== "leader") {
     expireWaiters(raft);
-    // The leader's messages may be waiting behind this tick: look again at the next one.
+    // The leader's messages may be queued behind this tick, so check again on the next one.
     if (isLate) return;
-    // The only voter has nobody to wait for.
+    // A sole voter does not need to wait for the election timeout.
     const isAlone = raft.voters.length === 1 && raft.voters[0] === raft.nodeId;
     if ((raft.electionElapsed >= raft.electionTimeout || isAlone) && canCampaign(raft)) {
       campaign(raft, "pre-vote");
@@ -403,7 +405,7 @@ function stepTick(raft: Raft, isLate: boolean): void {
     if (progress.leaving && raft.tick >= progress.leaving.untilTick) raft.progress.delete(nodeId);
   }
   expireTransfer(raft);
-  // CheckQuorum: a leader that a majority no longer answers steps down. Source: thesis §6.2.
+  // CheckQuorum: a leader steps down when a majority stops responding. Source: thesis §6.2.
   if (!isLate && !hasQuorum(raft)) becomeFollower(raft, raft.term, undefined);
 }
 
@@ -424,9 +426,9 @@ function drawElectionTimeout(raft: Raft): void {
 }
 
 /**
- * Votes come within a round trip or not at all. Two candidates that began at once, and so share the
- * votes, or one that was a little too early for the others, try again soon and at different times;
- * each attempt begins with a pre-vote, so it disturbs nobody.
+ * Chooses a short random timeout for retrying an election. Votes arrive within a round trip or not at all, so after a
+ * split vote or a premature campaign there is no point in waiting long. Each retry starts with a pre-vote, so it cannot
+ * disrupt a working leader.
  */
 function drawRetryTimeout(raft: Raft): void {
   const { electionTicks, random } = raft.options;
@@ -435,15 +437,15 @@ function drawRetryTimeout(raft: Raft): void {
 }
 
 /**
- * A dead process breaks its connections at once: there is no need to wait a whole election timeout,
- * only for a heartbeat that may still come by another connection. Who hears the leader all the same,
- * be it this member or another, goes on refusing pre-votes, so one broken connection changes nothing.
+ * Shortens the election timeout after the connection to the leader broke, which happens immediately when its process
+ * dies. The remaining wait allows for a heartbeat over another connection. Members that still receive heartbeats keep
+ * rejecting pre-votes, so a single broken connection does not change the leader.
  */
 function suspectLeader(raft: Raft): void {
   if (raft.isLeaderSuspect) return;
   raft.isLeaderSuspect = true;
   const { heartbeatTicks, electionTicks, random } = raft.options;
-  // Others refuse pre-votes until two heartbeats are missed: wait one longer.
+  // Other members reject pre-votes until they have missed two heartbeats, so wait for three.
   const waitTicks = 3 * heartbeatTicks + Math.floor((random.next() * electionTicks) / 3);
   raft.electionTimeout = Math.min(raft.electionTimeout, raft.electionElapsed + waitTicks);
 }
@@ -451,8 +453,8 @@ function suspectLeader(raft: Raft): void {
 // ---- roles --------------------------------------------------------------------------------------
 
 /**
- * A voter may campaign; so may one whose removal is in its log but not known as committed, for that
- * entry may depend on its vote (thesis §4.2.2).
+ * Reports whether this node may campaign. Voters may, and so may a node whose removal is not yet known to be committed,
+ * because committing that entry may depend on it (thesis §4.2.2).
  */
 function canCampaign(raft: Raft): boolean {
   if (!hasJoined(raft)) return false;
@@ -465,7 +467,7 @@ function canCampaign(raft: Raft): boolean {
 }
 
 function becomeFollower(raft: Raft, term: number, leaderId: NodeId | undefined): void {
-  assert(term >= raft.term, `Term ${term} falls from ${raft.term}`); // I1
+  assert(term >= raft.term, `Term ${term} is lower than the current term ${raft.term}`); // I1
   const wasLeader = raft.role === "leader";
   if (term !== raft.term) {
     raft.term = term;
@@ -489,7 +491,7 @@ function becomeFollower(raft: Raft, term: number, leaderId: NodeId | undefined):
   if (leaderId !== undefined && raft.transfer) finishTransfer(raft);
 }
 
-/** Source: raft §5.2; pre-vote: thesis §9.6. */
+/** Starts an election. Source: Raft paper §5.2; for pre-votes, thesis §9.6. */
 function campaign(raft: Raft, kind: "pre-vote" | "vote" | "forced-vote"): void {
   if (raft.leaderId !== undefined) restartReads(raft.reads);
   raft.leaderId = undefined;
@@ -545,17 +547,17 @@ function becomeLeader(raft: Raft): void {
   if (raft.transfer) abortTransfer(raft, "this manager was elected again");
   raft.progress.clear();
   useConfiguration(raft);
-  // A removal that is still to be committed: its node should hear of it.
+  // If an uncommitted entry removes a member, keep replicating to that member so that it learns of its removal.
   const { log } = raft;
   if (raft.configurationIndex > log.commitIndex) {
     const before = configurationAt(log, raft.configurationIndex - 1).configuration;
     for (const member of before.members) keepLeaving(raft, member.nodeId);
   }
-  // Opens the term: nothing of earlier terms is committed by counting (I3, raft §5.4.2, §8).
+  // Append a no-op, because entries from earlier terms commit only with one from this term (I3, paper §5.4.2, §8).
   raft.noopIndex = appendOwn(raft, "normal", NO_BYTES);
 }
 
-/** The last configuration in the log is in force (I5); the leader's progress follows it. */
+/** Activates the last configuration in the log (I5) and, on a leader, updates the replication state to match. */
 function useConfiguration(raft: Raft): void {
   const { index, configuration } = configurationAt(raft.log, lastIndex(raft.log));
   raft.configuration = configuration;
@@ -567,20 +569,19 @@ function useConfiguration(raft: Raft): void {
     if (nodeId === raft.nodeId) continue;
     const known = raft.progress.get(nodeId);
     if (known && !known.leaving) continue;
-    // New, or added again and perhaps with an empty log: nothing known before counts.
+    // The member is new, or was added again and may have an empty log, so discard any earlier progress.
     raft.progress.set(nodeId, newProgress(lastIndex(raft.log) + 1, raft.tick, addedAtIndex));
   }
   for (const nodeId of raft.progress.keys()) keepLeaving(raft, nodeId);
   const target = raft.transfer?.to;
   if (target !== undefined && !isVoter(configuration, target))
-    abortTransfer(raft, "it was removed");
+    abortTransfer(raft, "the target manager was removed");
 }
 
 /**
- * A removed member is replicated to for a while, not counted, so that it learns of its removal. It may
- * have deleted its log already and begin anew: the epoch of its old membership would tell it that it
- * has joined, and it would act on old configurations (a seed showed it: a snapshot in which it was the only
- * voter). So it is told that it has not, until it is added again.
+ * Keeps replicating to a removed member for a while, without counting it, so that it learns of its removal. The member
+ * may already have deleted its log. With its old epoch it would then consider itself joined and act on old
+ * configurations, such as one in which it is the only voter, so it is sent LEAVING_EPOCH instead.
  */
 function keepLeaving(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
@@ -593,7 +594,7 @@ function keepLeaving(raft: Raft, nodeId: NodeId): void {
   raft.progress.set(nodeId, progress);
 }
 const LEAVING_ELECTIONS = 10;
-/** The epoch told to a removed member: no log is so long, so `hasJoined` stays false when it has lost its own. */
+/** The epoch sent to a removed member. No log reaches it, so `hasJoined` stays false if the member's log is gone. */
 const LEAVING_EPOCH = Number.MAX_SAFE_INTEGER;
 
 // ---- messages -----------------------------------------------------------------------------------
@@ -662,17 +663,17 @@ function reject(raft: Raft, from: NodeId, fault: string | undefined): void {
   raft.rejections.set(from, { from, fault });
 }
 
-/** Moves to the sender's higher term where the message is reason enough; false: drop the message. */
+/** Adopts the sender's higher term if the message type justifies it. Returns false if the message must be dropped. */
 function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
   switch (message.type) {
     case "pre-vote":
-      return true; // asks about a future term, changes nothing
+      return true; // A pre-vote asks about a future term and changes no state.
     case "pre-vote-response":
-      if (message.isGranted) return true; // grants carry the term asked for
+      if (message.isGranted) return true; // A grant carries the requested term.
       break;
     case "vote":
-      // Leader stickiness: whoever hears a leader does not help to replace it (thesis §4.2.3, §6.2),
-      // so a removed or returning node disturbs nobody.
+      // Leader stickiness: a member in contact with a leader ignores vote requests (thesis §4.2.3, §6.2), so a removed
+      // or returning node cannot disrupt the cluster.
       if (!message.isForced && hearsLeader(raft)) return false;
       becomeFollower(raft, message.term, undefined);
       return true;
@@ -693,7 +694,7 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
     default:
       unreachable(message);
   }
-  // Answers count only from members: a removed node's term must not end this leader's.
+  // Accept responses only from members, so that a removed node's higher term cannot depose the leader.
   if (!findMember(raft.configuration, from)) {
     raft.droppedCount++;
     return false;
@@ -703,7 +704,7 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
 }
 
 function hearsLeader(raft: Raft): boolean {
-  // A leader's own CheckQuorum decides when it is none any more.
+  // A leader steps down through its own CheckQuorum, not because of vote requests.
   if (raft.role === "leader") return true;
   const { electionTicks, heartbeatTicks } = raft.options;
   const silentTicksMax = raft.isLeaderSuspect ? 2 * heartbeatTicks : electionTicks;
@@ -713,8 +714,8 @@ function hearsLeader(raft: Raft): boolean {
 function answerLowerTerm(raft: Raft, from: NodeId, message: Message): void {
   const { type } = message;
   if (type === "append" || type === "heartbeat" || type === "snapshot-piece") {
-    // An old leader: tell it the term, or it would go on until CheckQuorum ends it; and a member
-    // that is ahead in terms could never be taken in by one that is behind.
+    // Send the current term to the stale leader. Otherwise it would keep leading until CheckQuorum fails, and a member
+    // with a higher term could never rejoin.
     const nothing = { epoch: 0, previousIndex: 0, hintIndex: 0, hintTerm: 0 };
     send(raft, from, { type: "append-reject", term: raft.term, ...nothing });
   } else if (type === "pre-vote") {
@@ -736,7 +737,7 @@ function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote"
     (isForced || !hearsLeader(raft)) &&
     isUpToDate(raft.log, message);
   if (isPreVote) {
-    // A refusal carries the own term: a candidate that is behind in terms must catch up to be heard.
+    // A rejection carries this node's term, so that a candidate with a lower term can catch up.
     send(raft, from, {
       type: "pre-vote-response",
       term: isGranted ? message.term : raft.term,
@@ -758,13 +759,13 @@ function stepVoteResponse(
 ): void {
   const isPreVote = message.type === "pre-vote-response";
   if (raft.role !== (isPreVote ? "pre-candidate" : "candidate")) return;
-  // A grant for another term than the one asked for is an old one.
+  // A grant for a term other than the requested one is stale.
   if (isPreVote && message.isGranted && message.term !== raft.term + 1) return;
   if (!raft.votes.has(from)) raft.votes.set(from, message.isGranted);
   countVotes(raft);
 }
 
-/** A leader of this term speaks. False when that cannot be: two leaders in a term. */
+/** Records a message from the leader of the current term. Returns false if this node itself leads this term. */
 function hearLeader(raft: Raft, from: NodeId, epoch: number): boolean {
   if (raft.role === "leader") {
     raft.droppedCount++;
@@ -776,7 +777,7 @@ function hearLeader(raft: Raft, from: NodeId, epoch: number): boolean {
     drawElectionTimeout(raft);
   }
   raft.electionElapsed = 0;
-  // Not joined yet: the leader's word counts, also when another one's addition was lost.
+  // Until this node has joined, use the current leader's epoch: an earlier leader's addition may have been lost.
   if (!hasJoined(raft)) raft.joinedIndex = epoch;
   return true;
 }
@@ -787,7 +788,7 @@ function stepAppend(raft: Raft, from: NodeId, message: MessageOf<"append">): voi
   const { log, term } = raft;
   const { epoch } = message;
   if (message.previousIndex < log.commitIndex) {
-    // Old news, or repeated: everything up to the commit index is the leader's anyway.
+    // The append is stale or duplicated. Everything up to the commit index already matches the leader's log.
     send(raft, from, { type: "append-response", term, epoch, index: log.commitIndex });
     return;
   }
@@ -819,7 +820,7 @@ function hasConfiguration(entries: readonly Entry[]): boolean {
 
 function stepHeartbeat(raft: Raft, from: NodeId, message: MessageOf<"heartbeat">): void {
   const { log } = raft;
-  // The leader names no more than what it knows this log to have in common with its own.
+  // The leader never sends a commit index beyond the part of this log that it knows to match.
   if (message.commitIndex > lastIndex(log)) raft.droppedCount++;
   else commitTo(raft, message.commitIndex);
   if (message.removedAtIndex > 0) raft.removedAtIndex = message.removedAtIndex;
@@ -832,7 +833,7 @@ function stepHeartbeat(raft: Raft, from: NodeId, message: MessageOf<"heartbeat">
   });
 }
 
-/** Source: raft §7; pieces and their window are ours. */
+/** Receives a snapshot chunk, and installs the snapshot once complete. Source: Raft paper §7, plus windowing. */
 function stepSnapshotPiece(raft: Raft, from: NodeId, message: MessageOf<"snapshot-piece">): void {
   const { log, term } = raft;
   const { epoch, snapshot: meta } = message;
@@ -842,7 +843,7 @@ function stepSnapshotPiece(raft: Raft, from: NodeId, message: MessageOf<"snapsho
     return;
   }
   if (termAt(log, meta.index) === meta.term) {
-    // The log already has what the snapshot stands for.
+    // The log already contains the entries that the snapshot covers.
     raft.incoming = undefined;
     commitTo(raft, meta.index);
     send(raft, from, { type: "append-response", term, epoch, index: meta.index });
@@ -916,7 +917,7 @@ function stepFollowerMessage(
       const { snapshot } = progress;
       if (snapshot?.index !== message.snapshotIndex || !snapshot) return;
       if (message.nextPiece !== snapshot.ackedPieces) snapshot.newsTick = raft.tick;
-      // A receiver that restarted begins at 0 again: follow it back too.
+      // A receiver that has restarted starts again at chunk 0, so the position can also move backwards.
       if (message.nextPiece < snapshot.ackedPieces) snapshot.nextPiece = message.nextPiece;
       snapshot.ackedPieces = Math.min(message.nextPiece, snapshot.pieceCount);
       snapshot.nextPiece = Math.max(snapshot.nextPiece, snapshot.ackedPieces);
@@ -930,7 +931,7 @@ function stepFollowerMessage(
 function stepAppendResponse(raft: Raft, from: NodeId, progress: Progress, index: RaftIndex): void {
   const { log } = raft;
   if (index > lastIndex(log)) {
-    raft.droppedCount++; // it answers another leader, or its disk was changed under it
+    raft.droppedCount++; // The response is meant for another leader, or the member's disk was replaced.
     return;
   }
   const isNews = advanceMatch(progress, index);
@@ -939,7 +940,7 @@ function stepAppendResponse(raft: Raft, from: NodeId, progress: Progress, index:
     if (progress.matchIndex < wanted && progress.matchIndex < log.base.index) return;
     becomeReplicate(progress);
   } else if (progress.state === "probe") {
-    // Also when it is no news: the answer to a probe that changed nothing.
+    // The response to a probe also ends probing if it only confirms the known match index.
     if (isNews || index === progress.matchIndex) becomeReplicate(progress);
   } else {
     freeInflights(progress, index);
@@ -969,18 +970,18 @@ function stepHeartbeatResponse(
     progress.matchIndex < lastIndex(log) &&
     (!oldest || raft.tick - oldest.sentTick > 2 * options.heartbeatTicks)
   ) {
-    // Appends may be lost: an empty one after them is accepted or rejected, and either tells.
+    // Appends may have been lost. The response to an empty append reveals where the member's log ends.
     sendEmptyAppend(raft, from, progress);
   }
   const { snapshot } = progress;
   if (snapshot && raft.tick - snapshot.newsTick > options.electionTicks / 2) {
-    // Pieces, or the answer to the last one, may be lost.
+    // Chunks, or the acknowledgement of the last chunk, may have been lost, so send them again.
     snapshot.newsTick = raft.tick;
     snapshot.nextPiece = Math.min(snapshot.ackedPieces, snapshot.pieceCount - 1);
   }
 }
 
-/** Commits what a majority has made durable, entries of this term only (I3, I4). */
+/** Advances the commit index to the last entry of this term that a majority has persisted (I3, I4). */
 function advanceCommit(raft: Raft): void {
   if (raft.role !== "leader") return;
   const { log } = raft;
@@ -994,7 +995,7 @@ function advanceCommit(raft: Raft): void {
   }
 }
 
-/** The leader's own removal is committed: its work is done (thesis §4.2.2). */
+/** Steps down and nominates a successor once the leader's own removal is committed (thesis §4.2.2). */
 function leaveLeadership(raft: Raft): void {
   const best = bestSuccessor(raft);
   for (const [nodeId, progress] of raft.progress) sendHeartbeat(raft, nodeId, progress);
@@ -1006,17 +1007,20 @@ function leaveLeadership(raft: Raft): void {
 function commitTo(raft: Raft, index: RaftIndex): void {
   const { log } = raft;
   if (index <= log.commitIndex) return;
-  assert(index <= lastIndex(log), `Commit ${index} is beyond the log's ${lastIndex(log)}`);
+  assert(
+    index <= lastIndex(log),
+    `Commit index ${index} is beyond the last index ${lastIndex(log)}`,
+  );
   if (raft.role === "leader" && raft.uncommittedBytes > 0) {
     for (let i = log.commitIndex + 1; i <= index; i++) {
       const entry = entryAt(log, i);
       if (entry) raft.uncommittedBytes -= entrySizeBytes(entry);
     }
-    // Entries of earlier terms were not counted when they came.
+    // Entries from earlier terms were never added to the counter, so it could go negative.
     raft.uncommittedBytes = Math.max(0, raft.uncommittedBytes);
   }
   const { configurationIndex } = raft;
-  // Who takes part is settled.
+  // The status changes when a configuration is committed.
   if (log.commitIndex < configurationIndex && index >= configurationIndex) {
     raft.isStatusChanged = true;
   }
@@ -1042,14 +1046,14 @@ function appendOwn(raft: Raft, type: Entry["type"], data: Uint8Array): RaftIndex
   return index;
 }
 
-/** Sends what the window of each member allows: appends, snapshot pieces, heartbeats that are due. */
+/** Sends each member the appends and snapshot chunks that its window allows, and any heartbeat that is due. */
 function replicate(raft: Raft): void {
   const last = lastIndex(raft.log);
   for (const [nodeId, progress] of raft.progress) {
     while (progress.nextIndex <= last && canAppend(progress)) {
       if (!sendAppend(raft, nodeId, progress)) break;
     }
-    // A probe without entries: finds out where a silent member's log ends.
+    // Probe even without new entries, to find where the log of a member that has not responded yet ends.
     if (progress.state === "probe" && progress.matchIndex === 0 && !progress.isProbing) {
       sendAppend(raft, nodeId, progress);
     }
@@ -1060,26 +1064,26 @@ function replicate(raft: Raft): void {
   raft.isCommitNoticeDue = false;
 }
 
-/** A member has the entry, and does not know that it is committed. */
+/** Reports whether the member has stored committed entries without having been told that they are committed. */
 function lacksCommit(progress: Progress, commitIndex: RaftIndex): boolean {
   return progress.commitSent < Math.min(progress.matchIndex, commitIndex);
 }
 
-/** Whether a member lacks word of the commit of `index`. */
+/** Reports whether any member has yet to be told that its entries up to `index` are committed. */
 export function isCommitUntold(raft: Raft, index: RaftIndex): boolean {
   if (raft.role !== "leader") return false;
   for (const progress of raft.progress.values()) if (lacksCommit(progress, index)) return true;
   return false;
 }
 
-/** False when the entries were cut off and a snapshot goes instead. */
+/** Sends the next entries. Returns false if they have been compacted, in which case a snapshot is sent instead. */
 function sendAppend(raft: Raft, to: NodeId, progress: Progress): boolean {
   const { log, options } = raft;
   const previousIndex = progress.nextIndex - 1;
   const previousTerm = termAt(log, previousIndex);
   if (previousTerm === undefined) {
     const { snapshot } = raft;
-    assert(snapshot && snapshot.index >= log.base.index, "A cut-off log has a snapshot");
+    assert(snapshot && snapshot.index >= log.base.index, "The compacted log has no snapshot");
     becomeSnapshot(progress, snapshot, raft.tick);
     return false;
   }
@@ -1115,7 +1119,7 @@ function sendEmptyAppend(raft: Raft, to: NodeId, progress: Progress): void {
   const previousIndex = progress.nextIndex - 1;
   const previousTerm = termAt(log, previousIndex);
   if (previousTerm === undefined) {
-    becomeProbe(progress); // cut off meanwhile: the next send finds that a snapshot is needed
+    becomeProbe(progress); // The entry has been compacted; the next send switches to a snapshot.
     return;
   }
   send(raft, to, {
@@ -1146,11 +1150,11 @@ function sendHeartbeat(raft: Raft, to: NodeId, progress: Progress): void {
 
 function sendPieces(raft: Raft, to: NodeId, progress: Progress): void {
   const { snapshot } = raft;
-  assert(snapshot, "A member in snapshot state is sent one");
-  // A newer one has taken its place on disk: begin again with that.
+  assert(snapshot, "There is no snapshot to send");
+  // A newer snapshot has replaced the one being sent, so restart the transfer.
   if (progress.snapshot?.index !== snapshot.index) becomeSnapshot(progress, snapshot, raft.tick);
   const sending = progress.snapshot;
-  assert(sending, "becomeSnapshot() gives the progress");
+  assert(sending, "The snapshot progress is missing");
   while (
     sending.nextPiece < sending.pieceCount &&
     sending.nextPiece - sending.ackedPieces < INFLIGHT_PIECES_MAX
@@ -1181,28 +1185,28 @@ function notLeader(raft: Raft, what: string): Refusal {
   const addr = findMember(raft.configuration, leaderId)?.addr;
   return {
     code: "not-leader",
-    message: `Cannot ${what}: node "${leaderId}" leads`,
+    message: `Cannot ${what}: the leader is node "${leaderId}"`,
     details: addr === undefined ? {} : { leader: { nodeId: leaderId, addr } },
   };
 }
 
-/** Why a proposal of this size cannot be taken now. */
+/** Returns the reason why a proposal of this size cannot be accepted now, or undefined if it can. */
 function checkProposal(raft: Raft, sizeBytes: number, what: string): Refusal | undefined {
   if (raft.role !== "leader") return notLeader(raft, what);
   if (raft.transfer) {
-    return { code: "busy", message: `Cannot ${what}: the leadership is being handed over` };
+    return { code: "busy", message: `Cannot ${what}: a leadership transfer is in progress` };
   }
   const { proposalBytesMax, uncommittedBytesMax } = raft.options;
   if (sizeBytes > proposalBytesMax) {
     return {
       code: "invalid-argument",
-      message: `Cannot ${what}: it has ${sizeBytes} bytes, at most ${proposalBytesMax} are allowed`,
+      message: `Cannot ${what}: the size of ${sizeBytes} bytes exceeds the limit of ${proposalBytesMax}`,
     };
   }
   if (raft.uncommittedBytes > 0 && raft.uncommittedBytes + sizeBytes > uncommittedBytesMax) {
     return {
       code: "busy",
-      message: `Cannot ${what}: ${raft.uncommittedBytes} bytes of proposals wait to be committed; try again later`,
+      message: `Cannot ${what}: ${raft.uncommittedBytes} bytes of proposals are waiting to be committed; try again later`,
     };
   }
   return undefined;
@@ -1210,7 +1214,7 @@ function checkProposal(raft: Raft, sizeBytes: number, what: string): Refusal | u
 
 function checkTerm(raft: Raft, term: number | undefined): Refusal | undefined {
   if (term === undefined || term === raft.term) return undefined;
-  const message = `Cannot propose: it was for the leader of term ${term}, the term is ${raft.term} now`;
+  const message = `Cannot propose: the proposal is for term ${term}, but the current term is ${raft.term}`;
   return { code: "not-leader", message };
 }
 
@@ -1272,7 +1276,7 @@ function stepRead(raft: Raft, read: Read): void {
   if (!queueRead(raft.reads, read) && isLocal(read)) {
     refuse(raft, read.requestId, {
       code: "busy",
-      message: `Cannot read: ${raft.reads.count} reads wait for a quorum; try again later`,
+      message: `Cannot read: ${raft.reads.count} reads are already waiting for a quorum; try again later`,
     });
   }
 }
@@ -1281,7 +1285,7 @@ function flushReads(raft: Raft): void {
   const { reads, log, options } = raft;
   if (reads.count === 0) return;
   if (raft.role !== "leader") {
-    // Keep what was never asked for until a leader is known.
+    // Keep the reads queued until a leader is known.
     if (raft.leaderId === undefined) return;
     const retryTicks = Math.max(1, Math.floor(options.electionTicks / 2));
     for (const forward of takeDueForwards(reads, raft.tick, retryTicks)) {
@@ -1295,7 +1299,7 @@ function flushReads(raft: Raft): void {
   confirmReads(raft);
 }
 
-/** I6: a round is good once a majority has answered a heartbeat that was sent after it began. */
+/** Completes the read rounds for which a majority has acknowledged a heartbeat sent after the round began (I6). */
 function confirmReads(raft: Raft): void {
   if (raft.reads.rounds.length === 0) return;
   const confirmedId = quorumValue(raft.voters, (voter) =>
@@ -1319,12 +1323,12 @@ function confirmReads(raft: Raft): void {
 function dropWaiter(raft: Raft, waiter: Waiter): void {
   refuse(raft, waiter.requestId, {
     code: "proposal-dropped",
-    message: `Proposal at entry ${waiter.index} was replaced by another leader's; propose again`,
+    message: `Proposal at entry ${waiter.index} was overwritten by a new leader; try again`,
     details: { isCommitted: false },
   });
 }
 
-/** Own entries from `index` on have been replaced. */
+/** Fails the pending proposals from `index` onwards, whose entries another leader has overwritten. */
 function dropWaiters(raft: Raft, index: RaftIndex): void {
   while ((raft.waiters.at(-1)?.index ?? 0) >= index) {
     const waiter = raft.waiters.pop();
@@ -1332,7 +1336,7 @@ function dropWaiters(raft: Raft, index: RaftIndex): void {
   }
 }
 
-/** Gives up on all: what became of them cannot be known here. */
+/** Fails all pending proposals, because this node can no longer determine their outcome. */
 function failWaiters(raft: Raft, why: string): void {
   for (const waiter of raft.waiters) {
     refuse(raft, waiter.requestId, {
@@ -1345,16 +1349,16 @@ function failWaiters(raft: Raft, why: string): void {
 
 function expireWaiters(raft: Raft): void {
   if (raft.waiters.length > 0 && raft.tick >= raft.waitersUntilTick) {
-    failWaiters(raft, "this manager no longer leads");
+    failWaiters(raft, "this manager is no longer the leader");
   }
   expireTransfer(raft);
 }
 
 // ---- leadership transfer ------------------------------------------------------------------------
 
-/** Source: thesis §3.10. */
+/** Starts a leadership transfer. Source: thesis §3.10. */
 function stepTransfer(raft: Raft, wanted: NodeId | undefined, requestId: number): void {
-  const what = "hand over the leadership";
+  const what = "transfer leadership";
   const refusal = checkProposal(raft, 0, what);
   if (refusal) {
     refuse(raft, requestId, refusal);
@@ -1379,7 +1383,7 @@ function stepTransfer(raft: Raft, wanted: NodeId | undefined, requestId: number)
   continueTransfer(raft);
 }
 
-/** The active voter with the longest log; the first by id among equals. */
+/** Returns the active voter with the longest log. Ties go to the lowest node ID. */
 function bestSuccessor(raft: Raft): NodeId | undefined {
   let best: NodeId | undefined;
   let bestIndex = -1;
@@ -1413,7 +1417,7 @@ function abortTransfer(raft: Raft, why: string): void {
   raft.transfer = undefined;
   refuse(raft, transfer?.requestId, {
     code: "deadline",
-    message: `Cannot hand over the leadership: ${why}`,
+    message: `Cannot transfer leadership: ${why}`,
   });
 }
 
@@ -1425,8 +1429,8 @@ function expireTransfer(raft: Raft): void {
   abortTransfer(
     raft,
     transfer.to === undefined
-      ? "no new leader appeared in time"
-      : `"${transfer.to}" did not take it in time`,
+      ? "timed out waiting for a new leader"
+      : `timed out waiting for "${transfer.to}" to take over`,
   );
 }
 
@@ -1444,7 +1448,7 @@ function stepPersisted(raft: Raft): void {
 function stepApplied(raft: Raft, index: RaftIndex): void {
   const { log } = raft;
   const before = log.appliedIndex;
-  // Reports from before a restored snapshot may still come.
+  // A report from before a snapshot restore can still arrive, so never move the applied index backwards.
   log.appliedIndex = Math.max(before, Math.min(index, log.handedIndex));
   if (before < raft.noopIndex && log.appliedIndex >= raft.noopIndex) raft.isStatusChanged = true;
 }
@@ -1454,11 +1458,11 @@ function stepSnapshotTaken(
   taken: { index: RaftIndex; pieceCount: number; sizeBytes: number; keepFrom: RaftIndex },
 ): void {
   const { log } = raft;
-  // A snapshot of the leader may have come in while this one was taken.
+  // A newer snapshot may have arrived from the leader while this one was being taken.
   if (taken.index <= (raft.snapshot?.index ?? 0) || taken.index < log.base.index) return;
-  assert(taken.index <= log.appliedIndex, `Snapshot ${taken.index} of unapplied entries`);
+  assert(taken.index <= log.appliedIndex, `Snapshot ${taken.index} covers unapplied entries`);
   const term = termAt(log, taken.index);
-  assert(term !== undefined, `Entry ${taken.index} of the snapshot is in the log`);
+  assert(term !== undefined, `The snapshot's entry ${taken.index} is missing from the log`);
   const { configuration } = configurationAt(log, taken.index);
   const { pieceCount, sizeBytes, index } = taken;
   raft.snapshot = { index, term, configuration, pieceCount, sizeBytes };
@@ -1470,7 +1474,7 @@ function stepSnapshotTaken(
   }
 }
 
-/** Whether some member is being sent the stored snapshot; a new one would make it begin again. */
+/** Reports whether the stored snapshot is being sent to a member. Replacing it would restart that transfer. */
 export function isSnapshotInUse(raft: Raft): boolean {
   for (const [nodeId, progress] of raft.progress) {
     if (progress.state === "snapshot" && isActive(raft, nodeId)) return true;
@@ -1478,15 +1482,15 @@ export function isSnapshotInUse(raft: Raft): boolean {
   return false;
 }
 
-// ---- duties -------------------------------------------------------------------------------------
+// ---- output -------------------------------------------------------------------------------------
 
 function send(raft: Raft, to: NodeId, message: Message): void {
   raft.outbox.push({ to, message });
 }
 
 /**
- * The duties since the last call; undefined when there are none. With a batch, the next input must
- * be `persisted`.
+ * Returns the work accumulated since the last call, or undefined if there is none. If it includes a batch to persist,
+ * the next input must be `persisted`.
  */
 export function takeReady(raft: Raft): Ready | undefined {
   assert(raft.persisting === undefined, "The last Ready is still being persisted");
@@ -1497,7 +1501,7 @@ export function takeReady(raft: Raft): Ready | undefined {
   const restored = persist?.isLogCleared ? persist.snapshot : undefined;
   const restore = restored?.pieces ? { meta: restored.meta, pieces: restored.pieces } : undefined;
   if (restore) {
-    // What is handed over from here on comes after the snapshot, in order.
+    // The state machine works in order, so all entries passed to it from now on follow the snapshot.
     raft.log.handedIndex = restore.meta.index;
     raft.log.appliedIndex = restore.meta.index;
   }
@@ -1538,7 +1542,7 @@ function takeBatch(raft: Raft): PersistBatch | undefined {
   const last = lastIndex(log);
   const hasEntries = log.unstableFrom <= last;
   const isVoteChanged = raft.term !== durable.term || raft.votedFor !== durable.votedFor;
-  // A commit index alone is not worth an fsync: it is learnt again, and replay is idempotent.
+  // A new commit index alone is not worth an fsync: the leader sends it again, and replay is idempotent.
   if (!hasEntries && !isVoteChanged && !raft.newSnapshot && !raft.isBaseChanged) return undefined;
   const hardState: HardState = {
     term: raft.term,
@@ -1563,7 +1567,10 @@ function takeBatch(raft: Raft): PersistBatch | undefined {
   return batch;
 }
 
-/** A leader's messages of a durable term depend on nothing in the batch; all others may (I1, I4). */
+/**
+ * Splits the outbox into messages to send before and after the batch is persisted. Only a leader's replication messages
+ * for an already persisted term can go first (I1, I4).
+ */
 function splitMessages(
   raft: Raft,
   hasBatch: boolean,
@@ -1586,7 +1593,7 @@ function takeCommitted(raft: Raft): Entry[] {
   const { log } = raft;
   const to = Math.min(
     log.commitIndex,
-    log.persistedIndex, // I4: what is applied must be found again after a crash
+    log.persistedIndex, // I4: an applied entry must survive a crash.
     log.appliedIndex + APPLY_PENDING_MAX,
   );
   if (to <= log.handedIndex) return [];
@@ -1603,16 +1610,16 @@ function takeRemoval(raft: Raft): boolean {
   if (raft.isRemovalReported || raft.removedAtIndex === 0) return false;
   if (raft.log.handedIndex < raft.removedAtIndex) return false;
   if (findMember(raft.configuration, raft.nodeId)) {
-    raft.removedAtIndex = 0; // added again meanwhile
+    raft.removedAtIndex = 0; // The node has been added again.
     return false;
   }
   raft.isRemovalReported = true;
   return true;
 }
 
-// ---- facts --------------------------------------------------------------------------------------
+// ---- status -------------------------------------------------------------------------------------
 
-/** Leads, and everything committed before its term has been given to the state machine. */
+/** Reports whether this node is the leader and has passed all entries from earlier terms to the state machine. */
 export function isLeaderReady(raft: Raft): boolean {
   return raft.role === "leader" && raft.log.handedIndex >= raft.noopIndex;
 }
@@ -1622,11 +1629,11 @@ function settledMembers(log: RaftLog): NamedManagers {
   return { nodeIds: configuration.members.map(({ nodeId }) => nodeId), asOf: index };
 }
 
-/** What this member knows; of the others' progress only while it leads. */
+/** Returns this member's Raft status. Only a leader includes the other members' replication progress. */
 export function raftStatus(raft: Raft): RaftStatus {
   const { log } = raft;
   const isLeader = raft.role === "leader" && log.appliedIndex >= raft.noopIndex;
-  // A leader that is still catching up with itself is not one to send anybody to.
+  // Do not advertise this node as the leader until it has applied the entries from earlier terms.
   const leaderId = raft.role === "leader" && !isLeader ? undefined : raft.leaderId;
   return {
     term: raft.term,

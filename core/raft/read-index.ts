@@ -1,19 +1,19 @@
 /**
- * Linearizable reads without a log entry. Source: thesis §6.4.
+ * Linearizable reads without a log entry (ReadIndex). Source: thesis §6.4.
  *
- * The leader notes its commit index when reads arrive, asks the members once whether it still leads
- * (a heartbeat with the round's id), and answers when a majority has said so. Reads that arrive
- * meanwhile share the next round. A follower sends one request for all reads of a loop turn, and
- * sends it again while unanswered.
+ * When reads arrive, the leader records its commit index, sends a heartbeat with the round's ID, and responds once a
+ * majority has acknowledged it. Reads that arrive meanwhile share the next round. A follower forwards all reads of a
+ * loop iteration in one request, and retransmits it until the leader responds.
  *
- * Invariants: (R1) a round's index is taken after its reads arrived, and only once the leader has
- * committed an entry of its own term; (R2) an answer never goes to a read that began after the round;
- * (R3) `readId`s begin at a random point, so a late answer to an earlier life of this node fits none.
+ * Invariants:
+ * - R1: A round's index is taken after its reads arrived, and only once the leader has committed an entry in its term.
+ * - R2: A round never completes a read that began after the round.
+ * - R3: `readId` starts at a random value, so a delayed response from before a restart matches no request.
  */
 import type { NodeId, RaftIndex } from "../ids.ts";
 import type { Random } from "../random.ts";
 
-/** Reads waiting on one member, its own and its followers'. */
+/** The maximum number of pending reads on a member, including reads forwarded by followers. */
 export const READS_MAX = 10_000;
 
 export type LocalRead = { requestId: number; startedTick: number };
@@ -24,15 +24,15 @@ export type ReadRound = { id: number; index: RaftIndex; reads: Read[] };
 export type ForwardedReads = { readId: number; reads: LocalRead[]; sentTick: number | undefined };
 
 export type ReadState = {
-  /** Reads that are not yet in a round or a forward. */
+  /** Reads that have not yet been added to a round or forwarded. */
   queue: Read[];
-  /** Leader: waiting for a majority, ids ascending. */
+  /** On a leader: the rounds waiting for a majority, in ascending order of ID. */
   rounds: ReadRound[];
   lastRoundId: number;
-  /** Follower: waiting for the leader's answer. */
+  /** On a follower: the requests waiting for the leader's response. */
   forwards: ForwardedReads[];
   lastReadId: number;
-  /** How many reads are in all three lists. */
+  /** The total number of reads in the three lists. */
   count: number;
 };
 
@@ -41,7 +41,7 @@ export function newReadState(random: Random): ReadState {
   return { queue: [], rounds: [], lastRoundId: 0, forwards: [], lastReadId, count: 0 };
 }
 
-/** False when too many wait already. */
+/** Queues a read. Returns false if READS_MAX reads are already pending. */
 export function queueRead(state: ReadState, read: Read): boolean {
   if (state.count >= READS_MAX) return false;
   state.count++;
@@ -49,7 +49,7 @@ export function queueRead(state: ReadState, read: Read): boolean {
   return true;
 }
 
-/** Leader: puts what waits into a round; undefined when nothing does. */
+/** Moves the leader's queued reads into a new round. Returns undefined if the queue is empty. */
 export function openRound(state: ReadState, commitIndex: RaftIndex): ReadRound | undefined {
   if (state.queue.length === 0) return undefined;
   const round = { id: ++state.lastRoundId, index: commitIndex, reads: state.queue };
@@ -58,7 +58,7 @@ export function openRound(state: ReadState, commitIndex: RaftIndex): ReadRound |
   return round;
 }
 
-/** Leader: a majority has confirmed every round up to `confirmedId`; takes those out. */
+/** Removes and returns the rounds up to `confirmedId`, which a majority has confirmed. */
 export function takeConfirmedRounds(state: ReadState, confirmedId: number): ReadRound[] {
   let confirmedCount = 0;
   for (const round of state.rounds) {
@@ -69,7 +69,7 @@ export function takeConfirmedRounds(state: ReadState, confirmedId: number): Read
   return confirmedCount === 0 ? [] : state.rounds.splice(0, confirmedCount);
 }
 
-/** Follower: puts what waits into a request to the leader, and lists the requests to send now. */
+/** Batches a follower's queued reads into a request, and returns the requests that are due to be sent or resent. */
 export function takeDueForwards(
   state: ReadState,
   tick: number,
@@ -88,7 +88,7 @@ export function takeDueForwards(
   return due;
 }
 
-/** Follower: the reads that the leader's answer is for; none when it is unknown or late. */
+/** Removes and returns the reads that a response from the leader completes. An unknown or late ID matches none. */
 export function takeForward(state: ReadState, readId: number): LocalRead[] {
   const at = state.forwards.findIndex((forward) => forward.readId === readId);
   if (at < 0) return [];
@@ -98,7 +98,7 @@ export function takeForward(state: ReadState, readId: number): LocalRead[] {
   return reads;
 }
 
-/** The role or the leader has changed: own reads begin anew, those of others are asked again by them. */
+/** Requeues local reads after a change of role or leader. Forwarded reads are dropped, since their senders retry. */
 export function restartReads(state: ReadState): void {
   state.queue = [
     ...state.forwards.flatMap((forward) => forward.reads),
@@ -110,7 +110,7 @@ export function restartReads(state: ReadState): void {
   state.count = state.queue.length;
 }
 
-/** Takes out the reads that began before `beforeTick` and returns this member's own among them. */
+/** Removes the reads that began before `beforeTick`, and returns the local ones among them. */
 export function expireReads(state: ReadState, beforeTick: number): LocalRead[] {
   if (state.count === 0) return [];
   const expired: LocalRead[] = [];

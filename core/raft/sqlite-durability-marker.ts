@@ -1,12 +1,10 @@
 /**
- * The witness: a small file beside raft.db that says how many batches were made durable. Each batch
- * carries its number in the state row, and the witness is written after the commit has returned. So a
- * raft.db that knows fewer batches than the witness has lost some that were answered for: the end of
- * its write-ahead log has rotted, or somebody put an older file in its place.
+ * The durability marker is a small file next to raft.db that records how many batches have been committed. The state
+ * row holds the same count, and the marker is written after each commit. If raft.db has a lower count, it has lost
+ * acknowledged batches: the end of its WAL is corrupt, or the file was replaced by an older copy.
  *
- * It is written without an fsync, which makes it free, and true all the same: it may lag behind after
- * a power cut (by what the kernel had not written back, some 30 s), and then proves less; it is never
- * ahead. One that cannot be read proves nothing.
+ * The marker is written without an fsync, so it is nearly free. After a power failure it may lag by the kernel's
+ * writeback delay (about 30 s) and detect less, but it is never ahead. An unreadable marker is ignored.
  */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { isOutOfRoom } from "../sqlite-disk-full.ts";
@@ -16,9 +14,9 @@ const MAGIC = 0x73686f77; // "show"
 const BYTES = 16;
 
 export type Witness = {
-  /** The count as found on opening; undefined when there was none that can be read. */
+  /** The count read on opening, or undefined if the file was new or unreadable. */
   readonly batchCount: number | undefined;
-  /** To be called once that many batches are on disk. */
+  /** Records the count. Call it only after that many batches are on disk. */
   record(batchCount: number): void;
   close(): void;
 };
@@ -41,7 +39,7 @@ export function openWitness(path: string): Witness {
       try {
         writeSync(file, bytes, 0, BYTES, 0);
       } catch (error) {
-        // New, on a full disk: it proves nothing yet, and the batch is durable without it.
+        // A new marker file cannot grow on a full disk. The batch is durable without it.
         if (!isOutOfRoom(error)) throw error;
       }
     },

@@ -1,27 +1,27 @@
 /**
- * raft.db: hard state, log, membership and snapshot of one member. One transaction, and so one fsync,
- * per batch of duties; what `persist` has returned from survives a power cut.
+ * raft.db stores a member's hard state, log, membership and snapshot. Each batch is one transaction with one fsync, so
+ * it survives a power failure once `persist` returns.
  *
- * Owns: the file, its format, and the proof that what is read is what was written (a CRC-32 per entry,
- * per snapshot piece, and over the state row) and all that was written (sqlite-durability-marker.ts). Decides
- * nothing about consensus.
+ * This module owns the file format and its integrity checks: a CRC-32 for each entry, each snapshot chunk and the state
+ * row, and a durability marker that detects lost batches (sqlite-durability-marker.ts).
  *
- * Invariants: (D1) entries are consecutive from base + 1; (D2) a snapshot named in the state row has
- * all its pieces; (D3) only one process has the file open (exclusive lock); (D4) the state row knows at
- * least as many batches as the witness.
+ * Invariants:
+ * - D1: Entries are consecutive from base + 1.
+ * - D2: All chunks of the snapshot named in the state row are present.
+ * - D3: Only one process has the file open (exclusive lock).
+ * - D4: The state row's batch count is at least that of the durability marker.
  *
- * What a power cut leaves of a batch that was not synced is taken back by SQLite as a whole, and nothing
- * was answered for it. So whatever is missing or does not match its checksum has rotted, and this member
- * may have answered for it: it is refused, and the manager rebuilds itself from the others
- * (agent/manager/rebuild.ts). Rot that is met while it runs is marked, so that the next start refuses too.
- * `acceptLoss` opens what can be read, for one who has no others.
+ * SQLite rolls back a batch that was interrupted by a power failure, and such a batch was never acknowledged. Any other
+ * missing or mismatching data is corruption of data that this member may have acknowledged. The log then refuses to
+ * open, and the manager rebuilds itself from its peers. Corruption found at run time is recorded in a file, so that the
+ * next start fails too. A sole manager can use `acceptLoss` to open the readable part.
  *
- * With a sealer entries and snapshots lie here encrypted (../sqlite-seal.ts), and the state row names its key;
- * configurations and the state row do not. Checksums are over what is stored. What was written before there was a
- * sealer stays as it is until it is compacted away.
+ * With a sealer, entries and snapshots are encrypted (../sqlite-seal.ts), and the state row records the key's ID.
+ * Configurations and the state row are not encrypted. Checksums cover the stored bytes. Data written before encryption
+ * was enabled stays in plaintext until it is compacted.
  *
- * A full disk makes the writer wait (core/sqlite-disk-full.ts). The write-ahead log is made long in advance: an
- * fsync that need not write the file's new length takes half the time.
+ * A full disk blocks the writer (../sqlite-disk-full.ts). The write-ahead log (WAL) is preallocated, because an fsync
+ * that does not have to update the file's size takes half as long.
  */
 import { Database, SQLiteError } from "bun:sqlite";
 import {
@@ -63,19 +63,19 @@ import { openWitness, type Witness } from "./sqlite-durability-marker.ts";
 
 const FILE_NAME = "raft.db";
 const WITNESS_NAME = "witness";
-/** The file that says why this log must not be used any more. */
+/** The marker file that records why this log must no longer be used. */
 const MARK_NAME = "damaged";
-/** "shol": tells `file` and us what this is. */
+/** "shol" in ASCII. It identifies the database as a shoal Raft log. */
 const APPLICATION_ID = 0x73686f6c;
-/** 2: the state row counts batches. 3: entries and snapshots may be sealed. */
+/** Version 2 added the batch count to the state row. Version 3 added encrypted entries and snapshots. */
 export const FORMAT_VERSION = 3;
-/** Added to the type of an entry whose data is sealed. */
+/** The flag added to an entry's type when its data is encrypted. */
 const SEALED = 16;
-/** Pages of 4 KiB in the write-ahead log before it is folded in: the next begins at its start again. */
+/** The WAL is checkpointed after this many 4 KiB pages, and is then reused from its start. */
 const WAL_CHECKPOINT_PAGES = 4_000;
-/** How long the write-ahead log is made in advance; the last batch before it is folded in may be big. */
+/** The WAL's preallocated size. It leaves room for a large last batch before a checkpoint. */
 const WAL_BYTES = 17 * 1024 * 1024;
-/** With less free disk than this the write-ahead log is left short: slower, but there. */
+/** With less free disk space than this, the WAL is not preallocated. Writes are then slower. */
 const WAL_FROM_FREE_BYTES = 128 * 1024 * 1024;
 
 const SCHEMA = `
@@ -106,7 +106,7 @@ const STEPS: readonly MigrationStep[] = [
     from: 1,
     change: (db) => {
       const row = selectState(db);
-      // One that has rotted is left as it is, for readState to refuse.
+      // Leave a corrupt row unchanged, so that readState rejects it.
       if (!row || !isStateGood(row)) return;
       const body = JSON.stringify({ ...(JSON.parse(row.body) as object), batchCount: 0 });
       db.run("UPDATE state SET body = ?, checksum = ? WHERE id = 1", [body, textChecksum(body)]);
@@ -121,7 +121,7 @@ const STEPS: readonly MigrationStep[] = [
 
 export type SqliteLog = LogStorage & {
   readonly stored: StoredRaft;
-  /** What `acceptLoss` has accepted, for the operator. */
+  /** Describes the data loss that `acceptLoss` tolerated, for the operator. */
   readonly lost: string | undefined;
   close(): void;
 };
@@ -132,9 +132,9 @@ type StateRow = {
   votedFor: NodeId | null;
   commitIndex: RaftIndex;
   joinedIndex: RaftIndex | null;
-  /** Batches so far, this one included. */
+  /** The number of batches written, including this one. */
   batchCount: number;
-  /** The key by which some of it is sealed. */
+  /** The ID of the key that encrypts entries and snapshots. */
   sealedBy?: string;
   base: { index: RaftIndex; term: number; members: string };
   snapshot: {
@@ -149,25 +149,25 @@ type StateRow = {
 export type OpenOptions = {
   dir: string;
   nodeId: NodeId;
-  /** A first batch for what was found; `isEmpty`: nothing was ever written. Thrown errors close the file. */
+  /** Returns a batch to write on opening, if any. `isEmpty` means the log is new. If it throws, the file is closed. */
   begin?: (stored: StoredRaft, isEmpty: boolean) => PersistBatch | undefined;
   /**
-   * Opens what can be read although more was answered for. Only for a member that has nobody to get it
-   * from: with others it would break what it promised them.
+   * Opens the readable part of the log even if acknowledged data is lost. Use it only for a sole manager: with peers,
+   * forgetting votes and acknowledgements would break Raft's safety.
    */
   acceptLoss?: boolean;
   room?: Room;
-  /** @default entries and snapshots lie in clear */
+  /** Encrypts entries and snapshots. Without it, they are stored in plaintext. */
   sealer?: RowSealer;
-  /** How long the write-ahead log is made in advance. @default WAL_BYTES */
+  /** The WAL's preallocated size. @default WAL_BYTES */
   walBytes?: number;
 };
 
 /**
- * Opens raft.db in `dir`, creating both.
+ * Opens raft.db in `dir`, creating the directory and the file if necessary.
  *
- * @throws {ClusterError} failed-precondition when the file is another node's, of a later version,
- * or open elsewhere; internal when it is damaged (`details.isDamaged`).
+ * @throws {ClusterError} failed-precondition if the file belongs to another node, has a newer format or is already
+ * open; internal if it is corrupt (`details.isDamaged`).
  */
 export function openSqliteLog(options: OpenOptions): SqliteLog {
   const { dir } = options;
@@ -186,7 +186,7 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
     const { db, hasTornTail } = openFile(dir, loss);
     const witness = openWitness(join(dir, WITNESS_NAME));
     try {
-      // What is left of a batch that was cut off must not lie behind later ones.
+      // Remove the frames of an interrupted batch, so that they cannot end up after newer frames.
       if (hasTornTail) db.run("PRAGMA wal_checkpoint(TRUNCATE)");
       const log = serve(db, witness, options, loss);
       rmSync(join(dir, MARK_NAME), { force: true });
@@ -203,7 +203,7 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
   }
 }
 
-/** What was found to be missing or rotten; `found` throws unless the loss is accepted. */
+/** Collects missing or corrupt data found while opening. `found` throws unless `acceptLoss` is set. */
 type Loss = { text: string | undefined; found(what: string): void };
 
 function readMark(dir: string): string | undefined {
@@ -211,7 +211,7 @@ function readMark(dir: string): string | undefined {
   return existsSync(path) ? readFileSync(path, "utf8") : undefined;
 }
 
-/** SQLite keeps its length from here on. Zeros: that is what it takes for no frames. */
+/** Preallocates the WAL with zeros, which SQLite does not mistake for frames. SQLite then keeps the file's size. */
 function lengthenWal(dir: string, sizeBytes: number): void {
   const { bavail, bsize } = statfsSync(dir);
   if (bavail * bsize < WAL_FROM_FREE_BYTES) return;
@@ -226,7 +226,7 @@ function lengthenWal(dir: string, sizeBytes: number): void {
     }
     if (size < sizeBytes) fdatasyncSync(file);
   } catch (error) {
-    // Others were quicker: it is as long as it is.
+    // Another process has filled the disk meanwhile. A shorter WAL still works.
     if (!isOutOfRoom(error)) throw error;
   } finally {
     closeSync(file);
@@ -238,14 +238,14 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
   const isNew = !existsSync(path);
   const db = new Database(path, { create: true, readwrite: true, strict: true });
   try {
-    // Before the first access, so that the lock is held from it on and no -shm file is made.
+    // Set this before the first access, so that the lock is held throughout and no -shm file is created.
     db.run("PRAGMA locking_mode = EXCLUSIVE");
     db.run("PRAGMA journal_mode = WAL");
     db.run("PRAGMA synchronous = FULL");
     db.run(`PRAGMA wal_autocheckpoint = ${WAL_CHECKPOINT_PAGES}`);
     db.run("PRAGMA cache_size = -8192");
     const [tables] = selectOnce<{ n: number }>(db, "SELECT count(*) AS n FROM sqlite_schema");
-    // Nobody else writes any more, and nothing was written here yet.
+    // Inspect the WAL now: the exclusive lock is held, and this process has not written to it yet.
     const wal = inspectWal(`${path}-wal`);
     if (wal?.rot !== undefined) loss.found(wal.rot);
     if (readUserVersion(db) === 0 && tables?.n === 0) {
@@ -265,13 +265,13 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
     if (!(error instanceof SQLiteError) || error.code !== "SQLITE_BUSY") throw error;
     throw new ClusterError(
       "failed-precondition",
-      `Cannot open "${path}": another process has it open; stop that one first`,
+      `Cannot open "${path}": another process has it open; stop that process first`,
       { cause: error },
     );
   }
 }
 
-/** A new file is only there after a power cut if its directory was written too. */
+/** Syncs the directory and its parent, without which a new file could vanish in a power failure. */
 function syncDirectory(dir: string): void {
   for (const path of [dir, join(dir, "..")]) {
     const fd = openSync(path, "r");
@@ -288,11 +288,11 @@ function refuseStranger(db: Database, path: string): void {
   if (row?.application_id === APPLICATION_ID) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot open "${path}": it is no log of shoal; move it away`,
+    `Cannot open "${path}": it is not a shoal Raft log; move it elsewhere`,
   );
 }
 
-/** Statements left open would keep the file locked after close(). */
+/** Runs a query and finalizes its statement. An open statement would keep the file locked after close(). */
 function selectOnce<Row>(db: Database, sql: string, ...values: number[]): Row[] {
   const statement = db.prepare<Row, number[]>(sql);
   try {
@@ -317,14 +317,14 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
   if (row?.sealedBy !== undefined && row.sealedBy !== sealer?.keyId) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot open "${path}": it is sealed by key ${row.sealedBy}, this manager has ${sealer ? `key ${sealer.keyId}` : "none"}; restore pki/storage-key, or let this node leave by force and join again`,
-      // To the others it is as one that has rotted: they rebuild it. Alone nothing is taken for lost.
+      `Cannot open "${path}": it is encrypted with key ${row.sealedBy}, but this manager has ${sealer ? `key ${sealer.keyId}` : "no key"}; restore pki/storage-key, or force this node to leave the cluster and join again`,
+      // Treat it like corruption, so that the manager is rebuilt from its peers. A sole manager keeps the file.
       { details: { isDamaged: true } },
     );
   }
   const known = row?.batchCount ?? 0;
   const answered = witness.batchCount ?? 0;
-  if (known < answered) loss.found(`the last ${answered - known} batches of it are missing`);
+  if (known < answered) loss.found(`the last ${answered - known} write batches are missing`);
   let stored = readStored(db, row, path, loss, sealer);
   const beginning = options.begin?.(stored, row === undefined);
 
@@ -337,7 +337,7 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
       witness.record(next.batchCount);
       return next;
     } catch (error) {
-      // A full disk has rolled it back already, and is what the caller must hear of.
+      // On a full disk SQLite has already rolled back, and a failing ROLLBACK would hide the original error.
       if (db.inTransaction) statements.rollback.run();
       throw error;
     }
@@ -347,15 +347,15 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
   let kept: Kept = { ...stored, lastIndex, batchCount: known };
   if (beginning) {
     kept = writeBatch(beginning, kept);
-    // Read it back: what is served is what is on disk.
+    // Read the log back, so that the returned state is exactly the state on disk.
     stored = readStored(db, readState(db, path), path, loss, sealer);
   } else {
     witness.record(known);
   }
-  // Pieces of a snapshot that was never put in force.
+  // Delete the chunks of any snapshot that was staged but never activated.
   statements.deleteOtherPieces.run(stored.snapshot?.index ?? 0);
 
-  /** Goes around whatever touches the file from now on: damage that is met is written down. */
+  /** Wraps every later access to the file, and writes the marker file if the access finds corruption. */
   const guard = <T>(work: () => T): T => {
     try {
       return work();
@@ -392,16 +392,16 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
   };
 }
 
-/** Best effort: without it, the next start finds the rot itself or meets it again. */
+/** Records the corruption, best effort. Without the marker, the next start has to detect the corruption again. */
 function writeMark(dir: string, what: string): void {
   try {
-    writeFileSync(join(dir, MARK_NAME), `met while it ran: ${what}`, { mode: 0o600 });
+    writeFileSync(join(dir, MARK_NAME), `corruption found at run time: ${what}`, { mode: 0o600 });
   } catch (error) {
     if (typeof (error as NodeJS.ErrnoException).code !== "string") throw error;
   }
 }
 
-/** Part of the state row that a batch may leave as it is. */
+/** The fields of the state row that carry over from one batch to the next. */
 type Kept = {
   base: LogBase;
   snapshot: SnapshotMeta | undefined;
@@ -471,9 +471,9 @@ function insertPiece(
   statements.insertPiece.run(index, piece, stored, crc32(stored), sealer ? 1 : 0);
 }
 
-/** The state row has named its key, or nothing would be sealed. */
+/** Returns the sealer for encrypted data. Opening the log has already checked that the state row's key is present. */
 function sealerOf(sealer: RowSealer | undefined): RowSealer {
-  assert(sealer !== undefined, "What is sealed is met with its key");
+  assert(sealer !== undefined, "Found encrypted data, but no storage key");
   return sealer;
 }
 
@@ -497,7 +497,7 @@ function writeEntries(
   }
 }
 
-/** Covers the place as well as the bytes, so that an entry cannot pass for another. */
+/** Checksums an entry's index, term and type as well as its data, so that a misplaced entry is detected. */
 function entryChecksum(index: RaftIndex, term: number, type: number, data: Uint8Array): number {
   const head = new DataView(new ArrayBuffer(17));
   head.setFloat64(0, index);
@@ -512,7 +512,7 @@ function damaged(path: string, what: string): ClusterError {
   return new ClusterError(
     "internal",
     `Cannot read "${path}": ${what}; remove this manager from the cluster, delete the directory and let it join again`,
-    // The agent then rebuilds this manager from the others (agent/manager/rebuild.ts).
+    // This flag makes the agent rebuild the manager from its peers.
     { details: { isDamaged: true } },
   );
 }
@@ -525,7 +525,7 @@ function rottenPiece(path: string, index: RaftIndex, piece: number): ClusterErro
   return damaged(path, `piece ${piece} of snapshot ${index} does not match its checksum`);
 }
 
-/** SQLite's own findings of rot, outside of what the checksums cover. */
+/** Reports whether SQLite itself detected corruption, in structures that shoal's checksums do not cover. */
 function isRot(error: unknown): error is SQLiteError {
   return error instanceof SQLiteError && /^SQLITE_(CORRUPT|NOTADB)/.test(error.code ?? "");
 }
@@ -548,7 +548,7 @@ function readState(db: Database, path: string): StateRow | undefined {
   const row = selectState(db);
   if (!row) return undefined;
   if (!isStateGood(row)) throw damaged(path, "the state row does not match its checksum");
-  // Written by stateRow() and proved by the checksum.
+  // The cast is safe: stateRow() wrote the body, and its checksum matches.
   return JSON.parse(row.body) as StateRow;
 }
 
@@ -582,7 +582,7 @@ function membersText({ configuration }: LogBase): string {
   membersTexts.set(configuration, text);
   return text;
 }
-/** Configurations are never changed in place, and written with every batch. */
+/** Caches encoded configurations, which are immutable and are written with every batch. */
 const membersTexts = new WeakMap<Configuration, string>();
 
 function baseOf(row: { index: RaftIndex; term: number; members: string }): LogBase {
@@ -614,7 +614,7 @@ function readStored(
     hardState: {
       term: row.term,
       votedFor: row.votedFor ?? undefined,
-      // Less only where a loss is accepted.
+      // The log can end before the commit index only if `acceptLoss` is set.
       commitIndex: Math.min(row.commitIndex, base.index + entries.length),
       joinedIndex: row.joinedIndex ?? undefined,
     },
@@ -630,7 +630,7 @@ function readStored(
   };
 }
 
-/** Found here, they do no harm; found when a member or the state needs them, nothing helps. */
+/** Verifies the snapshot's chunks on opening. Finding corruption later, when the snapshot is needed, is too late. */
 function checkPieces(
   db: Database,
   { index, pieceCount }: { index: RaftIndex; pieceCount: number },
@@ -640,13 +640,13 @@ function checkPieces(
   const countSql = "SELECT count(*) AS n FROM snapshot_piece WHERE snapshot_index = ?";
   const [found] = selectOnce<{ n: number }>(db, countSql, index);
   if (found?.n !== pieceCount) {
-    throw damaged(path, `${found?.n} of ${pieceCount} snapshot pieces are there`);
+    throw damaged(path, `only ${found?.n} of ${pieceCount} snapshot chunks are present`);
   }
   const sql = "SELECT data, checksum FROM snapshot_piece WHERE snapshot_index = ?1 AND piece = ?2";
   for (let piece = 0; piece < pieceCount; piece++) {
     const [row] = selectOnce<{ data: Uint8Array; checksum: number }>(db, sql, index, piece);
     if (row && crc32(row.data) === row.checksum) continue;
-    // Needed only when state.db or another manager is behind it.
+    // This loss can be accepted: the snapshot is needed only if state.db or another manager is behind it.
     loss.found(`piece ${piece} of snapshot ${index} does not match its checksum`);
   }
 }
@@ -684,9 +684,9 @@ function lastIndexOf(stored: StoredRaft): RaftIndex {
   return stored.base.index + stored.entries.length;
 }
 
-// ---- beginnings ---------------------------------------------------------------------------------
+// ---- initial batches ----------------------------------------------------------------------------
 
-/** The log of a new cluster: its first entry makes this node the only voter. */
+/** Returns the first batch of a new cluster, whose only entry makes this node the sole voter. */
 export function bootstrapBatch(nodeId: NodeId, addr: string): PersistBatch {
   const configuration = configurationOf([{ nodeId, addr, isLearner: false, addedAtIndex: 1 }]);
   const data = encodeConfiguration(configuration);
@@ -698,15 +698,15 @@ export function bootstrapBatch(nodeId: NodeId, addr: string): PersistBatch {
 }
 
 /**
- * The log of an only member that has lost its end: it begins again with the state that was applied up
- * to `index`. The last configuration that is known stays in force.
+ * Returns a batch that replaces a sole manager's truncated log with a snapshot of the state applied up to `index`. The
+ * last known configuration stays in effect.
  */
 export function adoptedBatch(
   stored: StoredRaft,
   index: RaftIndex,
   snapshot: Uint8Array,
 ): PersistBatch {
-  assert(index > lastIndexOf(stored), "The state is ahead of the log");
+  assert(index > lastIndexOf(stored), "The adopted state must be ahead of the log");
   const last = stored.entries.findLast(({ type }) => type === "configuration");
   const configuration = last ? decodeConfiguration(last.data) : stored.base.configuration;
   const { hardState } = stored;
@@ -733,8 +733,8 @@ function piecesOf(snapshot: Uint8Array): Uint8Array[] {
 }
 
 /**
- * Disaster recovery: a further entry that makes this node the only voter. All entries of the log are
- * kept, also those not known to be committed: what was acknowledged may be among them.
+ * Returns the batch for --force-new-cluster: one more entry, which makes this node the sole voter. All existing entries
+ * are kept, even those not known to be committed, because they may have been acknowledged.
  */
 export function forceNewClusterBatch(
   stored: StoredRaft,
@@ -742,7 +742,7 @@ export function forceNewClusterBatch(
   addr: string,
 ): PersistBatch {
   const index = lastIndexOf(stored) + 1;
-  assert(index > 1, "There is a log to begin the new cluster from");
+  assert(index > 1, "Forcing a new cluster requires an existing log");
   const term = stored.hardState.term + 1;
   const member = { nodeId, addr, isLearner: false, addedAtIndex: index };
   const data = encodeConfiguration(configurationOf([member]));

@@ -1,12 +1,11 @@
 /**
- * Looks at a write-ahead log of SQLite before anything is added: SQLite reads it up to the first frame whose
- * checksum is wrong and forgets the rest without a word.
+ * Checks a SQLite write-ahead log (WAL) for corruption before anything is written to it. SQLite itself stops at the
+ * first frame with a bad checksum and silently discards the rest.
  *
- * What may stand behind the last good frame of an honest disk is one transaction that was not synced:
- * cut off anywhere, its pages written in any order. Two cannot: the second begins when the first is on
- * disk. So a frame of this generation (its salts) that follows a commit behind the first bad frame
- * proves that what was synced has rotted. A bad last transaction proves nothing: see
- * sqlite-durability-marker.ts for that one.
+ * After a power failure, at most one unsynced transaction can follow the last good frame, truncated or with its pages
+ * out of order. A second transaction starts only once the first is on disk. So if the bad frame is followed by a commit
+ * and then by another frame with the current salts, synced data has been corrupted. A bad last transaction proves
+ * nothing; sqlite-durability-marker.ts covers that case.
  *
  * Source: https://www.sqlite.org/fileformat2.html#walformat
  */
@@ -14,20 +13,20 @@ import { closeSync, fstatSync, openSync, readSync } from "node:fs";
 
 const HEADER_BYTES = 32;
 const FRAME_HEADER_BYTES = 24;
-/** How a write-ahead log begins. The last bit says in which byte order checksums are computed. */
+/** The WAL's magic number. Its last bit gives the byte order of the checksums. */
 const MAGIC = 0x377f0682;
 const PAGE_BYTES_MAX = 65_536;
 
 export type WalFindings = {
-  /** Transactions of this generation that can be read. */
+  /** The number of readable transactions with the current salts. */
   commitCount: number;
-  /** What proves that synced frames have rotted; undefined when nothing does. */
+  /** Describes the evidence that synced frames are corrupt, if there is any. */
   rot?: string;
-  /** Frames of this generation lie behind the last that can be read: a transaction cut off. */
+  /** Frames with the current salts follow the last readable frame, which indicates an interrupted transaction. */
   hasTornTail: boolean;
 };
 
-/** Undefined when there is no such file, or nothing in it. */
+/** Inspects the WAL at `path`. Returns undefined if the file is missing or empty. */
 export function inspectWal(path: string): WalFindings | undefined {
   let file: number;
   try {
@@ -58,7 +57,7 @@ function inspect(file: number, size: number): WalFindings | undefined {
     sum[1] === view.getUint32(28) &&
     pageBytes >= 512 &&
     pageBytes <= PAGE_BYTES_MAX;
-  // It lies in one sector, so that it cannot be half written.
+  // The header fits in one sector, so a bad header cannot be the result of a partial write.
   if (!isGood)
     return { commitCount: 0, rot: "the header of its WAL is damaged", hasTornTail: false };
 
@@ -103,7 +102,7 @@ function inspect(file: number, size: number): WalFindings | undefined {
 
 type Sum = [number, number];
 
-/** SQLite's running checksum over words of 32 bits, two at a time. */
+/** Updates SQLite's running checksum, which consumes two 32-bit words at a time. */
 function addChecksum(sum: Sum, bytes: Uint8Array, isLittleEndian: boolean): void {
   const view = viewOf(bytes);
   let [s0, s1] = sum;

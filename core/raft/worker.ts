@@ -1,12 +1,12 @@
 /**
- * The consensus thread: raft.db, the loop of host.ts, real ticks, and two message ports (main and the
- * state worker). See core/threads/protocol.ts for the words.
+ * The consensus thread. It runs the loop of host.ts with raft.db, a real tick timer, and message ports to the main
+ * thread and the state worker. The messages are defined in core/threads/protocol.ts.
  *
- * Life: `init` → waits for the state worker's `opened` → opens raft.db → answers `ready` → turns until
- * `stop`. Inputs that arrive together are one turn, and so one fsync.
+ * After `init` it waits for the state worker's `opened`, opens raft.db, responds with `ready`, and runs until `stop`.
+ * Inputs that arrive together are processed in one turn and share one fsync.
  *
- * Time is only ticks. A tick that comes late means that this thread was stalled, and that messages of
- * the leader may wait unread behind it: it is marked, and nothing is concluded from silence then.
+ * Time is measured only in ticks. A late tick means that this thread was stalled and that messages may be waiting
+ * unread, so it is flagged and triggers neither an election nor a step-down.
  */
 import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
@@ -47,8 +47,8 @@ import {
 } from "./sqlite-log.ts";
 
 /**
- * The next append brings the word of a commit along. When none follows for so long, the members are
- * told by a message of its own; under load it would double the messages and the work of everybody.
+ * The commit index normally travels with the next append. If none follows within this time, it is sent in a heartbeat.
+ * Sending it immediately would double the number of messages under load.
  */
 const COMMIT_NOTICE_MS = 1;
 
@@ -66,16 +66,16 @@ type Worker = {
   waiters: Map<number, Waiter>;
   nextRequestId: number;
   isTurnScheduled: boolean;
-  /** The log is about to be closed: a turn that was scheduled before must not touch it. */
+  /** The log is about to be closed, so an already scheduled turn must not run. */
   isStopped: boolean;
   noticeTimer: NodeJS.Timeout | undefined;
   tickTimer: NodeJS.Timeout | undefined;
 };
 
 type Outside = {
-  /** With it this thread sends to peers itself, once it was told where they are; without, main does. */
+  /** Creates direct connections from this thread to its peers. Without it, the main thread sends all messages. */
   makeLines?: MakeLines;
-  /** What is wrong with the bytes of a snapshot. @default nothing is */
+  /** Validates a received snapshot, and returns the problem if there is one. By default, all snapshots are valid. */
   snapshotFault?: (data: Uint8Array) => string | undefined;
 };
 
@@ -95,8 +95,8 @@ export function startConsensusWorker(outside: Outside = {}): void {
     ConsensusOutput
   >((input, port) => {
     if (input.type === "init") {
-      assert(!worker, "init comes once");
-      assert(port, "init carries the state worker's port");
+      assert(!worker, "The consensus worker received init twice");
+      assert(port, "init must include the port to the state worker");
       return begin(input, port);
     }
     return worker ? handle(worker, input) : handleEarly(server, input);
@@ -120,7 +120,7 @@ async function open(
   const last = log.stored.base.index + log.stored.entries.length;
   if (appliedIndex > last && mayLose(init)) {
     log = await adoptState(log, line, state, () => {
-      // A new membership is in the log already.
+      // The first openLog has already appended the forced configuration.
       const { forceNewCluster: _, ...rest } = init;
       return openLog({ ...rest, acceptLoss: true }, room);
     });
@@ -128,8 +128,8 @@ async function open(
     log.close();
     throw new ClusterError(
       "failed-precondition",
-      `Cannot start: state.db is at entry ${appliedIndex}, raft.db in "${init.dir}" ends at ${last}; they belong together, restore both or delete both`,
-      // The log has lost its end, and with it perhaps a vote: as if it were damaged.
+      `Cannot start: state.db is at entry ${appliedIndex}, but raft.db in "${init.dir}" ends at ${last}; the files must match, so restore both or delete both`,
+      // The log has lost its last entries, and possibly a vote, so treat it as corrupt.
       { details: { isDamaged: true } },
     );
   }
@@ -185,11 +185,11 @@ async function open(
 
 type StateLine = {
   appliedIndex: RaftIndex;
-  /** Sets who takes the messages after the first, beginning with those that wait already. */
+  /** Sets the handler for the messages after `opened`, and passes it any that are already queued. */
   serve(handler: (message: StateToConsensus) => void): void;
 };
 
-/** Waits for `opened`. One listener for good: between two of them a port may lose messages. */
+/** Waits for `opened`. It keeps a single listener, because a port can lose messages while listeners are swapped. */
 function openedState(state: MessagePort): Promise<StateLine> {
   return new Promise((resolve) => {
     const early: StateToConsensus[] = [];
@@ -201,7 +201,7 @@ function openedState(state: MessagePort): Promise<StateLine> {
     };
     state.on("message", (message: StateToConsensus) => {
       if (!isOpened) {
-        assert(message.type === "opened", `The state worker said ${message.type} before opened`);
+        assert(message.type === "opened", `The state worker sent ${message.type} before opened`);
         isOpened = true;
         resolve({ appliedIndex: message.appliedIndex, serve });
       } else if (handler) {
@@ -213,7 +213,9 @@ function openedState(state: MessagePort): Promise<StateLine> {
   });
 }
 
-/** Tells that the disk is full, or has room again. While it is full this thread stands still, so it is told before. */
+/**
+ * Reports that the disk is full or has space again. The thread is about to block, so it also stops acting as leader.
+ */
 function tellFull(
   server: WorkerServer<ConsensusOutput>,
   worker: Worker | undefined,
@@ -230,14 +232,14 @@ function tellFull(
   const { leaderId: _, ...rest } = status;
   server.notify({ type: "status-changed", status: { ...rest, isLeader: false } });
   if (!host.told.isLeader) return;
-  // Told again by the end of the turn, if it still leads then.
+  // If this node is still the leader when the turn ends, its leadership is reported again.
   host.told = { isLeader: false, term: status.term, leaderId: undefined };
   host.ports.state.leadership(host.told);
 }
 
 /**
- * The only manager's log has lost its end, and state.db has applied it: what it holds becomes the log's
- * beginning, and nothing is lost.
+ * Recovers a sole manager whose log has lost entries that state.db has already applied. A snapshot of state.db becomes
+ * the log's new base, so no data is lost.
  */
 async function adoptState(
   log: SqliteLog,
@@ -256,10 +258,13 @@ async function adoptState(
   );
   log.persist(adoptedBatch(log.stored, index, data));
   log.close();
-  return { ...reopen(), lost: `its end was missing; state.db had all of it up to entry ${index}` };
+  return {
+    ...reopen(),
+    lost: `the end of the log was missing and was recovered from state.db, up to entry ${index}`,
+  };
 }
 
-/** Nobody else has what this log has lost, or the operator has said that it is to go on alone. */
+/** Reports whether data loss is acceptable: this is the only manager, or the operator is forcing a new cluster. */
 function mayLose({ acceptLoss, forceNewCluster }: Init): boolean {
   return acceptLoss === true || forceNewCluster !== undefined;
 }
@@ -296,7 +301,7 @@ function statePort(state: MessagePort) {
         entries: entries.map(({ index, term, type, data }) => ({
           index,
           term,
-          // Membership is consensus's own: the state machine sees that an index has passed.
+          // Configuration entries concern only Raft, so the state machine receives them as no-ops.
           data: type === "normal" ? data : new Uint8Array(0),
         })),
       }),
@@ -313,7 +318,7 @@ function statePort(state: MessagePort) {
 function handleState(worker: Worker, message: StateToConsensus): void {
   switch (message.type) {
     case "opened":
-      assert(false, "The state worker opens once");
+      assert(false, "The state worker sent opened twice");
       break;
     case "applied":
       push(worker, { type: "state-applied", index: message.index });
@@ -340,7 +345,7 @@ function handleState(worker: Worker, message: StateToConsensus): void {
   }
 }
 
-/** Answers what comes before `ready`: peers do not wait for this node to open its log, and send again. */
+/** Handles inputs that arrive before the log is open. Peer messages are dropped, because peers retransmit them. */
 function handleEarly(
   server: WorkerServer<ConsensusOutput>,
   input: Exclude<ConsensusInput, Init>,
@@ -413,7 +418,7 @@ function request(worker: Worker, ask: (requestId: number) => void): Promise<Cons
 
 function settle(worker: Worker, answer: RaftAnswer): void {
   const waiter = worker.waiters.get(answer.requestId);
-  assert(waiter, `Request ${answer.requestId} was answered before`);
+  assert(waiter, `Request ${answer.requestId} already has a response`);
   worker.waiters.delete(answer.requestId);
   switch (answer.type) {
     case "committed":
@@ -433,7 +438,9 @@ function settle(worker: Worker, answer: RaftAnswer): void {
   }
 }
 
-/** Bytes that own their buffer: a view would carry the sender's whole buffer to every thread. */
+/**
+ * Copies a view into its own buffer. Otherwise, posting it to another thread would copy the whole underlying buffer.
+ */
 function ownBytes(data: Uint8Array): Uint8Array {
   return data.byteLength === data.buffer.byteLength ? data : data.slice();
 }
@@ -445,7 +452,7 @@ function push(worker: Worker, input: HostInput): void {
   scheduleTurn(worker);
 }
 
-/** Plans a turn after the messages that have arrived by now: they share the turn's fsync. */
+/** Schedules a turn after all messages that have already arrived, so that they share one fsync. */
 function scheduleTurn(worker: Worker): void {
   if (worker.isTurnScheduled || worker.isStopped) return;
   worker.isTurnScheduled = true;
@@ -476,7 +483,7 @@ function startTicks(worker: Worker, init: Init): void {
   const tick = () => {
     const nowMs = performance.now();
     const isLate = nowMs - dueMs > lateMs;
-    // One tick for a stall of any length: time in which nothing could be heard does not count.
+    // A stall of any length counts as one tick, because no messages could be received during it.
     dueMs = isLate ? nowMs + tickMs : Math.max(dueMs + tickMs, nowMs);
     push(worker, isLate ? { type: "tick", isLate } : { type: "tick" });
     worker.tickTimer = setTimeout(tick, Math.max(0, dueMs - nowMs));
@@ -490,7 +497,7 @@ function stop(worker: Worker): void {
   worker.isStopped = true;
   worker.lines?.close();
   worker.state.close();
-  // After the answer, which is posted when this task's promises have run.
+  // Deferred, so that the response to `stop`, which is posted from a microtask, is sent first.
   setImmediate(() => {
     worker.log.close();
     worker.server.exit();

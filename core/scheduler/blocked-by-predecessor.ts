@@ -1,6 +1,6 @@
 /**
- * Whether a task that no node takes would have a place if the one before it in its slot were gone: the old task of a
- * start-first update has the port, the memory or the only place that `--replicas-max-per-node` leaves.
+ * Detects that an unschedulable task is blocked only by its predecessor in the slot, which holds the port, the memory
+ * or the last place under `--replicas-max-per-node`.
  */
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
@@ -9,7 +9,7 @@ import { hostPortsOf, type NodeInfo, reservationsOf } from "../placement/node-in
 import type { PlanInput } from "../store/plan.ts";
 import { observeRoom } from "./reserved-capacity.ts";
 
-/** Room on all nodes, found once for all services of a plan: to look at all tasks takes as long as they are many. */
+/** Caches the nodes' free capacity per plan, because computing it takes O(tasks). */
 const rooms = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
 
 function roomOf(plan: PlanInput): Map<NodeId, NodeInfo> {
@@ -18,9 +18,9 @@ function roomOf(plan: PlanInput): Map<NodeId, NodeInfo> {
   return known;
 }
 
-/** `plan`: the same object in all calls of one plan. */
+/** Reports whether `newcomer` could be scheduled if `old` stopped. Pass the same `plan` object throughout a round. */
 export function isInOwnWay(plan: PlanInput, newcomer: Task, old: Task): boolean {
-  // The scheduler has looked, and said why not.
+  // Consider only tasks that the scheduler has already rejected.
   if (newcomer.status.state !== "pending" || newcomer.status.err === undefined) return false;
   const infos = roomOf(plan);
   const there = infos.get(old.nodeId ?? "");

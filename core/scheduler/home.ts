@@ -1,18 +1,18 @@
-/** Words for a slot of a stateful service that cannot be placed on its home. */
+/** Messages for a stateful slot that cannot be scheduled on its pinned node. */
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 
-/** Why the slot's task waits, and what to do. `failed`: the filter that its home does not pass. */
+/** Explains why the slot's task is pending, and what to do. `failed` is the filter that its pinned node fails. */
 export function explainHome(task: Task, home: NodeObject, failed: Filter): string {
   const name = home.description?.Hostname || home.id;
   const { serviceName, slot } = task;
-  const move = `give the slot another home (${moveCommand(serviceName, slot)})`;
-  return `slot ${slot} lives on node ${name}, which ${condition(task, home, failed)}, or ${move}`;
+  const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;
+  return `slot ${slot} is pinned to node ${name}, which ${condition(task, home, failed)}, or ${move}`;
 }
 
-/** How a user gives a slot another home. */
+/** Returns the command that moves a slot to another node. */
 export function moveCommand(serviceName: string, slot: number): string {
   return `shoal slots move ${serviceName} ${slot} --node NODE`;
 }

@@ -1,15 +1,14 @@
 /**
- * Room on a node for the slots of stateful services whose home it is: while a slot's task is not placed,
- * what it reserves there counts as used for all other tasks, so that nobody takes its place between two
- * tasks of the slot, nor while its home is down or drained.
+ * Reserves capacity on a node for the stateful slots that are pinned to it. While a slot has no scheduled task, its
+ * reservations still count as used, so other tasks cannot take its place during a restart, an outage or a drain.
  *
- * 1. Kept for slots that are wanted: one that was scaled down keeps none.
- * 2. Kept: CPU, memory, generic resources (as amounts) and host-mode ports; what a task of the slot that is
- *    still stopping there occupies counts as part of it.
- * 3. A slot that fits is never kept out by one that does not: those that fit are served first. The others
- *    are kept what is left, so that what becomes free next is theirs; nothing when the node is too small.
+ * 1. Only slots within the replica count have a reservation.
+ * 2. It covers CPU, memory, generic resources (as amounts) and host-mode ports, minus whatever the slot's stopping task
+ *    still occupies.
+ * 3. Slots that fit are served first. The others reserve the remainder, so that freed capacity goes to them next,
+ *    unless the node is too small for them altogether.
  *
- * Nothing is remembered: it follows from `Service.slots` and the tasks, anew in each round.
+ * Reservations are not stored. They are derived from `Service.slots` and the tasks in every round.
  */
 import type { NodeId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
@@ -28,7 +27,7 @@ import {
   reservationsOf,
 } from "../placement/node-info.ts";
 
-/** As observeNodes, less the room that is kept. `isCounted`: the tasks that occupy their nodes. */
+/** Like `observeNodes`, but also deducts the capacity reserved for stateful slots. */
 export function observeRoom(
   view: ClusterView,
   nowMs: UnixMs,
@@ -60,8 +59,8 @@ export function observeRoom(
 }
 
 /**
- * Opens to the task what is kept on the node for its own slot. The result keeps it again, for when the
- * task is not placed there.
+ * Releases the reservation for the task's own slot, so that the task can use it. Returns a function that restores the
+ * reservation, for when the task is not placed after all.
  */
 export function openKeptRoom(info: NodeInfo, task: Pick<Task, "serviceId" | "slot">): () => void {
   const key = roomKey(task.serviceId, task.slot);
@@ -77,7 +76,7 @@ export function openKeptRoom(info: NodeInfo, task: Pick<Task, "serviceId" | "slo
 
 type Claim = KeptRoom & { homeId: NodeId };
 
-/** What the wanted slots of a service that have a home lack there. */
+/** Returns the capacity that each of the service's pinned slots needs to reserve on its node. */
 function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
   const tasks = view.tasksByService(service.id);
   const bySlot = new Map<number, Task[]>(
@@ -93,7 +92,7 @@ function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
     const homeId = wanted.has(slot) ? homeOf(view, service, slot, nowMs) : undefined;
     if (homeId === undefined) return [];
     const there = inSlot.filter((task) => task.nodeId === homeId && occupies(task));
-    // The next one is placed already, or none is needed yet.
+    // The slot's current or next task is already on the node.
     if (there.some(isWanted)) return [];
     const next = inSlot.findLast(
       (task) => isWanted(task) && !taskStateAtLeast(task.status.state, "assigned"),

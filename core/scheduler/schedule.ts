@@ -1,16 +1,13 @@
 /**
- * Gives pending tasks a node.
+ * The scheduler, which assigns pending tasks to nodes.
  *
- * Tasks of one service version are placed together: the filters run once per node, then each task
- * goes to the best node that is left (spread.ts). Those of a service that waits for others get none
- * yet (start-order.ts). A task whose node is given (global services) is
- * only checked; so is the home of a stateful service's slot, where its room is kept free of others
- * (reserved-capacity.ts). What cannot be placed stays pending with
- * the reason in `status.err`, written only when it changed. There is no rebalancing: a running task
- * never moves because of this planner.
+ * Tasks of one service version are scheduled together: the filters run once per node, and each task then goes to the
+ * best remaining node (spread.ts). Tasks that wait for dependencies are skipped (placement/start-order.ts). For a
+ * global task or a pinned stateful slot, only its own node is checked. An unschedulable task stays pending, with the
+ * reason in `status.err`. Running tasks are never rebalanced.
  *
- * Cost: O(groups × nodes) filters + O(tasks × log nodes) comparisons.
- * Source: SwarmKit manager/scheduler/scheduler.go.
+ * Cost: O(groups × nodes) filter checks and O(tasks × log nodes) comparisons. Source: SwarmKit
+ * manager/scheduler/scheduler.go.
  */
 import type { Task } from "../objects/task.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
@@ -57,7 +54,7 @@ export const planSchedule: Planner = (input) => {
       placeAtHome(draft, task, home);
       continue;
     }
-    // Under a limit for each node it matters whose place one takes.
+    // With a per-node replica limit, the result depends on which task is being replaced, so group by that too.
     const place = task.spec.Placement?.MaxReplicas ? `/${task.replaces ?? ""}` : "";
     const key = `${failureKey(task.serviceId, task.specVersion)}${place}`;
     const group = groups.get(key);
@@ -66,7 +63,7 @@ export const planSchedule: Planner = (input) => {
   }
   const all = [...infos.values()];
   const refused = [...groups.values()].map((group) => placeGroup(draft, group, all));
-  // Last, for each takes room that the others are told of.
+  // Explain failures last, so that the messages account for the capacity taken by all groups.
   for (const { wish, tasks } of refused) {
     if (tasks.length === 0) continue;
     const why = explain(countFailures(wish, all));
@@ -87,12 +84,13 @@ function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): 
 function placeAtHome(draft: PlanDraft, task: Task, home: NodeInfo): void {
   const keepAgain = openKeptRoom(home, task);
   const failed = failedFilter(wishOf(task, draft.view), home);
-  if (!failed) return assign(draft, task, home, "scheduler assigned task to the home of its slot");
+  if (!failed)
+    return assign(draft, task, home, "scheduler assigned task to the slot's pinned node");
   keepAgain();
   refuse(draft, task, explainHome(task, home.node, failed));
 }
 
-/** Gives those that no node takes. */
+/** Schedules a group of equivalent tasks, and returns the ones that no node can take. */
 function placeGroup(
   draft: PlanDraft,
   group: readonly [Task, ...Task[]],

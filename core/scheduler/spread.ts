@@ -1,10 +1,9 @@
 /**
- * Where a task goes: the preference tree over label values, and the order of nodes in a branch.
+ * Chooses among suitable nodes, using a tree built from the spread preferences.
  *
- * Each preference is a level of the tree. On each level the branch with the fewest tasks of the
- * service is taken; nodes that lack the label are a branch of their own. Tasks on all nodes count,
- * also on those that can take no more, else a full branch would look empty. Source: SwarmKit
- * manager/scheduler/nodeset.go, scheduler.go nodeLess.
+ * Each preference is one level of the tree, with a branch per label value and one for nodes without the label. At each
+ * level, the branch with the fewest tasks of the service wins. Tasks on unsuitable nodes count too, or a full branch
+ * would look empty. Source: SwarmKit manager/scheduler/nodeset.go, and nodeLess in scheduler.go.
  */
 import { assert } from "../assert.ts";
 import { labelOf } from "../placement/constraint.ts";
@@ -12,14 +11,14 @@ import { FAILURES_MAX, type NodeInfo } from "../placement/node-info.ts";
 
 export type Candidate = {
   info: NodeInfo;
-  /** Recent deaths of this service version here. */
+  /** The number of recent failures of this service version on the node. */
   failureCount: number;
-  /** Wanted tasks of the service here. */
+  /** The number of the service's tasks on the node. */
   serviceCount: number;
 };
 
 export type Branch = {
-  /** Wanted tasks of the service below. */
+  /** The number of the service's tasks on all nodes in this branch. */
   taskCount: number;
   candidateCount: number;
   children: Map<string, Branch>;
@@ -27,7 +26,7 @@ export type Branch = {
   candidates: Candidate[];
 };
 
-/** `isSuitable`: the node can take a task now; others only count. O(nodes × preferences). */
+/** Builds the tree in O(nodes × preferences). Unsuitable nodes add to the task counts, but are not candidates. */
 export function buildTree(
   descriptors: readonly string[],
   nodes: Iterable<{ candidate: Candidate; isSuitable: boolean }>,
@@ -66,8 +65,8 @@ export function choose(root: Branch): Candidate | undefined {
 }
 
 /**
- * Counts a task placed on the candidate chosen last, which is dropped when it can take no more. The others must be as
- * they were. O(log nodes).
+ * Records a task placed on the candidate that `choose` last returned, and drops the candidate if it is now full. No
+ * other candidate may have changed. It runs in O(log nodes).
  */
 export function place(
   root: Branch,
@@ -81,7 +80,7 @@ export function place(
     if (!isStillSuitable) branch.candidateCount -= 1;
   }
   const { candidates } = leafOf(root, descriptors, candidate);
-  assert(candidates[0] === candidate, "A task is placed on the candidate chosen last");
+  assert(candidates[0] === candidate, "place() must be called with the candidate chosen last");
   if (!isStillSuitable) {
     const last = candidates.pop();
     if (last && last !== candidate) candidates[0] = last;
@@ -89,7 +88,7 @@ export function place(
   sink(candidates, 0);
 }
 
-/** Brings the candidate at this place of the heap below all that are better. */
+/** Sifts the candidate at index `place` down the heap. */
 function sink(heap: Candidate[], place: number): void {
   const sinking = heap[place];
   let at = place;
@@ -104,7 +103,7 @@ function sink(heap: Candidate[], place: number): void {
   }
 }
 
-/** Fewer recent failures (from FAILURES_MAX on), fewer tasks of the service, fewer tasks, id. */
+/** Prefers fewer recent failures (from FAILURES_MAX up), then fewer tasks of the service, fewer tasks, and lower ID. */
 export function compareCandidates(a: Candidate, b: Candidate): number {
   if (a.failureCount >= FAILURES_MAX || b.failureCount >= FAILURES_MAX) {
     if (a.failureCount !== b.failureCount) return a.failureCount - b.failureCount;
@@ -120,7 +119,7 @@ function emptyBranch(): Branch {
   return { taskCount: 0, candidateCount: 0, children: new Map(), candidates: [] };
 }
 
-/** The branches from the root to the candidate's leaf, made when missing. */
+/** Returns the branches from the root to the candidate's leaf, creating any that are missing. */
 function pathOf(root: Branch, descriptors: readonly string[], { info }: Candidate): Branch[] {
   const path = [root];
   let branch = root;

@@ -1,9 +1,8 @@
 /**
- * Why a task has no node: for each node every filter that it fails, with what it has, what was asked, and
- * what would help. The scheduler stops at a node's first failed filter and counts nodes; here nothing is
- * decided, and everything is said.
+ * Explains why a task cannot be scheduled (`shoal why`). The scheduler stops at a node's first failed filter; this
+ * module reports every failed filter on every node, with the values involved and a suggested fix.
  *
- * A node's verdict is of this moment: what it says to change may make room for this task only.
+ * A verdict reflects the current state, and a suggested fix may make space for this task only.
  */
 import { unreachable } from "../assert.ts";
 import { encryptionLack } from "../encryption/mesh-keys.ts";
@@ -22,21 +21,21 @@ import { capacityOf, hostPortsOf, type KeptRoom, type NodeInfo } from "../placem
 
 export type NodeReason = {
   filter: Filter["name"];
-  /** What the node has and what is asked of it. */
+  /** Describes the mismatch between the node and the task's requirement. */
   text: string;
-  /** What a user can do about it. */
+  /** The suggested remedy. */
   fix: string;
 };
 export type NodeVerdict = {
   nodeId: NodeId;
   hostname: string;
-  /** None: it could take the task. */
+  /** Empty if the node could take the task. */
   reasons: NodeReason[];
 };
 
 /**
- * Verdicts over all nodes, or over the task's own when it is bound to one, by its mode or as the home of
- * its slot; the nearest first.
+ * Returns a verdict for every node, easiest to fix first. For a global task or a pinned slot, it returns only the
+ * verdict for that node.
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
@@ -54,10 +53,7 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   return nearestFirst(verdicts);
 }
 
-/**
- * Verdicts over all nodes for the next task of a stateful service's slot, wherever its home is, once its task of
- * now has left.
- */
+/** Returns a verdict for every node as the target of moving a stateful slot, ignoring the slot's current tasks. */
 export function moveVerdicts(
   view: ClusterView,
   service: Service,
@@ -69,7 +65,7 @@ export function moveVerdicts(
   return nearestFirst(judge(view, imagineTask(view, service, slot, nowMs), [...infos]));
 }
 
-/** The service's next task in the slot as it would be, for asking where it could go. */
+/** Builds a hypothetical next task for the slot, to test where it could be scheduled. */
 export function imagineTask(
   view: ClusterView,
   service: Service,
@@ -123,18 +119,18 @@ function nearestFirst(verdicts: NodeVerdict[]): NodeVerdict[] {
 function homeReason({ serviceName, slot }: Task): NodeReason {
   return {
     filter: "home",
-    text: `slot ${slot} lives here, and goes nowhere else`,
-    fix: `give the slot another home (${moveCommand(serviceName, slot)})`,
+    text: `slot ${slot} is pinned to this node`,
+    fix: `move the slot to another node (${moveCommand(serviceName, slot)})`,
   };
 }
 
-/** A node that is away is further off than one that lacks a label. */
+/** Estimates the effort of fixing a node. An unavailable node, for example, costs more than a missing label. */
 function costOf(verdict: NodeVerdict): number {
   let cost = 0;
   for (const { filter } of verdict.reasons) cost += FAR.has(filter) ? 10 : 1;
   return cost;
 }
-/** Filters that a user can do little about: one cannot give a node another architecture, and hardly a plugin. */
+/** The filters whose failures are hard for a user to fix. */
 const FAR: ReadonlySet<string> = new Set(["ready", "platform", "plugin", "encryption"]);
 
 type Situation = { view: ClusterView; task: Task; wish: Wish; info: NodeInfo };
@@ -170,13 +166,13 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       return [
         {
           filter,
-          text: `it cannot carry encrypted networks: ${encryptionLack(node) ?? "it can now"}`,
-          fix: `modprobe esp4 on ${host}, and have it loaded at boot (/etc/modules-load.d); or a network without --opt encrypted`,
+          text: `it cannot use encrypted networks: ${encryptionLack(node) ?? "it can now"}`,
+          fix: `run modprobe esp4 on ${host} and load the module at boot (/etc/modules-load.d), or use a network without --opt encrypted`,
         },
       ];
     case "constraint":
       if (wish.constraints === undefined) {
-        return [{ filter, text: "a constraint cannot be read", fix: "correct the constraints" }];
+        return [{ filter, text: "a constraint is invalid", fix: "correct the constraints" }];
       }
       return wish.constraints
         .filter((one) => !satisfiesAll([one], node))
@@ -199,7 +195,7 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
           const [protocol, number] = port.split("/");
           return {
             filter,
-            text: `port ${number}/${protocol} of the host is ${holderOf(situation, port)}'s`,
+            text: `host port ${number}/${protocol} is used by ${holderOf(situation, port)}`,
             fix: "publish another port, use mode ingress, or fewer replicas than nodes",
           };
         });
@@ -212,7 +208,7 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
         },
       ];
     default:
-      // A filter that is new and not explained here yet.
+      // This is the fallback for a filter that has no explanation yet.
       return [{ filter, text: `it fails the filter "${name}"`, fix: "see docker node inspect" }];
   }
 }
@@ -238,7 +234,7 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
         fix: `docker node update --availability active ${host}`,
       };
     case "active":
-      return { text: "it takes no tasks", fix: `see docker node inspect ${host}` };
+      return { text: "it does not accept tasks", fix: `see docker node inspect ${host}` };
     default:
       return unreachable(Availability);
   }
@@ -282,10 +278,10 @@ function constraintReason(constraint: Constraint, node: NodeObject) {
   return { text, fix: `docker service update --constraint-rm '${key}${operator}${value}'` };
 }
 
-/** How many slots are named, of those that room is kept for. */
+/** The maximum number of slots named in a message about reserved capacity. */
 const KEPT_NAMES_MAX = 3;
 
-/** What is not used, and kept for slots of stateful services that live on the node. */
+/** Describes the node's capacity that is reserved for stateful slots, for appending to a message. */
 function keptPart(kind: string, { kept }: NodeInfo): string {
   const rooms = [...kept.values()].filter(({ amounts }) => (amounts.get(kind) ?? 0) > 0);
   if (rooms.length === 0) return "";
@@ -293,7 +289,7 @@ function keptPart(kind: string, { kept }: NodeInfo): string {
   for (const { amounts } of rooms) sum += amounts.get(kind) ?? 0;
   const names = rooms.slice(0, KEPT_NAMES_MAX).map(slotName);
   if (rooms.length > names.length) names.push("others");
-  return `, ${amount(kind, sum)} kept for ${names.join(", ")}`;
+  return `, ${amount(kind, sum)} reserved for ${names.join(", ")}`;
 }
 
 function slotName({ serviceName, slot }: KeptRoom): string {

@@ -1,7 +1,6 @@
 /**
- * What is replicated. A raft entry's bytes are one encoded `Proposal`. New ids and times are made by
- * the proposer and travel inside; `apply` (core/store/apply.ts) never makes any, is total, and gives
- * the same outcome on every replica.
+ * The types that are replicated. Each Raft entry holds one encoded `Proposal`. The proposer generates new IDs and
+ * timestamps and includes them in the proposal, so that `apply` (apply.ts) gives the same result on every replica.
  */
 import type { ErrorCode } from "../errors.ts";
 import type { NodeId, RaftIndex, TaskId, UnixMs } from "../ids.ts";
@@ -28,7 +27,7 @@ export type Tables = {
 export type TableName = keyof Tables;
 
 type Meta = "version" | "createdAtMs" | "updatedAtMs";
-/** An object as proposed: apply fills version and times (and a service's specVersion). */
+/** An object as proposed. `apply` fills in its version and timestamps, and a service's specVersion. */
 export type Draft<T extends TableName> = T extends "service"
   ? Omit<Tables["service"], Meta | "specVersion">
   : Omit<Tables[T], Meta>;
@@ -41,21 +40,23 @@ export type UpdateAction = {
     type: "update";
     table: T;
     id: string;
-    /** Refused with version-conflict when the object's version differs. */
+    /** If set, the update is rejected with version-conflict unless the object has this version. */
     ifVersion?: RaftIndex;
-    /** Shallow: each named top-level field is replaced. Setting a service's `spec` sets specVersion. */
+    /**
+     * The top-level fields to replace, without deep merging. Setting a service's `spec` also updates its specVersion.
+     */
     set: Partial<Omit<Tables[T], Meta | "id">>;
     /** Top-level optional fields to remove. */
     unset?: string[];
-    /** Set when a service's spec says the same in other words (sealed anew), and specVersion stays. */
+    /** Keeps a service's specVersion unchanged, for a spec that has only been re-encrypted. */
     isSameSpec?: true;
   };
 }[TableName];
 export type RemoveAction = { type: "remove"; table: TableName; id: string; ifVersion?: RaftIndex };
 
 /**
- * A status reported by the task's node. Dropped when the task is gone, is not on that node, or the
- * state would move back (same state: the newer message, container and ports are taken).
+ * A status reported by the task's node. It is dropped if the task no longer exists, is on another node, or would move
+ * to an earlier state. Within the same state, the newer report wins.
  */
 export type TaskStatusAction = {
   type: "task-status";
@@ -67,22 +68,22 @@ export type TaskStatusAction = {
 export type StoreAction = CreateAction | UpdateAction | RemoveAction | TaskStatusAction;
 
 export type Proposal = {
-  /** Unique; the proposer finds its outcome by it. */
+  /** A unique ID, by which the proposer finds the outcome. */
   id: string;
   atMs: UnixMs;
-  /** `all`: one refusal refuses the whole proposal. `each`: refused actions are dropped (planners). */
+  /** `all`: one rejected action rejects the whole proposal. `each`: rejected actions are skipped (used by planners). */
   mode: "all" | "each";
   actions: StoreAction[];
   /** Every manager computes a digest of its state after this entry (agent/manager/state-check.ts). */
   isCheck?: true;
-  /** Whose wish it is, for the journals; absent for the managers' own work. `apply` decides nothing by it. */
+  /** The user who requested the change, for the event log. It is absent for the managers' own changes. */
   by?: string;
 };
 
 export type Outcome =
   | {
       type: "applied";
-      index: RaftIndex /** Refused actions in mode `each`. */;
+      index: RaftIndex /** The number of actions skipped in mode `each`. */;
       droppedCount: number;
     }
   | {
@@ -93,7 +94,7 @@ export type Outcome =
       details?: Record<string, unknown>;
     };
 
-/** One item of the change feed. `object` is the state after (before, for a removal). */
+/** An item of the change feed. `object` is the new state, or the last state if the object was removed. */
 export type Change = {
   [T in TableName]: {
     index: RaftIndex;
@@ -101,7 +102,7 @@ export type Change = {
     table: T;
     id: string;
     object: Tables[T];
-    /** As the proposal's. */
+    /** The user who requested the change, copied from the proposal. */
     by?: string;
   };
 }[TableName];

@@ -1,13 +1,12 @@
 /**
- * The state machine: what a committed proposal does to the state.
+ * The replicated state machine, which applies committed proposals to the state.
  *
- * 1. Total: whatever the bytes are, there is an outcome and no exception. An exception here would
- *    stop every replica at the same entry for ever.
- * 2. Deterministic: reads the rows, the proposal and the index, nothing else.
- * 3. Mode `all` changes everything or nothing; mode `each` drops refused actions one by one.
- * 4. An object's version is the index of its last change, its times are the proposer's.
+ * 1. It never throws on bad input. An exception would stop every replica at the same entry, permanently.
+ * 2. It is deterministic, and reads only the rows, the proposal and the index.
+ * 3. Mode `all` applies all actions or none. Mode `each` skips the actions that are rejected.
+ * 4. An object's version is the index of its last change. Its timestamps come from the proposer.
  *
- * The rules are in refusals.ts, uniqueness and use in claims.ts. Persisting is sqlite-store.ts.
+ * See refusals.ts for validation, claims.ts for uniqueness and references, and sqlite-store.ts for persistence.
  */
 import { AssertionError, unreachable } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -72,9 +71,9 @@ const OWN_FIELDS: ReadonlySet<string> = new Set(["id", "version", "createdAtMs",
 export type ApplyResult = { outcome: Outcome; changes: Change[] };
 
 /**
- * One committed entry: advances the index; an empty one does nothing else. One that raises the cluster's feature level
- * above `ownLevel` is not applied (`neededLevel`), and nothing after it may be: this program would make another state
- * of it than the others.
+ * Applies a committed entry and advances the index. An empty entry only advances the index. If the entry raises the
+ * cluster's feature level above `ownLevel`, it is not applied and `neededLevel` is returned. The caller must then stop,
+ * because this binary would compute a different state from the other managers.
  */
 export function applyEntry(
   rows: RowStore,
@@ -96,7 +95,7 @@ export function applyEntry(
     proposal = decodeProposal(entry.data);
   } catch {
     rows.setIndex(entry.index);
-    // Not JSON (SyntaxError). Every replica has the same bytes, so all of them refuse it.
+    // The entry is not valid JSON. Every replica has the same bytes, so all of them reject it.
     return {
       outcome: refused(entry.index, invalid("Cannot decode the proposal: not JSON")),
       changes: [],
@@ -113,7 +112,7 @@ export function applyEntry(
   return { proposalId: proposal.id, isCheck, ...apply(rows, proposal, entry.index) };
 }
 
-/** Applies one well-formed proposal as the entry at `index`; see the file's head. */
+/** Applies a well-formed proposal as the entry at `index`, following the rules at the top of this file. */
 export function apply(rows: RowStore, proposal: Proposal, index: RaftIndex): ApplyResult {
   const changes: Change[] = [];
   const undo: (() => void)[] = [];
@@ -131,7 +130,7 @@ export function apply(rows: RowStore, proposal: Proposal, index: RaftIndex): App
   return { outcome: { type: "applied", index, droppedCount }, changes };
 }
 
-/** What is wrong with the form of a decoded proposal; `undefined` when it can be applied. */
+/** Validates the shape of a decoded proposal. Returns the problem, or undefined if the proposal can be applied. */
 function proposalProblem(proposal: Partial<Proposal> | null): string | undefined {
   if (typeof proposal !== "object" || proposal === null) return "A proposal is an object";
   if (typeof proposal.id !== "string") return "A proposal has a text as id";
@@ -144,10 +143,10 @@ function proposalProblem(proposal: Partial<Proposal> | null): string | undefined
 
 type ClusterAction = { table?: string; object?: { level?: unknown }; set?: { level?: unknown } };
 
-/** The feature level that the cluster has after a well-formed proposal, if it sets one. */
+/** Returns the cluster feature level that a well-formed proposal sets, or 0 if it sets none. */
 function levelOf(proposal: Proposal): number {
   let level = 0;
-  // An action may be anything; that is for applyAction to refuse.
+  // The actions are not validated yet. applyAction rejects malformed ones later.
   for (const action of proposal.actions as (ClusterAction | null)[]) {
     if (action?.table !== "cluster") continue;
     const { level: asked } = action.object ?? action.set ?? {};
@@ -181,8 +180,8 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
         return unreachable(action);
     }
   } catch (error) {
-    // A broken invariant of ours is a crash. All else is a TypeError from reading a field that a
-    // malformed object lacks; it comes before the first write (see RowStore.put), on every replica.
+    // A failed assertion must crash the thread. Any other error is a TypeError from reading a malformed object, which
+    // every replica throws before the first write (see RowStore.put).
     if (error instanceof AssertionError) throw error;
     return invalid(`Cannot read the action's object: ${String(error)}`);
   }
@@ -217,7 +216,7 @@ function applyCreate(rows: RowStore, action: CreateAction, context: Context): Re
     updatedAtMs: context.atMs,
     ...(table === "service" ? { specVersion: context.index } : {}),
   };
-  // Draft plus the fields that it leaves out is the object; TypeScript keeps unions apart.
+  // A draft plus these fields is a complete object, but TypeScript cannot correlate the two unions.
   return write(rows, table, filled as Tables[TableName], "create", context);
 }
 
@@ -242,7 +241,7 @@ function applyUpdate(rows: RowStore, action: UpdateAction, context: Context): Re
     const isNewSpec = "spec" in set && action.isSameSpec !== true;
     next["specVersion"] = isNewSpec ? context.index : before.specVersion;
   }
-  // The object before, of this table, with fields of this table's type set.
+  // The cast is safe: `next` is the stored object with fields of the same table's type replaced.
   return write(rows, table, next as Tables[TableName], "update", context);
 }
 
@@ -280,8 +279,8 @@ function applyTaskStatus(
 }
 
 /**
- * A later report does not erase what history shows of the task: its container, which is gone by then,
- * and why a manager had it stopped, which its node was not told.
+ * Merges a reported status into the stored one. It keeps two details that task history shows and that a later report
+ * lacks: the container, which has been removed by then, and a manager's reason for stopping the task.
  */
 export function mergeStatus(before: TaskStatus, next: TaskStatus): TaskStatus {
   const merged = { ...next };
@@ -313,7 +312,7 @@ function change(
   { index, by }: Context,
 ): Change {
   const whose = by === undefined ? {} : { by };
-  // `object` is of `table` in every call above.
+  // The cast is safe: every caller passes an object that belongs to `table`.
   return { index, kind, table, id: object.id, object, ...whose } as Change;
 }
 

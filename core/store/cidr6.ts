@@ -1,16 +1,16 @@
 /**
- * IPv6 addresses as unsigned 128-bit numbers, and blocks of them. Malformed text gives undefined,
- * never an exception. Only networks with IPv6 pay for the large numbers.
+ * Parses and formats IPv6 addresses and CIDR blocks as 128-bit bigints. Malformed input returns undefined. IPv4 has
+ * separate code (../ipv4.ts), so only IPv6 networks pay the cost of bigints.
  */
 
-/** Inclusive. */
+/** An inclusive range of addresses. */
 export type AddressRange6 = { first: bigint; last: bigint; prefixLength: number };
 
 const GROUPS = 8;
 const GROUP = /^[0-9a-f]{1,4}$/i;
 const TAIL_IPV4 = /^(.*:)(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})$/;
 
-/** Value of an address without zone; undefined when it is none. Source: RFC 4291 §2.2. */
+/** Parses an address without a zone, or returns undefined if it is invalid. Source: RFC 4291 §2.2. */
 export function parseAddress6(text: string): bigint | undefined {
   const plain = withoutIpv4Tail(text);
   if (plain === undefined) return undefined;
@@ -28,7 +28,7 @@ export function parseAddress6(text: string): bigint | undefined {
   return value;
 }
 
-/** The last two groups may be written as an IPv4 address. */
+/** Rewrites a trailing dotted IPv4 address as two hexadecimal groups. */
 function withoutIpv4Tail(text: string): string | undefined {
   const match = TAIL_IPV4.exec(text);
   if (!match) return text;
@@ -37,7 +37,7 @@ function withoutIpv4Tail(text: string): string | undefined {
   return `${match[1]}${(a * 256 + b).toString(16)}:${(c * 256 + d).toString(16)}`;
 }
 
-/** Canonical text: lower case, the longest run of two or more zero groups as `::`. Source: RFC 5952. */
+/** Formats an address canonically: in lower case, with `::` for the longest run of zero groups (RFC 5952). */
 export function formatAddress6(value: bigint): string {
   const groups: number[] = [];
   for (let place = 0; place < GROUPS; place += 1) {
@@ -55,7 +55,7 @@ export function formatAddress6(value: bigint): string {
   return `${text(groups.slice(0, best.start))}::${text(groups.slice(best.start + best.length))}`;
 }
 
-/** `address/n` as a range; undefined when it is no IPv6 block. Bits after the prefix are cut off. */
+/** Parses `address/n` into a range, ignoring host bits. Returns undefined if it is not an IPv6 CIDR block. */
 export function parseCidr6(text: string): AddressRange6 | undefined {
   const [address = "", length = "", rest] = text.split("/");
   const value = parseAddress6(address);
@@ -67,7 +67,7 @@ export function parseCidr6(text: string): AddressRange6 | undefined {
   return { first, last: first + size - 1n, prefixLength };
 }
 
-/** True when both are IPv6 blocks with an address in common. */
+/** Reports whether both strings are IPv6 CIDR blocks that share an address. */
 export function cidrs6Overlap(one: string, other: string): boolean {
   const a = parseCidr6(one);
   const b = parseCidr6(other);

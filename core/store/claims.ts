@@ -1,12 +1,10 @@
 /**
- * What an object takes for itself and what it uses. Every uniqueness rule of the store is a claim,
- * every "in use" rule a reference, so that stores keep two generic indexes and `apply` checks both
- * without scanning tables.
+ * Lists the unique values that an object claims (names, ports, addresses) and the objects that it references. Every
+ * uniqueness rule is a claim and every "in use" rule is a reference, so `apply` can check both with two generic indexes
+ * instead of scanning tables.
  *
- * 1. Two objects never hold the same exclusive claim; a shared claim is not held beside an exclusive
- *    one of another object.
- * 2. A referenced network, secret or config exists (checked when the reference is made) and is not
- *    removed while referenced.
+ * 1. A value that one object claims exclusively cannot be claimed by another object, not even as a shared claim.
+ * 2. A network, secret or config must exist when a reference to it is created, and cannot be removed while referenced.
  */
 import { unreachable } from "../assert.ts";
 import type { NetworkId } from "../ids.ts";
@@ -15,12 +13,13 @@ import { isTaskDead, TASK_STATE_ORDER, type Task, type TaskSpec } from "../objec
 import type { TableName, Tables } from "./action.ts";
 import type { ObjectKey } from "./rows.ts";
 
-/** Claims are texts `<kind>/…`; see `claimsOf` for the kinds. */
+/** Each claim is a string of the form `<kind>/…`. See `claimsOf` for the kinds. */
 export type Claims = { exclusive: string[]; shared: string[] };
 
 /**
- * False once the task can never hold a container (again): dead, or given up before it had a node.
- * Its addresses are free then. Allocator and apply must agree on this rule, or plans are refused.
+ * Reports whether the task still holds its addresses. They are released once it can no longer have a container: it is
+ * dead, or was shut down before being assigned. The allocator and `apply` must use the same rule, or plans are
+ * rejected.
  */
 export function holdsAddresses(task: Pick<Task, "desiredState" | "status">): boolean {
   if (isTaskDead(task.status.state)) return false;
@@ -28,17 +27,18 @@ export function holdsAddresses(task: Pick<Task, "desiredState" | "status">): boo
   return !(isGivenUp && TASK_STATE_ORDER[task.status.state] < TASK_STATE_ORDER.assigned);
 }
 
-/** Names are compared without case, as in SwarmKit's stores (and as DNS compares them). */
+/** Returns the claim for a name. Names are case-insensitive, as in SwarmKit's stores and in DNS. */
 export function nameClaim(table: TableName, name: string): string {
   return `name/${table}/${name.toLowerCase()}`;
 }
 
 /**
- * Kinds: `name` (table, name), `port` (protocol, published port; host-mode ports are shared),
- * `address` (network, address), `attached` (network, node), `vni`, `ingress`, `node-index`, `mesh-address`, `cluster`.
+ * Returns an object's claims. The kinds are `name` (table, name), `port` (protocol, published port; shared in host
+ * mode), `address` (network, address), `attached` (network, node), `vni`, `ingress`, `node-index`, `mesh-address` and
+ * `cluster`.
  */
 export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Claims {
-  // The table names the type, which TypeScript does not follow through a generic parameter.
+  // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
   const row = { table, object } as { [N in TableName]: { table: N; object: Tables[N] } }[TableName];
   switch (row.table) {
     case "cluster":
@@ -58,7 +58,7 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return serviceClaims(row.object);
     case "attachment": {
       const { networkId, nodeId, address } = row.object;
-      // One a node on a network of a local driver, where the engine gives addresses.
+      // On a local-scope network the engine assigns addresses, so each node has a single attachment without one.
       const claim =
         address === "" ? `attached/${networkId}/${nodeId}` : `address/${networkId}/${address}`;
       return { exclusive: [claim], shared: [] };
@@ -77,8 +77,8 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
 function serviceClaims(service: Service): Claims {
   const exclusive = new Set([nameClaim("service", service.spec.Name)]);
   const shared = new Set<string>();
-  // The spec's ports and the allocated ones: between a change of the spec and the next run of the
-  // allocator both are served. Source: SwarmKit controlapi checkPortConflicts.
+  // Claim both the spec's ports and the allocated ones, because both are in use between a spec change and the
+  // allocator's next run. Source: SwarmKit controlapi checkPortConflicts.
   const ports = [...(service.spec.EndpointSpec?.Ports ?? []), ...(service.endpoint?.ports ?? [])];
   for (const port of ports) {
     if (!port.PublishedPort) continue;
@@ -101,9 +101,9 @@ function taskAddresses(task: Task): string[] {
   return claims;
 }
 
-/** Objects that this one uses, without doubles. */
+/** Returns the objects that this object references, without duplicates. */
 export function referencesOf<T extends TableName>(table: T, object: Tables[T]): ObjectKey[] {
-  // As in claimsOf: the table names the type.
+  // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
   const row = { table, object } as { [N in TableName]: { table: N; object: Tables[N] } }[TableName];
   if (row.table === "service") {
     const service = row.object;
@@ -116,9 +116,9 @@ export function referencesOf<T extends TableName>(table: T, object: Tables[T]): 
     ];
   }
   if (row.table === "attachment") return [`network/${row.object.networkId}`];
-  // A task that is wanted no more does not keep its network from being removed, even while its
-  // container stops (`stack rm` removes both in one go); its addresses stay claimed, and no new
-  // subnet is cut over them (allocator/ipam.ts). Source: SwarmKit controlapi/network.go.
+  // A task that is being shut down does not block the removal of its network, because `stack rm` removes both at once.
+  // Its addresses stay claimed, and allocator/ipam.ts allocates no subnet over them. Source: SwarmKit
+  // controlapi/network.go.
   if (row.table === "task" && holdsAddresses(row.object) && isWanted(row.object)) {
     const networks = (row.object.networks ?? []).map((network) => `network/${network.networkId}`);
     return [...new Set(networks)];
@@ -130,18 +130,18 @@ function isWanted(task: Task): boolean {
   return TASK_STATE_ORDER[task.desiredState] < TASK_STATE_ORDER.shutdown;
 }
 
-/** Networks that a service's spec names, the legacy place included. */
+/** Returns the networks in a service's spec, including those in the deprecated top-level `Networks` field. */
 export function networkIdsOf(spec: ServiceSpec): NetworkId[] {
   const attachments = [...(spec.TaskTemplate.Networks ?? []), ...(spec.Networks ?? [])];
   return [...new Set(attachments.map((attachment) => attachment.Target))];
 }
 
-/** Secrets that a container of this spec mounts. */
+/** Returns the IDs of the secrets that the spec mounts. */
 export function secretIdsOf(spec: TaskSpec): string[] {
   return idsIn(spec.ContainerSpec.Secrets, "SecretID");
 }
 
-/** Configs that a container of this spec mounts or takes its credential spec from. */
+/** Returns the IDs of the configs that the spec mounts or uses as its credential spec. */
 export function configIdsOf(spec: TaskSpec): string[] {
   const ids = new Set(idsIn(spec.ContainerSpec.Configs, "ConfigID"));
   const credential = spec.ContainerSpec.Privileges?.["CredentialSpec"];

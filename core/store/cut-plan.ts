@@ -1,11 +1,10 @@
 /**
- * A plan as proposals that consensus takes: bounded in size and number, and nothing in it can hold up the
- * rest.
+ * Splits a plan into proposals of bounded size and number, so that one large action cannot block the others.
  *
- * 1. Small actions go first, in their order. What is too much is planned again from the state after these.
- * 2. Big ones (the tasks of a service whose spec has a megabyte) follow one by one, in the room that is left.
- * 3. One that no entry of the log can hold is left out alone, and named. In place of a task that is so big there
- *    is one that was rejected and says why: that is where whoever wants it looks.
+ * 1. Small actions go first, in order. Any that do not fit are planned again in the next round.
+ * 2. Large actions, such as the tasks of a service with a 1 MB spec, follow in one proposal each.
+ * 3. An action too large for a log entry is skipped and reported. An oversized task is replaced by a rejected task, so
+ *    that the user sees the reason in `docker service ps`.
  */
 import { newId } from "../ids.ts";
 import { encodeProposal, PROPOSAL_BYTES_MAX } from "./proposal.ts";
@@ -13,24 +12,24 @@ import type { Random } from "../random.ts";
 import type { Draft, StoreAction } from "./action.ts";
 
 const ACTIONS_PER_PROPOSAL_MAX = 200;
-/** Proposals of several actions are cut above this. */
+/** The size limit for a proposal that contains several actions. */
 const SHARED_BYTES_MAX = 1024 * 1024;
 const PROPOSALS_MAX = 64;
-/** Half of what consensus takes uncommitted (core/raft, UNCOMMITTED_BYTES_MAX): users propose too. */
+/** Half of Raft's UNCOMMITTED_BYTES_MAX, which leaves the rest for users' proposals. */
 const PLAN_BYTES_MAX = 16 * 1024 * 1024;
-/** Characters, roughly, from which on an action is big. */
+/** An action of about this many characters or more counts as large. */
 const BIG_LENGTH = 64 * 1024;
-/** How many big actions a plan may have: there is always room for them. */
+/** The maximum number of large actions per round. Proposal slots are reserved for them. */
 const BIG_MAX = 8;
 const IMAGE_LENGTH_MAX = 1_024;
 
 export type CutPlan = {
   proposals: { id: string; data: Uint8Array }[];
-  /** What no entry can hold, as `<table> <id>`. */
+  /** The actions that are too large for a log entry, each named as `<table> <id>`. */
   oversized: { what: string; bytes: number }[];
 };
 
-/** The proposals of one round, with ids and time of the proposer; see the file's head. */
+/** Splits one round's actions into proposals, following the rules at the top of this file. */
 export function cutPlan(actions: readonly StoreAction[], atMs: number, random: Random): CutPlan {
   const cut: CutPlan = { proposals: [], oversized: [] };
   const small: StoreAction[] = [];
@@ -73,13 +72,13 @@ export function cutPlan(actions: readonly StoreAction[], atMs: number, random: R
     }
     cut.oversized.push({ what: nameOf(action), bytes: size });
     if (action.type !== "create" || action.table !== "task") continue;
-    const err = `Cannot store the task: it has ${size} bytes, at most ${PROPOSAL_BYTES_MAX} are possible; make its service's spec smaller, for example by configs`;
+    const err = `Cannot store the task: its size of ${size} bytes exceeds the limit of ${PROPOSAL_BYTES_MAX}; make the service's spec smaller, for example by moving data into configs`;
     take(encode([{ type: "create", table: "task", object: rejectedTask(action.object, err) }]));
   }
   return cut;
 }
 
-/** The task without what makes it big. */
+/** Returns a rejected copy of the task, with its spec and labels stripped. */
 function rejectedTask(task: Draft<"task">, err: string): Draft<"task"> {
   const { Image } = task.spec.ContainerSpec;
   return {
@@ -95,7 +94,7 @@ function nameOf(action: StoreAction): string {
   return `${action.table} ${action.type === "create" ? action.object.id : action.id}`;
 }
 
-/** Looks at no more of it than it takes to know. */
+/** Estimates whether the value exceeds BIG_LENGTH, stopping as soon as it does. */
 function isBig(value: unknown): boolean {
   let left = BIG_LENGTH;
   const weigh = (one: unknown): void => {

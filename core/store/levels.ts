@@ -1,39 +1,37 @@
 /**
- * Feature levels: what all managers of a cluster understand, as one number in the cluster object. Every
- * manager applies the same log, so a rule of `apply`, a table or a kind of action that some manager does not know
- * must not be used while that one may apply it. The leader raises the level once every manager can
- * (agent/manager/level-controller.ts); it never falls.
+ * Feature levels. The cluster object records the highest level that all managers support. Every manager applies the
+ * same log, so a new `apply` rule, table or action type must not be used until all of them understand it. The leader
+ * raises the level once every manager supports the next one, and never lowers it.
  *
- * A new optional field of an object needs no level as long as no rule of `apply` reads it: every version keeps
- * fields that it does not know.
+ * A new optional field needs no level unless `apply` reads it, because every version preserves unknown fields.
  *
- * | level | since | what it allows |
+ * | Level | Since | Enables |
  * |---|---|---|
- * | 1 | 0.1.0 | everything of the first release, whose managers know nothing of levels |
- * | 2 | 0.2.0 | levels themselves: managers below the cluster's level take no part; more than 4,095 nodes |
- * | 3 | unreleased | updates of attachments; every manager that can lead honours engine outages and `hasExited` |
+ * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
+ * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
+ * | 3 | unreleased | Updates of attachments; every manager that can lead honours engine outages and `hasExited` |
  *
- * What two programs say to each other is by the peer's own level, which its hello tells, not by the cluster's.
+ * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
 import { ClusterError } from "../errors.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Set by scripts/build.ts for a program of the future, by which today's is tried. */
+/** Defined by scripts/build.ts to build a simulated future version for upgrade tests. */
 declare const SHOAL_LEVEL: number | undefined;
-/** The feature level that this program understands. */
+/** The highest feature level that this binary supports. */
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
-/** Nodes from this one on take what all nodes have in steps (core/dispatcher/shared-table.ts). */
+/** From this level on, a node receives the shared table as incremental updates (core/dispatcher/shared-table.ts). */
 export const STEPS_LEVEL = 2;
-/** Peers from this one on take large messages in parts (net/rpc/send-queue.ts). */
+/** From this level on, a peer accepts large RPC messages in chunks. */
 export const PARTS_LEVEL = 2;
-/** In clusters from this one on a leader knows tasks that are held while another one of their slot is to go on. */
+/** From this cluster level on, every leader supports preparing a replacement task while the old task keeps running. */
 export const CLUSTER_KNOWS_HELD_LEVEL = 2;
-/** Nodes from this one on reach those beyond the marks (core/objects/node.ts, `isMarked`); others leave them out. */
+/** From this level on, a node can reach peers whose index is too high for a packet mark (`isMarked` in node.ts). */
 export const BEYOND_MARKS_LEVEL = 2;
-/** From this level on, nodes update the names of their attachments (agent/node/local/attachment-names.ts). */
+/** From this level on, nodes update the names of their attachments. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
-/** The feature level of clusters and nodes that say none. */
+/** The feature level of a cluster or node that does not record one. */
 export const FIRST_LEVEL = 1;
 
 export function clusterLevel(view: Pick<ClusterView, "cluster">): number {
@@ -44,15 +42,15 @@ export function nodeLevel(node: Pick<NodeObject, "level">): number {
   return node.level ?? FIRST_LEVEL;
 }
 
-/** The error of a manager whose program is older than the cluster. */
+/** Returns the error with which a manager responds when its binary is older than the cluster's feature level. */
 export function outdated(level: number): ClusterError {
   return new ClusterError(
     "unavailable",
-    `This host's shoal is older than its cluster (feature level ${OWN_LEVEL}, needed is ${level}): install the cluster's version here. Until then this manager takes no part; its containers, connections and published ports go on`,
+    `This host's shoal is older than its cluster (it supports feature level ${OWN_LEVEL}, the cluster requires ${level}): install the cluster's version on this host. Until then this manager is inactive, but its containers, connections and published ports keep working`,
   );
 }
 
-/** What the managers have in common, those that are away included; undefined when there is none. */
+/** Returns the lowest feature level among all managers, including offline ones, or undefined if there are none. */
 export function commonLevel(view: Pick<ClusterView, "nodes">): number | undefined {
   const levels = view
     .nodes()
@@ -61,7 +59,7 @@ export function commonLevel(view: Pick<ClusterView, "nodes">): number | undefine
   return levels.length === 0 ? undefined : Math.min(...levels);
 }
 
-/** Names of the managers whose program understands less. */
+/** Returns the hostnames of the managers that do not support `level`. */
 export function oldManagers(view: Pick<ClusterView, "nodes">, level: number): string[] {
   return view
     .nodes()
@@ -70,8 +68,8 @@ export function oldManagers(view: Pick<ClusterView, "nodes">, level: number): st
 }
 
 /**
- * Refuses a proposal that older managers would understand otherwise.
- * @throws {ClusterError} failed-precondition, naming the managers that hold the level back.
+ * Rejects the use of a feature that the cluster's level does not allow yet.
+ * @throws {ClusterError} failed-precondition, naming the managers that need an upgrade.
  */
 export function requireLevel(view: ClusterView, level: number, what: string): void {
   const known = clusterLevel(view);
@@ -79,8 +77,8 @@ export function requireLevel(view: ClusterView, level: number, what: string): vo
   const old = oldManagers(view, level);
   const cure =
     old.length > 0
-      ? `install this version of shoal on ${old.join(", ")}, or remove what is gone for good; the level then rises by itself`
-      : "all managers are new enough, and the level rises by itself within a minute";
+      ? `install this version of shoal on ${old.join(", ")}, or remove managers that are permanently offline; the level then rises automatically`
+      : "all managers are up to date, and the level will rise automatically within a minute";
   throw new ClusterError(
     "failed-precondition",
     `Cannot use ${what} yet: it needs feature level ${level}, the cluster has level ${known}: ${cure}`,

@@ -1,13 +1,11 @@
 /**
- * The replicated state as maps: the state worker's cache, the simulator's and the tests' store.
+ * The replicated state in memory, used by the state worker, the simulator and tests.
  *
- * 1. Every list is ordered by id, whatever the order of the writes: a replica that was restored from
- *    a snapshot lists as one that replayed the log.
- * 2. A list handed out is never changed afterwards (it is copied before the next write); the view
- *    itself is live.
- * 3. Objects are never changed, only replaced, so identity means "unchanged since".
+ * 1. Every list is sorted by ID, so a replica restored from a snapshot lists objects like one that replayed the log.
+ * 2. A returned list never changes, because it is copied before the next write. The view itself is live.
+ * 3. Objects are replaced, never mutated, so an identical reference means that the object is unchanged.
  *
- * It checks nothing and keeps nothing on disk; see apply.ts and sqlite-store.ts.
+ * Validation is in apply.ts, and persistence is in sqlite-store.ts.
  */
 import { assert } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -16,7 +14,7 @@ import type { TableName, Tables } from "./action.ts";
 import { type Claims, claimsOf, nameClaim, referencesOf } from "./claims.ts";
 import type { ObjectKey, RowStore } from "./rows.ts";
 
-/** Ordered as tables are exported and restored: what is referenced comes first. */
+/** The tables in export and restore order. Referenced tables come first. */
 export const TABLE_NAMES = [
   "cluster",
   "node",
@@ -33,11 +31,11 @@ export const TABLE_NAMES = [
 export type Row = { [T in TableName]: { table: T; object: Tables[T] } }[TableName];
 
 export type MemoryRows = RowStore & {
-  /** Replaces everything. Order does not matter. */
+  /** Replaces the whole state. The rows can be in any order. */
   replaceAll(rows: Iterable<Row>, index: RaftIndex): void;
 };
 
-/** Empty rows at index 0. Writes assert what `apply` has checked: claims are free, deletes hit. */
+/** Creates an empty store at index 0. Writes assert that claims are free and that deleted objects exist. */
 export function createMemoryRows(): MemoryRows {
   let index: RaftIndex = 0;
   let tables = emptyTables();
@@ -85,7 +83,7 @@ export function createMemoryRows(): MemoryRows {
     table(name).byId.set(object.id, object);
     insert(table(name).sorted, object);
     if (name === "task") {
-      // The table names the type, which TypeScript does not follow through a generic parameter.
+      // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
       indexTask(object as Task, before as Task | undefined);
     }
   };
@@ -139,7 +137,7 @@ export function createMemoryRows(): MemoryRows {
       table(name).byId.delete(id);
       remove(table(name).sorted, id);
       if (name === "task") {
-        // As in put: the table names the type.
+        // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
         const task = before as Task;
         drop(tasksByService, task.serviceId, task);
         if (task.nodeId !== undefined) drop(tasksByNode, task.nodeId, task);
@@ -189,7 +187,7 @@ function emptyTables(): { [T in TableName]: Table<T> } {
   };
 }
 
-/** Objects by ascending id; copied before a write once a reader has it. */
+/** Objects sorted by ID. Once the list has been returned to a reader, it is copied before the next write. */
 type SortedObjects<O extends { id: string }> = { list: O[]; isHandedOut: boolean };
 
 const NOTHING: readonly never[] = Object.freeze([]);
@@ -215,7 +213,7 @@ function positionOf(list: readonly { id: string }[], id: string): number {
   while (low < high) {
     const middle = (low + high) >>> 1;
     const object = list[middle];
-    assert(object, "A sorted list has no holes");
+    assert(object, "The sorted list has a hole");
     if (object.id < id) low = middle + 1;
     else high = middle;
   }

@@ -1,10 +1,10 @@
-/** How a proposal lies in the log. */
+/** The encoding of proposals in the Raft log. */
 import type { Proposal } from "./action.ts";
 
-/** The biggest proposal that consensus takes: stock Swarm's gRPC bound is 4 MiB for a whole message. */
+/** The maximum size of a proposal. It matches Docker Swarm's gRPC message limit of 4 MiB. */
 export const PROPOSAL_BYTES_MAX = 4 * 1024 * 1024;
 
-/** The bytes of a proposal in the log: JSON text, which Bun reads and writes 2 to 4 times faster than msgpack. */
+/** Encodes a proposal as JSON, which Bun reads and writes 2 to 4 times as fast as msgpack. */
 export function encodeProposal(proposal: Proposal): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(proposal));
 }

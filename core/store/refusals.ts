@@ -1,7 +1,7 @@
 /**
- * The rules that an object must keep to be written or removed, each as a value with Docker's words.
- * Pure reads over a row store; apply.ts decides what a refusal means for the proposal.
- * Source of the texts: SwarmKit manager/controlapi, manager/state/store; moby libnetwork ipams.
+ * The validation rules for writing and removing objects. Each rule only reads the store and returns a rejection, in
+ * Docker's wording where Docker has one. apply.ts decides how a rejection affects the proposal. Sources of the
+ * messages: SwarmKit manager/controlapi and manager/state/store; moby libnetwork ipams.
  */
 import { unreachable } from "../assert.ts";
 import type { ErrorCode } from "../errors.ts";
@@ -19,8 +19,8 @@ export function notFound(table: TableName, id: string): Refusal {
 }
 
 /**
- * The rule for a write that names the version it was made from (`version` is the stored one);
- * without such a name every version is right. The text is what the CLI looks for.
+ * Rejects a write if `ifVersion` is given and differs from the stored `version`. The Docker CLI matches the text of
+ * this message.
  */
 export function refuseVersion(version: number, ifVersion: number | undefined): Refusal | undefined {
   if (ifVersion === undefined || ifVersion === version) return undefined;
@@ -31,7 +31,7 @@ export function refuseVersion(version: number, ifVersion: number | undefined): R
   };
 }
 
-/** Rules for writing `next` in place of `before` (absent: a creation). */
+/** Validates replacing `before` with `next`, or creating `next` if `before` is undefined. */
 export function refuseWrite<T extends TableName>(
   rows: RowStore,
   table: T,
@@ -39,7 +39,7 @@ export function refuseWrite<T extends TableName>(
   before: Tables[T] | undefined,
 ): Refusal | undefined {
   return (
-    // The table names the type, which TypeScript does not follow through a generic parameter.
+    // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
     (table === "task" ? refuseTask(rows, next as Task, before as Task | undefined) : undefined) ??
     refuseMissingReferences(rows, table, next, before) ??
     refuseClaims(rows, table, next) ??
@@ -47,7 +47,9 @@ export function refuseWrite<T extends TableName>(
   );
 }
 
-/** A status moves forward only, and not beyond an end; within one state the newer report is taken. */
+/**
+ * Rejects a status that moves backwards, leaves a terminal state, or is older than the stored one of the same state.
+ */
 export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefined {
   const from = TASK_STATE_ORDER[task.status.state];
   const to = TASK_STATE_ORDER[status.state];
@@ -70,7 +72,7 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
   if (!DESIRED_STATES.has(next.desiredState)) {
     return invalid(`Unknown desired state "${next.desiredState}" of task ${next.id}`);
   }
-  // Becomes a column of state.db, which refuses to bind anything else.
+  // The node ID is stored in a column of state.db that accepts only strings.
   if (next.nodeId !== undefined && typeof next.nodeId !== "string") {
     return invalid(`Node of task ${next.id} is not a text`);
   }
@@ -78,8 +80,7 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
     if (rows.get("service", next.serviceId)) return undefined;
     return { code: "not-found", message: `service ${next.serviceId} not found` };
   }
-  // Equal states are allowed here whatever their time: a manager writes why a task still waits, by
-  // its own clock.
+  // Allow the same state regardless of its timestamp: a manager records why a task is waiting with its own clock.
   if (TASK_STATE_ORDER[next.status.state] < TASK_STATE_ORDER[before.status.state]) {
     return refuseStatus(before, next.status);
   }
@@ -116,7 +117,7 @@ function refuseMissingReferences<T extends TableName>(
   before: Tables[T] | undefined,
 ): Refusal | undefined {
   if (table !== "service" && table !== "task") return undefined;
-  // What was referenced before exists (claims.ts, rule 2), so only new references are looked up.
+  // Existing references are known to be valid (claims.ts, rule 2), so look up only the new ones.
   const known = before ? new Set(referencesOf(table, before)) : undefined;
   for (const target of referencesOf(table, next)) {
     if (known?.has(target)) continue;
@@ -160,7 +161,7 @@ function claimRefusal(
   const details = { holder: holderId };
   switch (kind) {
     case "name": {
-      // The claim is in lower case; the message names what was asked for.
+      // The claim is in lower case, so take the name for the message from the spec.
       const name = "spec" in next && "Name" in next.spec ? next.spec.Name : second;
       const message =
         first === "network"
@@ -235,7 +236,7 @@ function refuseSubnets<T extends TableName>(
   return undefined;
 }
 
-/** Rules for removing an object: nothing may use it. */
+/** Rejects the removal of an object that is still in use. */
 export function refuseRemoval(rows: RowStore, table: TableName, id: string): Refusal | undefined {
   switch (table) {
     case "cluster":
@@ -282,11 +283,11 @@ function refuseNetworkRemoval(rows: RowStore, id: string): Refusal | undefined {
       };
     }
   }
-  // A task whose service is gone is to be stopped, only its desired state does not say so yet:
-  // `stack rm` removes services and networks in one go.
+  // Ignore tasks whose service has been removed. They are about to be stopped, and `stack rm` removes services and
+  // networks at once.
   const user = rows.referrers(`network/${id}`).find((key) => !isLeftBehind(rows, key));
   if (user === undefined) return undefined;
-  // "service/…" sorts before "task/…", so that a service is named first, as in stock.
+  // "service/…" sorts before "task/…", so the message names a service first, as Docker Swarm does.
   const [table, userId] = splitKey(user);
   const attached = table === "attachment" ? rows.attachment(userId) : undefined;
   if (attached) {

@@ -2,27 +2,27 @@ import type { RaftIndex } from "../ids.ts";
 import type { TableName, Tables } from "./action.ts";
 import type { ClusterView } from "./view.ts";
 
-/** `<table>/<id>`: names one object in indexes over several tables. */
+/** `<table>/<id>`, which identifies an object in indexes that span several tables. */
 export type ObjectKey = string;
 
 /**
- * What `apply` needs of a store: the reads of a view, the three indexes behind the refusals
- * (claims.ts), and writes. Writes check nothing: apply has. `core/store/memory-rows.ts` implements it.
+ * The store interface that `apply` uses: a view's reads, the claim and reference indexes (claims.ts), and writes.
+ * Writes are not validated here, because `apply` has done that. memory-rows.ts implements it.
  */
 export type RowStore = ClusterView & {
   get<T extends TableName>(table: T, id: string): Tables[T] | undefined;
   /**
-   * Creates or replaces.
-   * @throws when the object is so malformed that its claims cannot be read; nothing is changed then.
+   * Creates or replaces an object.
+   * @throws if the object is too malformed for its claims to be read. The store is then unchanged.
    */
   put<T extends TableName>(table: T, object: Tables[T]): void;
   delete(table: TableName, id: string): void;
   /** The object that holds an exclusive claim. */
   exclusiveHolder(claim: string): ObjectKey | undefined;
-  /** The objects that hold a shared claim, ordered. */
+  /** The objects that hold a shared claim, sorted by key. */
   sharedHolders(claim: string): readonly ObjectKey[];
-  /** The objects that use `target`, ordered. */
+  /** The objects that reference `target`, sorted by key. */
   referrers(target: ObjectKey): readonly ObjectKey[];
-  /** Records that the entry at `index` is contained. */
+  /** Records `index` as the last applied entry. */
   setIndex(index: RaftIndex): void;
 };

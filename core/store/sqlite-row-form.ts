@@ -1,4 +1,4 @@
-/** How rows lie in state.db: bodies and names in clear, or sealed (../sqlite-seal.ts). */
+/** The encoding of rows in state.db: bodies and names are either plaintext or encrypted (../sqlite-seal.ts). */
 import { SEAL_CONTEXTS } from "../frozen.ts";
 import { isSealedText, type RowSealer } from "../sqlite-seal.ts";
 import type { TableName } from "./action.ts";
@@ -7,11 +7,11 @@ type StoredRow = { id: string; version: number; body: string };
 
 export type RowForm = {
   seal(table: TableName, row: StoredRow): string;
-  /** @throws {ClusterError} internal when it cannot be opened. */
+  /** @throws {ClusterError} internal if the row cannot be decrypted. */
   open(table: TableName, row: StoredRow): string;
-  /** What stands in the column that a name is looked for in. */
+  /** Returns the value stored in the `name` column for lookups by this name. */
   nameOf(name: string): string;
-  /** Whether a body is of this form. */
+  /** Reports whether a stored body uses this encoding. */
   isOf(body: string): boolean;
 };
 
@@ -22,12 +22,12 @@ export const CLEAR_ROWS: RowForm = {
   isOf: (body) => !isSealedText(body),
 };
 
-/** Opened bodies of a reader, in characters: opening costs three times what parsing does. */
+/** The size of a reader's cache of decrypted bodies, in characters. Decryption costs three times as much as parsing. */
 const OPENED_LENGTH_MAX = 16 * 1024 * 1024;
 
 /**
- * Id and version are authenticated with the body. `isReader`: of one who reads the same rows again and again; what
- * was opened is kept beside the sealed text that it came from.
+ * Returns the encrypted row encoding, which authenticates each body with its table, ID and version. `isReader` enables
+ * a cache of decrypted bodies, for a caller that reads the same rows repeatedly.
  */
 export function sealedRows(sealer: RowSealer, isReader = false): RowForm {
   const contextOf = (table: TableName, { id, version }: StoredRow) =>

@@ -1,7 +1,7 @@
 /**
- * The bytes of a snapshot: `shoal-s1`, SHA-256 of the text, the text compressed with zstd. The text is
- * one header line `{"index":…}` and one line `<table>\t<body>` per object, in the order of tables
- * (TABLE_NAMES) and ids, so that equal states give equal bytes on every replica.
+ * The snapshot format: `shoal-s1`, the SHA-256 of the text, then the zstd-compressed text. The text has a header line
+ * `{"index":…}` and one line `<table>\t<body>` per object. Lines are sorted by table (TABLE_NAMES) and ID, so equal
+ * states produce identical bytes on every replica.
  */
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -12,10 +12,10 @@ import type { ClusterView } from "./view.ts";
 const MAGIC = new TextEncoder().encode("shoal-s1");
 const DIGEST_BYTES = 32;
 const HEADER_BYTES = MAGIC.length + DIGEST_BYTES;
-/** zstd's default: about as quick as gzip's fastest level, and much smaller. */
+/** zstd's default level. It is about as fast as gzip's fastest level and compresses much better. */
 const ZSTD_LEVEL = 3;
 
-/** `bodies` come ordered as said above; a body has no line break (JSON.stringify). */
+/** Encodes a snapshot. `bodies` must be sorted by table and ID, and must not contain line breaks. */
 export function encodeSnapshot(
   index: RaftIndex,
   bodies: Iterable<{ table: TableName; body: string }>,
@@ -31,7 +31,7 @@ export function encodeSnapshot(
   return data;
 }
 
-/** What is wrong with the bytes of a snapshot, before anything is replaced by it; undefined when nothing is. */
+/** Checks a snapshot's integrity before it is installed. Returns the problem, or undefined if it is intact. */
 export function snapshotFault(data: Uint8Array): string | undefined {
   try {
     openSnapshot(data);
@@ -44,7 +44,7 @@ export function snapshotFault(data: Uint8Array): string | undefined {
 
 function openSnapshot(data: Uint8Array): Uint8Array {
   if (data.length < HEADER_BYTES || MAGIC.some((byte, position) => data[position] !== byte)) {
-    throw damaged("it does not begin as a snapshot of this version");
+    throw damaged("its header is not recognized by this version");
   }
   let text: Uint8Array;
   try {
@@ -54,18 +54,21 @@ function openSnapshot(data: Uint8Array): Uint8Array {
   }
   const digest = sha256(text);
   if (digest.some((byte, position) => data[MAGIC.length + position] !== byte)) {
-    throw damaged("its checksum differs");
+    throw damaged("its checksum does not match");
   }
   return text;
 }
 
-/** @throws {ClusterError} internal when the bytes are not a snapshot or are damaged. */
+/**
+ * Decodes a snapshot into its index and rows.
+ * @throws {ClusterError} internal if the bytes are not a snapshot or are corrupt.
+ */
 export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[] } {
   const text = openSnapshot(data);
   const [header = "", ...lines] = new TextDecoder().decode(text).split("\n");
   const rows = lines.map((line): Row => {
     const tab = line.indexOf("\t");
-    // The checksum holds, so these are the lines that encodeSnapshot wrote from rows.
+    // The cast is safe: the checksum matches, so encodeSnapshot wrote these lines.
     return { table: line.slice(0, tab), object: JSON.parse(line.slice(tab + 1)) } as Row;
   });
   // As above: encodeSnapshot wrote the header.
@@ -73,7 +76,7 @@ export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[
   return { index, rows };
 }
 
-/** A view's objects in a snapshot's order; with `encodeSnapshot`, a way to compare two states. */
+/** Yields a view's objects in snapshot order. Passing them to `encodeSnapshot` allows two states to be compared. */
 export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body: string }> {
   const lists: { [T in TableName]: readonly object[] } = {
     cluster: [view.cluster()].filter((cluster) => cluster !== undefined),
@@ -96,6 +99,6 @@ function sha256(data: Uint8Array): Uint8Array {
 }
 
 function damaged(why: string, cause?: unknown): ClusterError {
-  const message = `Cannot restore the state: the snapshot is damaged, ${why}`;
+  const message = `Cannot restore the state: the snapshot is damaged (${why})`;
   return new ClusterError("internal", message, cause === undefined ? {} : { cause });
 }

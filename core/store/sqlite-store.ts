@@ -1,19 +1,15 @@
 /**
- * state.db: the durable copy of the rows, written by the state worker, read by the main thread.
+ * state.db is the on-disk copy of the rows. The state worker writes it, and the main thread reads it.
  *
- * 1. It holds exactly the entries up to `meta.applied_index`: rows and index change in one
- *    transaction, also in a restore. The rows in memory may be some milliseconds ahead of it.
- * 2. A body is `JSON.stringify` of the object in memory; parsing it gives that object back. So the
- *    rows in memory (memory-rows.ts), these tables and a restored snapshot are always equal.
- * 3. It may lose its last transactions in a power cut (synchronous=NORMAL), never a part of one:
- *    raft.db has them and replays them from `appliedIndex` on.
- * 4. It is derived: a file that is damaged or of an older format is moved aside and filled again by
- *    consensus (snapshot, then log). Each row carries a CRC-32 of its columns, checked on opening.
- *
- * 5. With a sealed form of rows, bodies lie here encrypted and names as what they are looked for by; a file in clear
- *    is then removed and filled again.
- *
- * It decides nothing: what is written was decided by apply.ts.
+ * 1. It reflects exactly the entries up to `meta.applied_index`, because rows and index change in one transaction. The
+ *    rows in memory may be a few milliseconds ahead.
+ * 2. A row's body is the object's JSON, so memory, these tables and a restored snapshot hold equal objects.
+ * 3. A power failure may lose the last transactions (synchronous=NORMAL), but never part of one. They are then replayed
+ *    from raft.db.
+ * 4. It is derived data. A corrupt or older-format file is moved aside and rebuilt from the Raft snapshot and log. Each
+ *    row has a CRC-32, which is checked on opening.
+ * 5. With encryption, bodies are encrypted and names are stored as keyed hashes. An existing plaintext file is deleted
+ *    and rebuilt.
  */
 import { Database, SQLiteError, type Statement } from "bun:sqlite";
 import { closeSync, openSync, readSync, renameSync, rmSync } from "node:fs";
@@ -33,16 +29,16 @@ import { CLEAR_ROWS, type RowForm } from "./sqlite-row-form.ts";
 import { createSqliteView } from "./sqlite-view.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Raised when a table or the form of a body changes incompatibly. 2: a checksum for each row. */
+/** Increase this when a table or the body format changes incompatibly. Version 2 added a checksum to each row. */
 const FORMAT_VERSION = 2;
-/** Where a file that cannot be used is moved to; the one moved before is overwritten. */
+/** The suffix with which an unusable file is moved aside, replacing any earlier one. */
 const DAMAGED_SUFFIX = ".damaged";
 const FILE_SUFFIXES = ["", "-wal", "-shm"] as const;
-/** How long to wait for a file in use. A checkpoint or a restore may hold it for a moment; longer is a fault. */
+/** How long to wait for a lock. A checkpoint or restore may hold it briefly; a longer wait indicates a fault. */
 const BUSY_TIMEOUT_MS = 5_000;
-/** The WAL is cut back to this after a burst (a restore rewrites the whole file). */
+/** The WAL is truncated to this size after a burst of writes, such as a restore. */
 const WAL_BYTES_MAX = 64 * 1024 * 1024;
-/** Pages of 4 KiB before the WAL is folded in: that waits for the disk, and rows written often save most of it. */
+/** The WAL is checkpointed after this many 4 KiB pages. A checkpoint blocks on the disk, so it is done rarely. */
 const WAL_CHECKPOINT_PAGES = 16_000;
 
 const SCHEMA = `
@@ -76,46 +72,48 @@ export type AppliedBatch = {
   /** Outcomes of every proposal that could be decoded, in order. */
   outcomes: { proposalId: string; outcome: Outcome }[];
   changes: Change[];
-  /** The entries from here on are not applied: the cluster's feature level is one that this program lacks. */
+  /**
+   * Set if applying stopped because the cluster now requires this feature level, which this binary does not support.
+   */
   neededLevel?: number;
   /** Digests of the state after entries that ask for one. */
   digests?: StateDigest[];
 };
-/** The same on every manager whose state is the same. */
+/** A hash of the state at `index`, for comparing the managers' states. */
 export type StateDigest = { index: RaftIndex; digest: string };
 
 /** The state worker's store: rows in memory and, once persisted, on disk. */
 export type StateStore = {
-  /** Also the live view that planners and the dispatcher read. */
+  /** The rows in memory. Planners and the dispatcher use them as their live view. */
   readonly rows: MemoryRows;
   readonly appliedIndex: RaftIndex;
   /**
-   * Applies committed entries in memory. Entries at or below the applied index are skipped (a
-   * repeated message); a gap is a broken invariant.
+   * Applies committed entries in memory. Duplicates (at or below the applied index) are skipped, and a gap fails an
+   * assertion.
    */
   takeEntries(entries: readonly Entry[]): AppliedBatch;
   /**
-   * Writes what was applied since the last time, in one transaction.
-   * @throws when the disk refuses; memory is then ahead of the file, so the worker must end.
+   * Writes all changes applied since the last call, in one transaction.
+   * @throws on a disk error. Memory is then ahead of the file, so the worker must exit.
    */
   persist(): void;
   /** `takeEntries` and `persist` in one call. */
   applyEntries(entries: readonly Entry[]): AppliedBatch;
-  /** Everything at the applied index as bytes; equal states give equal bytes. */
+  /** Encodes the state at the applied index. Equal states produce identical bytes. */
   snapshot(): { index: RaftIndex; data: Uint8Array<ArrayBuffer> };
   /**
-   * Replaces everything in one transaction. Changes nothing, and gives the feature level that is needed, when this
-   * program lacks it.
-   * @throws {ClusterError} internal when the bytes are damaged; nothing is changed then.
+   * Replaces the whole state with a snapshot, in one transaction. If the snapshot requires a feature level that this
+   * binary does not support, it returns that level and changes nothing.
+   * @throws {ClusterError} internal if the snapshot is corrupt. The state is then unchanged.
    */
   restore(data: Uint8Array, at: { index: RaftIndex; term: number }): { neededLevel?: number };
   close(): void;
 };
 
 /**
- * Opens or creates state.db and loads it. With `room`, its writes wait for room on a full disk.
- * @throws {ClusterError} failed-precondition when a newer version of shoal wrote it; UnusableStateError
- * when it is damaged or of an older format.
+ * Opens or creates state.db and loads it into memory. With `room`, writes block while the disk is full.
+ * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
+ * @throws {UnusableStateError} if the file is corrupt or has an older format.
  */
 export function openStateStore(path: string, room?: Room, form = CLEAR_ROWS): StateStore {
   const database = new Database(path, { create: true, readwrite: true, strict: true });
@@ -127,33 +125,33 @@ export function openStateStore(path: string, room?: Room, form = CLEAR_ROWS): St
   }
 }
 
-/** What SQLite itself finds in the middle of its work. */
+/** Reports whether SQLite itself detected corruption. */
 function isRot(error: unknown): error is SQLiteError {
   return error instanceof SQLiteError && /^SQLITE_(CORRUPT|NOTADB)/.test(error.code ?? "");
 }
 
-/** What is in state.db cannot be used; raft.db has all of it. */
+/** state.db is unusable and must be rebuilt from raft.db. */
 class UnusableStateError extends Error {
   override name = "UnusableStateError";
-  /** The file was written before rows were sealed. */
+  /** The file is in plaintext, although encryption is now enabled. */
   isInClear = false;
 }
 
 function isDamage(error: unknown): error is Error {
-  // SyntaxError: a body that is no JSON. ClusterError internal: one that cannot be opened.
+  // A SyntaxError means that a body is not JSON. An internal ClusterError means that it cannot be decrypted.
   if (error instanceof SyntaxError) return true;
   if (error instanceof ClusterError) return error.code === "internal";
   if (!(error instanceof SQLiteError)) return false;
-  // ERROR: a table or column is missing, so the schema is not ours any more.
+  // SQLITE_ERROR means that a table or column is missing, so the schema is corrupt.
   return ["SQLITE_CORRUPT", "SQLITE_NOTADB", "SQLITE_ERROR"].some((code) =>
     error.code?.startsWith(code),
   );
 }
 
 /**
- * As `openStateStore`, but an unusable file is moved aside (`state.db.damaged`) and an empty one is
- * opened in its place, which consensus fills again. `rebuiltBecause` says why.
- * @throws {ClusterError} failed-precondition when a newer version of shoal wrote it.
+ * Like `openStateStore`, but moves an unusable file aside (`state.db.damaged`) and opens an empty one, which Raft then
+ * refills. `rebuiltBecause` gives the reason.
+ * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
  */
 export function openOrRebuildStateStore(
   path: string,
@@ -170,7 +168,7 @@ export function openOrRebuildStateStore(
     for (const suffix of FILE_SUFFIXES) {
       rmSync(`${path}${DAMAGED_SUFFIX}${suffix}`, { force: true });
       if (error.isInClear) {
-        // Nobody wants to look at it, and it is not to lie about.
+        // Delete the file instead of keeping it, so that no plaintext copy stays on disk.
         rmSync(`${path}${suffix}`, { force: true });
         continue;
       }
@@ -213,7 +211,7 @@ function stateStore(
   refuseDamagedIndex(database);
   rows.replaceAll(allRows(database, form), readAppliedIndex(database));
 
-  /** Changes that are not in the file yet. An object changed several times is written once, as it is at the end. */
+  /** Changes that are not in the file yet, by object. Only an object's last change is written. */
   const unwritten = new Map<string, Change>();
   let lastUnwritten: Entry | undefined;
   const writeChanges = database.transaction((last: Entry) => {
@@ -236,7 +234,7 @@ function stateStore(
     unwritten.clear();
     lastUnwritten = undefined;
   };
-  /** The digest of what lies in the file, so that rot there is found as well. */
+  /** Hashes the rows in the file, not those in memory, so that corruption on disk is detected too. */
   const digest = (): StateDigest => {
     persist();
     const hasher = new Bun.CryptoHasher("sha256");
@@ -311,20 +309,20 @@ function stateStore(
   };
 }
 
-/** The main thread's way to the state; see `openStateReader`. */
+/** The main thread's read-only access to the state. See `openStateReader`. */
 export type StateReader = {
   /**
-   * Runs `read` over one consistent view: a read transaction that lasts exactly as long as the call.
-   * The view must not be kept. `read` is synchronous and does not call `read` again.
+   * Runs `read` on a consistent view, inside a read transaction that ends when the call returns. `read` must be
+   * synchronous, must not keep the view, and must not call this method again.
    */
   read<T>(read: (view: ClusterView) => T): T;
   close(): void;
 };
 
 /**
- * Opens an existing state.db read-only, beside the worker that writes it. `onDamage` is told when a read
- * finds rot: the next start rebuilds the file.
- * @throws {ClusterError} failed-precondition as openStateStore.
+ * Opens an existing state.db read-only while the worker writes to it. `onDamage` is called if a read finds corruption;
+ * the next start then rebuilds the file.
+ * @throws {ClusterError} failed-precondition if the file has another format version.
  */
 export function openStateReader(
   path: string,
@@ -360,8 +358,8 @@ export function openStateReader(
 }
 
 /**
- * Looks at every page and index, which takes as long as reading the file; rows are checked when they
- * are read.
+ * Checks the file's header, pages, indexes and format version. This takes as long as reading the whole file. Row
+ * checksums are verified separately, when the rows are loaded.
  * @throws {UnusableStateError}
  */
 function refuseDamage(database: Database, path: string): void {
@@ -371,18 +369,18 @@ function refuseDamage(database: Database, path: string): void {
   const meta = database
     .query<{ n: number }, []>("SELECT count(*) AS n FROM sqlite_schema WHERE name = 'meta'")
     .get();
-  if (meta?.n !== 1) return; // new
+  if (meta?.n !== 1) return; // The file is new.
   const format = database
     .query<{ format_version: number }, []>("SELECT format_version FROM meta WHERE id = 1")
     .get();
   if (format && format.format_version < FORMAT_VERSION) {
     throw new UnusableStateError(
-      `its format is ${format.format_version}, this version writes ${FORMAT_VERSION}`,
+      `its format is ${format.format_version}, but this version writes ${FORMAT_VERSION}`,
     );
   }
 }
 
-/** A file whose first page is gone: SQLite would take an empty one for a new database. */
+/** Reports whether a non-empty file lacks the SQLite header. SQLite could mistake such a file for a new database. */
 function hasHeaderOfOther(path: string): boolean {
   const file = openSync(path, "r");
   try {
@@ -400,7 +398,7 @@ function checkFormat(database: Database, path: string): void {
     .get();
   if (meta?.format_version === FORMAT_VERSION) return;
   throw otherFormat(
-    `Cannot open "${path}": its format is ${meta?.format_version ?? "unknown"}, this version of shoal reads ${FORMAT_VERSION}; start the version that wrote it`,
+    `Cannot open "${path}": its format is ${meta?.format_version ?? "unknown"}, but this version of shoal reads ${FORMAT_VERSION}; start the version that wrote it`,
   );
 }
 
@@ -408,7 +406,7 @@ function readAppliedIndex(database: Database): RaftIndex {
   const meta = database
     .query<{ applied_index: number }, []>("SELECT applied_index FROM meta WHERE id = 1")
     .get();
-  assert(meta, "meta has one row");
+  assert(meta, "The meta table is empty");
   return meta.applied_index;
 }
 
@@ -424,8 +422,8 @@ function refuseDamagedIndex(database: Database): void {
 }
 
 /**
- * Every stored body as text, in the order of tables and ids: the snapshot's order.
- * @throws {UnusableStateError} when a row is not what was written.
+ * Yields every stored body as plaintext JSON, in snapshot order (by table, then ID).
+ * @throws {UnusableStateError} if a row does not match its checksum.
  */
 function* storedBodies(
   database: Database,
@@ -443,7 +441,7 @@ function* storedBodies(
         throw new UnusableStateError(`${table} ${row["id"]} does not match its checksum`);
       }
       if (!form.isOf(body)) throw otherForm(isSealedText(body));
-      // The columns are as the schema says.
+      // The schema guarantees these column types.
       const { id, version } = row as { id: string; version: number };
       yield { table, body: form.open(table, { id, version, body }) };
     }
@@ -452,7 +450,7 @@ function* storedBodies(
 
 function otherForm(isSealed: boolean): UnusableStateError {
   const error = new UnusableStateError(
-    isSealed ? "its rows are sealed" : "it was written before rows were sealed",
+    isSealed ? "its rows are encrypted" : "it was written before encryption was enabled",
   );
   error.isInClear = !isSealed;
   return error;
@@ -465,7 +463,7 @@ function* allRows(database: Database, form: RowForm): Generator<Row> {
   }
 }
 
-/** What of an object stands beside its body, to find it by. */
+/** The lookup columns that each table stores in addition to the body. */
 const COLUMNS: { [T in TableName]: readonly string[] } = {
   cluster: ["id", "version"],
   node: ["id", "version"],
@@ -510,7 +508,7 @@ function rowWriter(database: Database, form: RowForm) {
     return database.query(
       `INSERT INTO ${table} (${columns.join(", ")}) VALUES (${columns.map(() => "?").join(", ")})
        ON CONFLICT (id) DO UPDATE SET ${columns
-         .filter((c) => c !== "id") // the key's own index would be written again
+         .filter((c) => c !== "id") // Setting the ID would rewrite its index.
          .map((c) => `${c} = excluded.${c}`)
          .join(", ")}`,
     );

@@ -1,4 +1,4 @@
-/** A `ClusterView` over state.db: each read is one indexed query, parsed when asked for. */
+/** A `ClusterView` over state.db. Each read runs one indexed query and parses the result on demand. */
 import type { Database } from "bun:sqlite";
 import type { RaftIndex } from "../ids.ts";
 import type { TableName, Tables } from "./action.ts";
@@ -6,8 +6,8 @@ import { CLEAR_ROWS, type RowForm } from "./sqlite-row-form.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
- * `at(index)` gives the view for one read transaction, which the caller holds; `index` is the applied
- * index read inside it. Statements are prepared once per connection.
+ * Prepares the queries for a connection. `at(index)` returns the view for one read transaction, which the caller must
+ * hold open; `index` is the applied index read in that transaction.
  */
 export function createSqliteView(
   database: Database,
@@ -34,12 +34,12 @@ export function createSqliteView(
     return (...values: string[]): Tables[T][] =>
       query.all(...values).map((row) => parse(table, row));
   };
-  /** One read of each id: whoever looks at all tasks asks for the same few nodes and services again and again. */
+  /** Memoizes lookups by ID. Code that iterates over tasks reads the same few nodes and services repeatedly. */
   const once = <T>(read: (id: string) => T) => {
     const known = new Map<string, T>();
     return (id: string): T => {
       if (!known.has(id)) known.set(id, read(id));
-      return known.get(id) as T; // it was set: undefined is a value too
+      return known.get(id) as T; // The entry was just set, and may legitimately be undefined.
     };
   };
   const byName = <T extends TableName>(table: T) => {

@@ -1,7 +1,7 @@
 /**
- * Immutable reads over the replicated state. Planners, the dispatcher and the API see the cluster
- * only through this type. Backed by one SQLite read transaction, or by maps in the state worker and
- * in tests. Every list is ordered by id unless said otherwise; objects must not be changed.
+ * Read-only access to the replicated state. Planners, the dispatcher and the API see the cluster only through this
+ * type. It is backed by a SQLite read transaction, or by in-memory maps in the state worker and in tests. Lists are
+ * sorted by ID, and the returned objects must not be modified.
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Attachment } from "../objects/attachment.ts";
@@ -42,5 +42,5 @@ export type ClusterView = {
   stacks(): readonly Stack[];
 };
 
-/** What it takes to tell where a service's tasks stand. */
+/** The subset of the view that is needed to compute the status of a service's tasks. */
 export type TaskView = Pick<ClusterView, "node" | "service" | "tasksByService">;

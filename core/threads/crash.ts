@@ -1,4 +1,4 @@
-/** Ends the thread by a bug in work that nobody waits for: thrown in a turn of its own, so that no promise has it. */
+/** Crashes the thread with an error from background work. It throws from a new task, so no promise can swallow it. */
 export function crash(error: unknown): void {
   setImmediate(() => {
     throw error;

@@ -1,11 +1,10 @@
 /**
- * Messages between the threads of a manager: main, the consensus worker (core/raft) and the state
- * worker (core/store and, on the leader, the planners and the dispatcher). Types are the contract:
- * both sides are one build.
+ * The messages between a manager's threads: the main thread, the consensus worker (core/raft) and the state worker
+ * (core/store, plus the planners and the dispatcher on the leader). All threads come from the same build, so the
+ * messages are not validated at run time.
  *
- * Envelope (agent/host/worker-client.ts): a request is `{ id, input }`, its answer `{ id, output }` or
- * `{ id, error: ErrorBody }`; a notification has no id. Consensus and state talk to each other over
- * a MessagePort given to both in `init`, without passing through main.
+ * A request is `{ id, input }`, and its response is `{ id, answer }` or `{ id, error }`. A notification has no ID. The
+ * consensus and state workers communicate directly, over a MessagePort that both receive in `init`.
  */
 import type { NodePlace } from "../allocator/node-index.ts";
 import type { Farewell } from "../dispatcher/absence.ts";
@@ -26,7 +25,7 @@ export type Member = {
 
 export type MembershipChange =
   | { type: "add-learner"; nodeId: NodeId; addr: string }
-  /** A learner becomes a voter; refused with failed-precondition while it is not caught up. */
+  /** Makes a learner a voter. It is rejected with failed-precondition until the learner has caught up. */
   | { type: "promote"; nodeId: NodeId }
   | { type: "remove"; nodeId: NodeId }
   | { type: "set-addr"; nodeId: NodeId; addr: string };
@@ -37,98 +36,98 @@ export type RaftStatus = {
   isLeader: boolean;
   commitIndex: RaftIndex;
   appliedIndex: RaftIndex;
-  /** Who takes part by the committed configuration, with those who learn; absent from the first release. */
+  /** The members of the committed configuration, including learners. Version 0.1.0 does not send this field. */
   settled?: NamedManagers;
   members: (Member & {
-    /** Leader only: acknowledged index and whether it answered within an election timeout. */
+    /** Leader only: the member's acknowledged index, and whether it responded within the last election timeout. */
     matchIndex?: RaftIndex;
     isReachable?: boolean;
   })[];
 };
 
-/** Who takes part in consensus from the entry at `asOf` on. */
+/** The Raft members as of the log entry at `asOf`. */
 export type NamedManagers = { nodeIds: readonly NodeId[]; asOf: RaftIndex };
 
 // ---- main ↔ consensus -------------------------------------------------------------------------
 
 export type ConsensusInput =
-  /** First message. Answer: `{ type: "ready", status }` when the log is open. */
+  /** The first message. Response: `{ type: "ready", status }`, once the log is open. */
   | {
       type: "init";
       nodeId: NodeId;
       /** Directory of raft.db. */
       dir: string;
-      /** Present when this node begins a cluster: it is the only voter. Ignored if a log exists. */
+      /** Set to create a new cluster with this node as its only voter. It is ignored if a log already exists. */
       bootstrap?: { addr: string };
-      /** Rewrite the membership to this node alone (--force-new-cluster). */
+      /** Makes this node the only member (--force-new-cluster). */
       forceNewCluster?: { addr: string };
-      /** Opens a log that has lost what it answered for: this node is the only manager there is. */
+      /** Opens the log even if it has lost acknowledged data. Set it only if this node is the sole manager. */
       acceptLoss?: boolean;
       /** A file that may be removed when a write finds the disk full. */
       ballastPath?: string;
-      /** The key by which it seals what it stores. */
+      /** The key that encrypts the stored data. */
       storageKey?: Uint8Array;
       electionTicks: number;
       tickMs: number;
     }
   /**
-   * Answer `{ type: "committed", index }` once committed (not yet applied); errors: not-leader,
-   * proposal-dropped, busy. With `term` it is appended in that term or not at all (not-leader).
+   * Response: `{ type: "committed", index }`, once the proposal is committed (it may not be applied yet). Errors:
+   * not-leader, proposal-dropped, busy. With `term`, it fails with not-leader in any other term.
    */
   | { type: "propose"; data: Uint8Array; term?: number | undefined }
   /**
-   * Answer `{ type: "read-ready", index }`: state applied up to it is linearizable. Works on
-   * followers. Errors: no-quorum, deadline.
+   * Response: `{ type: "read-ready", index }`. Reads are linearizable once the state is applied up to `index`. It also
+   * works on followers. Errors: no-quorum, deadline.
    */
   | { type: "read-index" }
-  /** Leader only. Answer `{ type: "committed", index }`. */
+  /** Leader only. Response: `{ type: "committed", index }`. */
   | { type: "change-membership"; change: MembershipChange }
-  /** Leader only; answer `{ type: "done" }` once another leads or deadline. `to` absent: the best caught-up voter. */
+  /** Leader only. Response: `{ type: "done" }`, once another node leads. `to` defaults to the most up-to-date voter. */
   | { type: "transfer-leadership"; to?: NodeId }
-  /** Answer `{ type: "status", status }`. */
+  /** Response: `{ type: "status", status }`. */
   | { type: "status" }
-  /** Notification: bytes from a peer's consensus (net/rpc note "raft"). */
+  /** Notification: a Raft frame received from a peer. */
   | { type: "peer-message"; from: NodeId; data: Uint8Array }
   /**
-   * Notification, at start and when the cluster's spec changes: entries after which the log is
-   * compacted, and entries kept before a snapshot for members that are a little behind.
+   * Notification, at startup and when the cluster's spec changes: the number of entries between snapshots, and the
+   * number kept before a snapshot for lagging members.
    */
   | { type: "set-compaction"; snapshotEntries: number; tailEntries: number }
-  /** Notification: peers that this thread is to reach itself from now on, and by what certificate. */
+  /** Notification: the peers to which this thread connects directly from now on, and the certificate to use. */
   | { type: "lines"; settings: LineSettings }
   /**
-   * Notification, before the first `peer-message` and whenever it changes: the managers that a leader has named, who
-   * are heard while this node's log is behind (raft/peer-filter.ts).
+   * Notification, before the first `peer-message` and on every change: the managers according to the node's session.
+   * Their messages are accepted while this node's log is behind (raft/peer-filter.ts).
    */
   | { type: "named"; managers: NamedManagers }
   /** Notification: the transport could not deliver to this peer (advisory). */
   | { type: "peer-unreachable"; nodeId: NodeId }
-  /** Answer `{ type: "done" }`, then the worker exits 0. */
+  /** Response: `{ type: "done" }`. The worker then exits with code 0. */
   | { type: "stop" };
 
 export type ConsensusAnswer =
-  /** `lost`: what was missing in the log, and accepted. */
+  /** `lost` describes any data loss that was accepted when opening the log. */
   | { type: "ready"; status: RaftStatus; lost?: string }
   | { type: "committed"; index: RaftIndex }
   | { type: "read-ready"; index: RaftIndex }
   | { type: "status"; status: RaftStatus }
   | { type: "done" };
 
-/** Notifications of the consensus worker to main. */
+/** Notifications from the consensus worker to the main thread. */
 export type ConsensusOutput =
-  /** To be sent to a peer that this thread has no line to. */
+  /** A frame for the main thread to send, because this thread has no direct connection to the peer. */
   | { type: "send"; to: NodeId; data: Uint8Array }
-  /** A line of this thread could not deliver (advisory). */
+  /** One of this thread's direct connections failed to deliver a frame (advisory). */
   | { type: "line-failed"; nodeId: NodeId }
-  /** Leader, term or membership changed. `isLeader` is told only after the own term's first entry is applied. */
+  /** The leader, term or membership changed. `isLeader` becomes true only once the term's first entry is applied. */
   | { type: "status-changed"; status: RaftStatus }
   /** This node was removed from the membership (entry applied here). */
   | { type: "removed" }
-  /** A message of this peer was not taken: it is no member as far as is known here, or `fault` says what it did. */
+  /** A message from this peer was rejected, because the peer is not a known member or because of `fault`. */
   | { type: "rejected"; nodeId: NodeId; fault?: string }
   | DiskFull;
 
-/** Where the peers are, `host:port`, and what a node shows them (PEM). */
+/** The peers' addresses (`host:port`) and this node's TLS credentials (PEM), for direct Raft connections. */
 export type LineSettings = {
   tls: {
     certificatePem: string;
@@ -137,18 +136,18 @@ export type LineSettings = {
     clock?: { aheadMs: number; isGuess?: boolean };
   };
   peers: { nodeId: NodeId; addr: string }[];
-  /** The cluster's feature level: managers below it are not spoken with. */
+  /** The cluster's feature level. No Raft messages are exchanged with managers below it. */
   level: number;
 };
-/** Connections to peers that the consensus thread keeps itself; made outside of core. */
+/** The consensus thread's direct connections to its peers. The implementation is outside core/. */
 export type PeerLines = {
   configure(settings: LineSettings): void;
-  /** False for a peer that it was not told of. */
+  /** Returns false if the peer is not in the settings. */
   send(to: NodeId, data: Uint8Array): boolean;
   close(): void;
 };
 
-/** The thread stands still until a write has room on disk; then it goes on. */
+/** Reports that the thread is blocked on a full disk, or has resumed. */
 export type DiskFull = { type: "disk-full"; isFull: boolean };
 
 // ---- consensus ↔ state (MessagePort) ----------------------------------------------------------
@@ -158,38 +157,38 @@ export type ConsensusToState =
   | { type: "apply"; entries: { index: RaftIndex; term: number; data: Uint8Array }[] }
   /** Replace the whole state. */
   | { type: "restore"; index: RaftIndex; term: number; data: Uint8Array }
-  /** Ordered with `apply`: when it says isLeader, everything committed before is applied. */
+  /** Ordered with `apply`: when `isLeader` is true, all entries committed earlier have already been applied. */
   | { type: "leadership"; isLeader: boolean; term: number; leaderId?: NodeId }
-  /** A proposal of this thread was not appended (too much waits to be committed, …). */
+  /** A proposal from the state worker was not appended, for example because too much is waiting to be committed. */
   | { type: "proposal-refused"; id: string; error: ErrorBody }
-  /** Answer with `snapshot` at the applied index. */
+  /** Requests a `snapshot` of the state at the applied index. */
   | { type: "take-snapshot" };
 
 export type StateToConsensus =
-  /** First message: where the state stands, so that replay starts after it. */
+  /** The first message. It gives the applied index, after which replay starts. */
   | { type: "opened"; appliedIndex: RaftIndex }
   | { type: "applied"; index: RaftIndex }
-  /** A proposal of the leader's planners, by its id; lost silently when leadership is. */
+  /** A proposal from the leader's planners. It may be lost silently if leadership changes. */
   | { type: "propose"; id: string; data: Uint8Array }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array };
 
 // ---- main ↔ state -----------------------------------------------------------------------------
 
-/** How often a leader's main thread says that it goes on, and its state thread looks at who is silent. */
+/** The interval at which a leader's main thread signals that it is alive, and its state worker expires sessions. */
 export const PULSE_MS = 250;
 
 export type StateInput =
-  /** First message. Answer `{ type: "ready", appliedIndex }`. */
+  /** The first message. Response: `{ type: "ready", appliedIndex }`. */
   | {
       type: "init";
       nodeId: NodeId;
       /** Directory of state.db. */
       dir: string;
-      /** The same file as for consensus. */
+      /** The same ballast file that the consensus worker uses. */
       ballastPath?: string;
       storageKey?: Uint8Array;
     }
-  /** Leader: a node's session is open on this manager; it gets a complete set. Answer `{ type: "session", … }`. */
+  /** Leader only: opens a node's session, which then receives its full assignments. Response: `{ type: "session" }`. */
   | {
       type: "session-open";
       nodeId: NodeId;
@@ -197,52 +196,52 @@ export type StateInput =
       description: NodeDescription;
       addr: string;
       dataPathAddr: string;
-      /** What its program understands (levels.ts). */
+      /** The feature level of the node's binary (store/levels.ts). */
       level: number;
       held?: Held;
       /** Absent in the simulator. */
       certificate?: ShownCertificate;
-      /** By how much the clock of its host is ahead; absent when it does not say. */
+      /** How far the node's clock is ahead, if the node reports it. */
       clockAheadMs?: number;
       nowMs: UnixMs;
     }
   | { type: "session-close"; sessionId: string }
   /** Notification. */
   | { type: "heartbeat"; nodeId: NodeId; sessionId: string; nowMs: UnixMs }
-  /** The session's node balances by what it was sent up to this generation. Notification. */
+  /** Notification: the node has applied its assignments up to this generation to its load balancer. */
   | { type: "assignments-applied"; sessionId: string; generation: number }
-  /** Places for so many new nodes, as far as is applied here. Answer `{ type: "places", … }`. */
+  /** Chooses node indexes and mesh addresses for `count` new nodes. Response: `{ type: "places" }`. */
   | { type: "choose-places"; count: number }
-  /** Leader: the node's agent is being stopped on purpose. Answer `{ type: "done" }`. */
+  /** Leader only: the node's agent is shutting down deliberately. Response: `{ type: "done" }`. */
   | { type: "farewell"; nodeId: NodeId; farewell: Farewell }
-  /** Leader, each PULSE_MS: the main thread goes on, and reads what nodes say. Notification. */
+  /** Notification to a leader every PULSE_MS: the main thread is alive, and so can receive heartbeats. */
   | { type: "pulse" }
-  /** Notification: by how much this host's clock is ahead of the time by which the cluster goes. */
+  /** Notification: how far this host's clock is ahead of the cluster's time. */
   | { type: "clock"; aheadMs: number }
-  /** Leader, once a second: raft members of which consensus has no word. Notification. */
+  /** Notification to a leader every second: the Raft members that are unreachable. */
   | { type: "silent-members"; nodeIds: NodeId[] }
   /**
-   * Notification: whether somebody here waits for what is applied. Then it is on disk and told at once; else within
-   * some milliseconds and many entries together.
+   * Notification: whether a request is waiting for an entry to be applied. If so, entries are persisted and published
+   * immediately; otherwise they are batched for a few milliseconds.
    */
   | { type: "awaited"; isAwaited: boolean }
-  /** Answer `{ type: "done" }` once applied; proposed in batches. */
+  /** Task statuses from a node, which are proposed in batches. Response: `{ type: "done" }`, once they are applied. */
   | {
       type: "report-status";
       nodeId: NodeId;
       sessionId: string;
       statuses: { taskId: string; status: TaskStatus }[];
-      /** With these the node has told of all its tasks since its session began. */
+      /** With these statuses, the node has reported all of its tasks since the session began. */
       hasToldAll: boolean;
     }
-  /** Notification: while held, nothing is proposed by this thread (no room on disk). */
+  /** Notification: while `isHeld` is true (the disk is nearly full), this thread proposes nothing. */
   | { type: "hold"; isHeld: boolean }
-  /** Answer `{ type: "snapshot", … }`: everything at the applied index (backup). */
+  /** Takes a snapshot at the applied index, for a backup. Response: `{ type: "snapshot" }`. */
   | { type: "snapshot" }
   | { type: "stop" };
 
 export type StateAnswer =
-  /** `rebuiltBecause`: state.db could not be used and was begun anew; consensus fills it again. */
+  /** `rebuiltBecause` is set if state.db was unusable and has been replaced by an empty file, which Raft refills. */
   | { type: "ready"; appliedIndex: RaftIndex; rebuiltBecause?: string }
   | { type: "session"; heartbeatPeriodMs: number }
   | { type: "places"; places: NodePlace[] }
@@ -250,7 +249,7 @@ export type StateAnswer =
   | { type: "done" };
 
 export type StateOutput =
-  /** Sent after each apply transaction. `outcomes`: of every proposal in it, whoever proposed. */
+  /** Sent after each write to state.db. `outcomes` covers every proposal in it, from any proposer. */
   | {
       type: "applied";
       index: RaftIndex;
@@ -260,14 +259,14 @@ export type StateOutput =
   | { type: "restored"; index: RaftIndex }
   /** To be sent on the session's connection, in order. */
   | { type: "assignments"; sessionId: string; message: AssignmentsMessage }
-  /** Likewise, to each of them: steps of what all nodes have, packed (core/leader/worker-update.ts). */
+  /** Encoded updates of the shared table (leader/worker-update.ts), to be sent in order to each of the sessions. */
   | { type: "shared"; sessionIds: string[]; steps: Uint8Array[] }
-  /** The session is over for the dispatcher (node removed, replaced by a newer session). */
+  /** The dispatcher has closed the session, for example because the node was removed or opened a newer session. */
   | { type: "session-end"; sessionId: string; reason: string }
-  /** The cluster has a feature level that this program does not: nothing is applied here any more. */
+  /** The cluster requires a feature level that this binary does not support, so no more entries are applied. */
   | { type: "outdated"; level: number }
   /** The digest of the state after the entry at `index`, which asked for it. */
   | { type: "digest"; index: RaftIndex; digest: string }
-  /** What this leader could not do, for the log. */
+  /** A problem on the leader, to be logged by the main thread. */
   | { type: "warning"; message: string }
   | DiskFull;

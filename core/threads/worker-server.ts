@@ -1,10 +1,10 @@
 /**
- * The worker's side of the typed thread protocol: requests `{ id, input, port? }` in, answers
- * `{ id, answer }` or `{ id, error }` out, notifications `{ output }` out. One per worker thread.
+ * The worker's side of the thread protocol. It receives requests `{ id, input, port? }`, and sends responses `{ id,
+ * answer }` or `{ id, error }` and notifications `{ output }`. Each worker thread has one server.
  *
- * A message is one of these or a list of them: what one side says in one turn goes in one message,
- * since a message costs more than what is in it. Order is kept. A notification leaves at once, with
- * the answers before it; for the worker may next block, and a raft message must be on its way then.
+ * Responses produced in the same tick are sent as one array, in order, because the cost per message outweighs the cost
+ * of its contents. A notification is sent immediately, with any earlier responses, because the worker may block next
+ * and Raft messages must not be delayed.
  */
 import { type MessagePort, parentPort } from "node:worker_threads";
 import { assert } from "../assert.ts";
@@ -18,28 +18,27 @@ export type AnswerEnvelope<A, O> =
 export type OneOrMore<E> = E | E[];
 
 export type WorkerServer<O> = {
-  /** Sends a notification; `transfer` names buffers whose ownership goes along. */
+  /** Sends a notification. The buffers in `transfer` are moved instead of copied. */
   notify(output: O, transfer?: ArrayBuffer[]): void;
-  /** Ends the thread with code 0, after the answers written so far. */
+  /** Exits the thread with code 0, after the responses already posted. */
   exit(): void;
 };
 
-/** What a worker makes of an input; `port` came with it, to another thread. */
+/** Handles one input. `port` is a channel to another thread, if the message included one. */
 export type WorkerHandler<I, A> = (
   input: I,
   port: MessagePort | undefined,
 ) => Promise<A | undefined> | A | undefined;
 
 /**
- * Serves the parent thread. `handle` answers a request by its return value; what it returns or
- * throws for a notification (no id) is not sent: a throw there ends the worker, as a bug should.
- * Requests may be answered in any order.
+ * Serves the parent thread. The return value of `handle` is the response to a request; requests may complete in any
+ * order. For a notification (no ID) the return value is ignored, and an exception crashes the worker.
  */
 export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<O> {
   const parent = parentPort;
-  assert(parent !== null, "serveWorker() runs in a worker thread");
+  assert(parent !== null, "serveWorker() must run in a worker thread");
   const fail = (error: unknown) => {
-    // An unhandled rejection would end the thread with exit code 0; make it a crash that is seen.
+    // An unhandled rejection would exit the thread with code 0, so rethrow it as a visible crash.
     setImmediate(() => {
       throw error;
     });

@@ -37,8 +37,8 @@ describe("migrate()", () => {
   });
 
   test.each([
-    [4, /format is version 4, this program reads 1 to 3; start the version/],
-    [0, /format is version 0, this program reads 1 to 3/],
+    [4, /format is version 4, but this version of shoal reads 1 to 3; start the version/],
+    [0, /format is version 0, but this version of shoal reads 1 to 3/],
   ])("refuses version %d, and leaves it alone", (version, expected) => {
     const db = fileOf(version);
     expect(() => migrate(db, options)).toThrow(expected);

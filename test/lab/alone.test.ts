@@ -76,7 +76,7 @@ describeLab("a worker on its own after a power cut", { hosts: 2, agents: true },
         return known;
       };
       const known = await exchange("99");
-      const why = `its format is version 99, this program reads`;
+      const why = `its format is version 99, but this version of shoal reads`;
       await waitFor("the reason", async () =>
         (await host.docker("info", "-f", "{{.Swarm.Error}}")).includes(why),
       );

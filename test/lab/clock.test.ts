@@ -52,7 +52,7 @@ describeLab(
       const before = await containersOf(3);
       await restart(3, clock);
       await waitFor("the node", async () => (await stateOf(3)).startsWith("ready:its clock is"));
-      expect(await stateOf(3)).toContain(`${words}: set it`);
+      expect(await stateOf(3)).toContain(`${words}: synchronize it`);
       expect(await infoOf(3)).toMatch(
         new RegExp(`Error: This host's clock is .*${words}, by its cluster's time`),
       );

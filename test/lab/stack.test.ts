@@ -260,7 +260,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
         "shoal.update.progress-deadline=soon",
         "shop_db",
       ]);
-    expect(refused.stderr).toContain('"soon" is no duration');
+    expect(refused.stderr).toContain('"soon" is not a duration');
   });
 
   test("a task leaves a node that loses the label it was placed by", async () => {

@@ -110,7 +110,7 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     expect(stderr).toMatch(/shop_migrate {2}failed .*: task: non-zero exit/);
     await waitFor("web to be paused", async () => (await update("web", "State")) === "paused");
     expect(await update("web", "Message")).toMatch(
-      /^update paused since it waits for shop_migrate to complete, and shop_migrate\.0\.\w+ has failed: .*non-zero exit/,
+      /^update paused because it waits for shop_migrate to complete, and shop_migrate\.0\.\w+ has failed: .*non-zero exit/,
     );
     expect(await containers("web")).toEqual(before);
     close("fail");
@@ -132,7 +132,7 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     const { code, stderr } = await lab.host(1).tryRun(["docker", ...label]);
     expect(code).toBe(1);
     expect(stderr).toContain(
-      "label shoal.depends-on: shop_db waits for shop_web waits for shop_db, so that none of them would ever start",
+      "label shoal.depends-on: shop_db waits for shop_web waits for shop_db, so none of them would ever start",
     );
   });
 });

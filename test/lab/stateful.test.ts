@@ -188,10 +188,10 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     await docker("node", "update", "--availability", "drain", "h2");
     const said = await waitFor("the slot to wait", async () => {
       const err = errOf(await wantedTasks(), Slot);
-      return err.includes("lives on") ? err : undefined;
+      return err.includes("is pinned to") ? err : undefined;
     });
     expect(said).toStartWith(
-      `slot ${Slot} lives on node h2, which is drained: activate it, or give the slot another home (`,
+      `slot ${Slot} is pinned to node h2, which is drained: activate it, or move the slot to another node (`,
     );
     expect((await wantedTasks()).size).toBe(3);
     const other = String((Slot % 3) + 1);
@@ -248,14 +248,16 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
       const home = await runs("solo");
       await create("--name", "rival");
       expect(await refusalOf("move", "solo", "1", "--node", await runs("rival"))).toContain(
-        "port 9999/tcp of the host is rival.1.",
+        "host port 9999/tcp is used by rival.1.",
       );
       const update = (...args: string[]) => docker("service", "update", "--detach", ...args);
       await update("--constraint-add", "node.labels.none==1", "solo");
-      await waitFor("solo to wait", async () => (await line("solo")).error.includes("lives on"));
+      await waitFor("solo to wait", async () =>
+        (await line("solo")).error.includes("is pinned to"),
+      );
       await update("--constraint-add", `node.hostname==${home}`, "rival");
       const why = () => lab.host(1).run(["shoal", "why", "rival"]);
-      const reason = "port 9999/tcp of the host is slot 1 of solo's";
+      const reason = "host port 9999/tcp is used by slot 1 of solo";
       await waitFor("rival to wait for the slot", async () => (await why()).includes(reason));
       await update("--constraint-rm", "node.labels.none==1", "solo");
       expect(await runs("solo")).toBe(home);

@@ -82,7 +82,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
       const refused = await waitFor("both nodes to have said that they cannot", async () => {
         const { code, stderr } = await lab.host(2).tryRun(argv);
         if (code === 0) throw new Error("it was created");
-        return stderr.includes("it has not said") ? undefined : stderr;
+        return stderr.includes("it has not reported") ? undefined : stderr;
       });
       expect(refused).toMatch(
         /cannot create encrypted network secret: no node in the cluster can encrypt \(kernel .*load modules? .*esp4\)\. Load these modules on every node/,

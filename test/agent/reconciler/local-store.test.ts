@@ -79,7 +79,9 @@ describe("journal", () => {
     const later = new Database(join(dir, "node.db"));
     later.run("PRAGMA user_version = 9");
     later.close();
-    expect(() => openJournal(dir)).toThrow(/format is version 9, this program reads 0 to 1/);
+    expect(() => openJournal(dir)).toThrow(
+      /format is version 9, but this version of shoal reads 0 to 1/,
+    );
   });
 });
 

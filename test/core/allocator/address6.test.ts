@@ -133,7 +133,7 @@ describe("subnets of IPv6", () => {
     ["fd00:2::/121", undefined, "choose one from 48 to 120"],
     ["fd00::/40", undefined, "choose one from 48 to 120"],
     ["fd00:1::/56", undefined, "overlaps with other one on this address space"],
-    [MESH_POOL6.replace("/48", "/64"), undefined, "of the nodes' own prefix"],
+    [MESH_POOL6.replace("/48", "/64"), undefined, "of the mesh prefix"],
     ["fe80:1::/64", undefined, "link-local"],
     ["ff05::/64", undefined, "link-local, multicast"],
     ["fd00:2::/64", "fd00:3::1", "no matching subnet for gateway fd00:3::1"],

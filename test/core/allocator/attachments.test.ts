@@ -79,9 +79,9 @@ test("the address that a user wants is given, unless it is taken or nobody can h
   expect(given.address).toBe("10.9.0.77");
   applyOrThrow(rows, create("attachment", given));
   expect(() => ask("10.9.0.77")).toThrow("Address already in use: 10.9.0.77");
-  expect(() => ask("10.9.0.1")).toThrow("it is the gateway's");
-  expect(() => ask("10.9.0.255")).toThrow("it is none of 10.9.0.0/24");
-  expect(() => ask("nonsense")).toThrow("it is none of 10.9.0.0/24");
+  expect(() => ask("10.9.0.1")).toThrow("it is the gateway address");
+  expect(() => ask("10.9.0.255")).toThrow("it is not a usable address in 10.9.0.0/24");
+  expect(() => ask("nonsense")).toThrow("it is not a usable address in 10.9.0.0/24");
 });
 
 test("a network that is unknown, or not attachable, is refused", () => {
@@ -94,7 +94,7 @@ test("a network that is unknown, or not attachable, is refused", () => {
 test("one node cannot take everything", () => {
   const { attach } = withNetwork("10.9.0.0/16");
   for (let i = 0; i < ATTACHMENTS_PER_NODE_MAX; i++) attach(`c${i}`);
-  expect(() => attach("more")).toThrow("hold 1000 addresses already");
+  expect(() => attach("more")).toThrow("already hold 1000 addresses");
 });
 
 test("its network stays, and an address is not given twice", () => {

@@ -57,7 +57,7 @@ describe("an address that a service has asked for", () => {
       networks: [{ networkId: "net", address: "10.0.1.5", aliases: [] }],
     });
     expect(allocate([a], [held, isNew(a, "next")])["next"]).toBe(
-      'address 10.0.1.5 of network "net" belongs to task a.1.held (on a node that is down; docker node rm gives it up); wait until it is free, or ask for another',
+      'address 10.0.1.5 of network "net" belongs to task a.1.held (on a node that is down; docker node rm releases the address); wait until it is free, or choose another address',
     );
     const dead = { ...held, status: { ...held.status, state: "failed" as const } };
     expect(allocate([a], [dead, isNew(a, "next")])["next"]).toBe("10.0.1.5");

@@ -120,7 +120,7 @@ describe("validateSubnet()", () => {
 describe("validatePools()", () => {
   const bad: [string[], number, string][] = [
     [["10.0.0.0"], 24, "invalid CIDR address: 10.0.0.0"],
-    [["10.0.0.0/25"], 24, "Cannot cut /24 subnets"],
+    [["10.0.0.0/25"], 24, "Cannot allocate /24 subnets"],
     [["10.0.0.0/8", "10.1.0.0/16"], 24, "it overlaps pool 10.0.0.0/8"],
     [["10.255.8.0/21"], 24, "lies within the mesh pool"],
   ];

@@ -73,7 +73,7 @@ describe("chooseNodePlaces()", () => {
       const named = { ...old, description: { ...first.description, Hostname: "till7" } };
       const older = [named as NodeObject, ...others];
       expect(() => indexes(older, 1)).toThrow(
-        "the cluster has 4095, and 4095 is the most while nodes have an older shoal: install this version on till7, or",
+        "the cluster has 4095 nodes, and the limit is 4095 while some nodes run an older shoal: install this version on till7, or",
       );
       // What is free goes on being given.
       expect(indexes([named as NodeObject, ...others.slice(1)], 3)).toEqual([2]);
@@ -82,7 +82,9 @@ describe("chooseNodePlaces()", () => {
       const many = full.map(({ level: __, ...rest }) => rest);
       expect(() => indexes(many, 1)).toThrow(/ and 4090 more, or remove/);
       // Until the level is raised a node of the first release could still join.
-      expect(() => indexes(full, 1, 1)).toThrow("the level rises by itself within a minute");
+      expect(() => indexes(full, 1, 1)).toThrow(
+        "the level will rise automatically within a minute",
+      );
     });
   });
 });

@@ -51,7 +51,7 @@ describe("allocatePorts()", () => {
     expect(allocatePorts(openPortTable(view), aService("b", { ports: [host] }))).toBeArrayOfSize(1);
     const ingress = { TargetPort: 80, PublishedPort: 8080 };
     expect(allocatePorts(openPortTable(view), aService("b", { ports: [ingress] }))).toBe(
-      "Cannot publish port 8080/tcp: service a has it as host port; choose another",
+      "Cannot publish port 8080/tcp: service a already publishes it in host mode; choose another port",
     );
   });
 

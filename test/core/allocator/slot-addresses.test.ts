@@ -56,7 +56,7 @@ describe("the address of a stateful slot", () => {
   });
 
   test("is waited for while the task before it may still run", () => {
-    const wait = "waits until task db.1.old has stopped, whose addresses it keeps";
+    const wait = "waiting for task db.1.old to stop and release the slot's addresses";
     expect(allocate([db()], [holding(db()), isNew(db())])).toBe(wait);
     // Also on its home that is down.
     const away = { ...db(), slots: { 1: { nodeId: "n2", addresses: { net: "10.0.1.4" } } } };

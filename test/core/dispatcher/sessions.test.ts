@@ -95,7 +95,7 @@ describe("sessions", () => {
       run(w, at);
       return w.rows.node("n1")?.status.message;
     });
-    expect(messages).toEqual(["its clock is 2 days ahead: set it", ""]);
+    expect(messages).toEqual(["its clock is 2 days ahead: synchronize it", ""]);
     expect(states(w)[0]).toBe("ready");
   });
 

@@ -84,6 +84,6 @@ describe("planMeshKeys()", () => {
 });
 
 test("a node that has said nothing is taken for one that cannot", () => {
-  expect(encryptionLack(node("n1"))).toBe("it has not said that it can");
+  expect(encryptionLack(node("n1"))).toBe("it has not reported encryption support");
   expect(encryptionLack(node("n1", []))).toBeUndefined();
 });

@@ -157,7 +157,7 @@ describe("the leader's loop", () => {
     expect(newServiceStarts(world)).toBe(true);
     const warnings = world.outputs.filter((output) => output.type === "warning");
     expect(warnings.map(({ message }) => message)).toEqual([
-      expect.stringMatching(/^Cannot store node n1: the change has 4\d{6} bytes/),
+      expect.stringMatching(/^Cannot store node n1: the change is 4\d{6} bytes/),
     ]);
   });
 
@@ -167,7 +167,7 @@ describe("the leader's loop", () => {
     world.pass(100);
     const refusal = refusalOf(() => world.open("n2", { dataPathAddr: "192.0.2.1" }));
     expect(refusal).toContain("failed-precondition: Cannot take this node into the cluster");
-    expect(refusal).toContain("data path address is 192.0.2.1, which node host-n1 (n1) has");
+    expect(refusal).toContain("data path address 192.0.2.1, which node host-n1 (n1) already uses");
     expect(newServiceStarts(world)).toBe(true);
     expect(world.rows.node("n1")?.dataPathAddr).toBe("192.0.2.1");
   });

@@ -31,13 +31,13 @@ describe("balancing labels", () => {
   });
 
   test.each([
-    [{ "shoal.balance.prefer": "near" }, '"near" is no preference: use local'],
-    [{ "shoal.balance.affinity": "cookie" }, '"cookie" is no affinity: use client'],
-    [{ "shoal.publish": "dsr" }, '"dsr" is no policy: use preserve, local, snat'],
-    [{ "shoal.publish.8080": "" }, '"" is no policy'],
-    [{ "shoal.publish.http": "local" }, '"http" is no port'],
-    [{ "shoal.publish.0/tcp": "local" }, '"0/tcp" is no port'],
-    [{ "shoal.publish.70000": "local" }, '"70000" is no port'],
+    [{ "shoal.balance.prefer": "near" }, '"near" is not a valid preference: use local'],
+    [{ "shoal.balance.affinity": "cookie" }, '"cookie" is not a valid affinity: use client'],
+    [{ "shoal.publish": "dsr" }, '"dsr" is not a valid policy: use preserve, local, snat'],
+    [{ "shoal.publish.8080": "" }, '"" is not a valid policy'],
+    [{ "shoal.publish.http": "local" }, '"http" is not a valid port'],
+    [{ "shoal.publish.0/tcp": "local" }, '"0/tcp" is not a valid port'],
+    [{ "shoal.publish.70000": "local" }, '"70000" is not a valid port'],
   ])("%j is refused, and counts as absent", (labels, message) => {
     expect(balancingProblem({ Labels: labels })).toContain(message);
     expect(balancingOf(labels)).toEqual({});

@@ -17,18 +17,18 @@ test.each([
 
 test.each([
   [{ "shoal.schedule": "soon" }, "label shoal.schedule: it has 1 fields"],
-  [{ "shoal.schedule": "0 0 30 2 *" }, '"0 0 30 2 *" is never: no such day comes'],
+  [{ "shoal.schedule": "0 0 30 2 *" }, '"0 0 30 2 *" never matches'],
   [
     { "shoal.schedule": "@daily", "shoal.schedule.timezone": "Berlin" },
-    '"Berlin" is no time zone: use a name such as UTC or Europe/Berlin',
+    '"Berlin" is not a time zone: use a name such as UTC or Europe/Berlin',
   ],
   [
     { "shoal.schedule": "@daily", "shoal.schedule.overlap": "wait" },
-    '"wait" is not known: use skip or replace',
+    '"wait" is not valid: use skip or replace',
   ],
   [
     { "shoal.schedule.timezone": "UTC" },
-    "label shoal.schedule.timezone is for jobs that run at times: add shoal.schedule",
+    "label shoal.schedule.timezone applies only to cron jobs: add shoal.schedule",
   ],
 ])("%j is refused", (labels, problem) => {
   expect(scheduleProblem(job(labels))).toContain(problem);
@@ -38,7 +38,7 @@ test.each([
 test("a service that is no job has no times", () => {
   const spec = aServiceSpec("web", { replicas: 1, labels: { "shoal.schedule": "@daily" } });
   expect(scheduleProblem(spec)).toBe(
-    "label shoal.schedule: a replicated service runs all the time: use mode replicated-job or global-job, or leave the label out",
+    "label shoal.schedule: a replicated service cannot have a schedule: use mode replicated-job or global-job, or remove the label",
   );
   expect(nextRunAfter(spec, 0)).toBeUndefined();
 });

@@ -23,7 +23,7 @@ describe("boundDescription()", () => {
     );
     expect(Engine.Labels).toMatchObject({ zone: "a", disk: "ssd" });
     expect(Object.keys(Engine.Labels ?? {}).length).toBe(10);
-    expect(cut).toStartWith("12 of 22 engine labels are not known to the cluster");
+    expect(cut).toStartWith("12 of 22 engine labels were omitted");
   });
 
   test("keeps plugins and resources before labels", () => {

@@ -25,17 +25,20 @@ test("the label names services and conditions", () => {
 });
 
 test.each([
-  ["", '"" is no service: write <service> or <service>:<condition>, with commas between them'],
-  ["db,,a", '"" is no service'],
-  ["db:healthy:now", '"db:healthy:now" is no service'],
-  ["db:soon", '"soon" is no condition: use started, healthy, completed'],
-  ["db,db:healthy", "db is there twice: keep one of them"],
+  [
+    "",
+    '"" is not a valid dependency: use a comma-separated list of <service> or <service>:<condition>',
+  ],
+  ["db,,a", '"" is not a valid dependency'],
+  ["db:healthy:now", '"db:healthy:now" is not a valid dependency'],
+  ["db:soon", '"soon" is not a valid condition: use started, healthy, completed'],
+  ["db,db:healthy", "db is listed twice: remove the duplicate"],
   [
     Array.from({ length: 51 }, (_, n) => `s${n}`).join(","),
-    "it names 51 services, and 50 is the most",
+    "it lists 51 services, but the limit is 50",
   ],
-  ["db:completed", "db is no job, and never completes: make it one (mode replicated-job)"],
-  ["web", "web waits for web, so that none of them would ever start"],
+  ["db:completed", "db is not a job, so it never completes: make it a job (mode replicated-job)"],
+  ["web", "web waits for web, so none of them would ever start"],
 ])("%j is refused", (text, problem) => {
   expect(problemOf(text)).toContain(problem);
 });
@@ -45,7 +48,7 @@ test("a job is waited for to its end", () => {
   expect(problemOf("migrate:completed", [job])).toBeUndefined();
   expect(problemOf("migrate", [job])).toBeUndefined();
   expect(problemOf("migrate:healthy", [job])).toBe(
-    "migrate is a job, which ends: wait for it to be completed",
+    "migrate is a job, so it never becomes healthy: use the condition completed",
   );
 });
 
@@ -56,7 +59,7 @@ test("a service that is not there yet may be named", () => {
 test("services that would wait for each other are refused, with the way round", () => {
   const others = [waiting("a", "b,x"), waiting("b", "x,c"), waiting("c", "web"), waiting("x", "y")];
   expect(problemOf("a", others)).toBe(
-    "web waits for a waits for b waits for c waits for web, so that none of them would ever start: take one of these out",
+    "web waits for a waits for b waits for c waits for web, so none of them would ever start: remove one of these dependencies",
   );
   expect(problemOf("x", others)).toBeUndefined();
   // A circle of others is not this one's fault.

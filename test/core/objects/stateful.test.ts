@@ -29,10 +29,19 @@ describe("stateful labels", () => {
   });
 
   test.each([
-    [{ "shoal.stateful": "yes" }, '"yes" is not known: use true, or leave the label out'],
-    [{ ...on, "shoal.stateful.replace-after": "soon" }, '"soon" is no duration: use one such as'],
-    [{ ...on, "shoal.stateful.order": "random" }, '"random" is no order: use ordered or parallel'],
-    [{ "shoal.stateful.order": "parallel" }, "is for stateful services: add shoal.stateful=true"],
+    [{ "shoal.stateful": "yes" }, '"yes" is not valid: use true, or remove the label'],
+    [
+      { ...on, "shoal.stateful.replace-after": "soon" },
+      '"soon" is not a duration: use a value such as',
+    ],
+    [
+      { ...on, "shoal.stateful.order": "random" },
+      '"random" is not a valid order: use ordered or parallel',
+    ],
+    [
+      { "shoal.stateful.order": "parallel" },
+      "applies only to stateful services: add shoal.stateful=true",
+    ],
   ])("%j is refused", (labels, message) => {
     expect(statefulProblem(spec(labels))).toContain(message);
   });
@@ -56,7 +65,7 @@ describe("stateful labels", () => {
 
   test("a service whose slots have names that are too long is refused", () => {
     const long = aServiceSpec("x".repeat(61), { replicas: 10, labels: on });
-    expect(statefulProblem(long)).toContain("has 64 characters, 63 are possible");
+    expect(statefulProblem(long)).toContain("has 64 characters, but the limit is 63");
     expect(statefulProblem({ ...long, Mode: { Replicated: { Replicas: 9 } } })).toBeUndefined();
   });
 
@@ -75,10 +84,10 @@ describe("slotNameProblem()", () => {
   const other = (name: string, labels = {}) => aServiceSpec(name, { replicas: 1, labels });
   test("refuses a stateful service whose slot has another service's name, and the reverse", () => {
     const problem = slotNameProblem(spec(on), [other("web"), other("DB-2")]);
-    expect(problem).toContain("a slot would have the name of service DB-2");
+    expect(problem).toContain("a slot name would conflict with service DB-2");
     const reverse = slotNameProblem(other("db-12"), [spec(on)]);
     expect(reverse).toBe(
-      "name db-12 is for a slot of the stateful service db: choose another service name",
+      "name db-12 is reserved for a slot of the stateful service db: choose another service name",
     );
   });
 
@@ -102,7 +111,7 @@ describe("rollbackProblem()", () => {
   const service = { ...aService("db", { replicas: 2, labels: on }), slots: { 1: {}, 2: {} } };
   test("is the homes that a spec without the label would forget", () => {
     expect(rollbackProblem(service, spec({}))).toBe(
-      "service db was not stateful before: a rollback would forget the homes of its slots (1, 2); update what shall be as it was by its own flags, or take the label away if that is meant (docker service update --label-rm shoal.stateful db)",
+      "service db was not stateful before, so a rollback would unpin its slots (1, 2); revert the other settings with docker service update, or remove the label if that is intended (docker service update --label-rm shoal.stateful db)",
     );
     expect(rollbackProblem(service, spec(on))).toBeUndefined();
     expect(rollbackProblem({ ...service, slots: {} }, spec({}))).toBeUndefined();

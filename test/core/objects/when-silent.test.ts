@@ -11,13 +11,13 @@ test("the label is one of three, and a time within its bounds", () => {
   }
   for (const bad of ["", "stop", "stop:", "stop:5s", "stop:25h", "stop:soon", "Stay"]) {
     expect(problem(bad)).toBe(
-      `label shoal.when-silent: "${bad}" is not known: use replace, stay, or stop:<duration> of 10s to 24h, such as stop:1m`,
+      `label shoal.when-silent: "${bad}" is not valid: use replace, stay, or stop:<duration> from 10s to 24h, such as stop:1m`,
     );
   }
 });
 
 test("jobs and stateful services have rules of their own", () => {
-  expect(problem("stay", { job: { total: 1 } })).toContain("leave it out of a job");
+  expect(problem("stay", { job: { total: 1 } })).toContain("does not apply to jobs");
   const labels = { "shoal.when-silent": "stay", "shoal.stateful": "true" };
   expect(whenSilentProblem(aService("db", { replicas: 1, labels }).spec)).toContain(
     "stateful services",

@@ -44,7 +44,7 @@ test("progressDeadlineMs() is the label's, else 10 minutes, and what the spec's 
 test("progressDeadlineProblem() names the label and what to write", () => {
   expect(progressDeadlineProblem({ Labels: { a: "b" } })).toBeUndefined();
   const wrong = { Labels: { "shoal.update.progress-deadline": "soon" } };
-  expect(progressDeadlineProblem(wrong)).toContain('progress-deadline: "soon" is no duration');
+  expect(progressDeadlineProblem(wrong)).toContain('progress-deadline: "soon" is not a duration');
 });
 
 test("showDuration() writes as Go does", () => {

@@ -131,7 +131,7 @@ describe("planUpdate()", () => {
       expect(images(cluster.view)).toEqual({ "busybox:2": 3 });
       expect(fewest).toBe(2);
       expect([...messages].join("\n")).toMatch(
-        /update in progress: (slot|node) \w+ stops before it starts, as no node has room for both: no suitable node/,
+        /update in progress: (slot|node) \w+ is updated stop-first, because no node can hold both its old and new task: no suitable node/,
       );
       expect(cluster.view.service("web")?.updateStatus?.message).toBe("update completed");
     });
@@ -293,8 +293,8 @@ describe("planUpdate()", () => {
       runToQuiet(cluster, { planners, nowMs: usedMs + 1_000, untilMs: usedMs + 60_000, agent });
       const { state, message } = cluster.view.service("web")?.updateStatus ?? {};
       const why = {
-        port: "port 8080/tcp belongs to service other now",
-        secret: "secret old, which the spec before uses, is removed",
+        port: "port 8080/tcp now belongs to service other",
+        secret: "secret old, which the previous spec uses, has been removed",
       }[kind];
       expect([state, message]).toEqual([
         "paused",

@@ -87,7 +87,7 @@ describe("a first start", () => {
   test("waits for a service that is not there", () => {
     const cluster = clusterOf({ web: { labels: after("db") } });
     const nowMs = runToQuiet(cluster, { planners });
-    expect(errOf(cluster, "web")).toBe("waits for db, which is not there: create it");
+    expect(errOf(cluster, "web")).toBe("waits for db, which does not exist: create it");
     const object = aService("db", { replicas: 1 });
     cluster.apply([{ type: "create", table: "service", object }], nowMs);
     runToQuiet(cluster, { planners, nowMs });
@@ -125,7 +125,7 @@ describe("a first start", () => {
     const { fates, agent } = play({ migrate: "failed" });
     let nowMs = runToQuiet(cluster, { planners, agent });
     expect(errOf(cluster, "web")).toMatch(
-      /^waits for migrate to complete, and migrate\.0\.\w+ has failed: failed: mend it, and run it again \(docker service update --force migrate\)$/,
+      /^waits for migrate to complete, and migrate\.0\.\w+ has failed: failed: fix the job, and run it again \(docker service update --force migrate\)$/,
     );
     fates["migrate"] = "complete";
     updateSpec(cluster, "migrate", (spec) => setImage(spec, "busybox:2"), nowMs);
@@ -254,7 +254,7 @@ describe("an update", () => {
       status?.state,
     );
     if (state === "paused") {
-      expect(status?.message).toContain("update paused since it waits for migrate to complete");
+      expect(status?.message).toContain("update paused because it waits for migrate to complete");
     } else expect(cluster.view.service("web")?.spec.TaskTemplate.ContainerSpec.Image).toBe(image);
   });
 
@@ -319,6 +319,6 @@ describe("an update", () => {
     runToQuiet(cluster, { planners, nowMs });
     const wanted = cluster.view.tasksByService("web").filter(isWanted);
     expect(wanted.map((task) => task.spec.ContainerSpec.Image)).toEqual(["busybox:2"]);
-    expect(errOf(cluster, "web")).toBe("waits for db, which is not there: create it");
+    expect(errOf(cluster, "web")).toBe("waits for db, which does not exist: create it");
   });
 });

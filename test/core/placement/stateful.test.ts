@@ -170,7 +170,7 @@ describe("a slot of a stateful service", () => {
     const { status } = taskIn(cluster.view, 2);
     expect([status.state, status.err]).toEqual([
       "pending",
-      `slot 2 lives on node host-${nodeId}, which ${text}, or give the slot another home (shoal slots move db 2 --node NODE)`,
+      `slot 2 is pinned to node host-${nodeId}, which ${text}, or move the slot to another node (shoal slots move db 2 --node NODE)`,
     ]);
     expect(Object.keys(places(cluster.view))).toEqual(["1", "3"]);
     setAvailability(cluster, nodeId, "active", at);
@@ -184,7 +184,7 @@ describe("a slot of a stateful service", () => {
     kill(cluster, 2, nowMs);
     setNodeState(cluster, nodeId, "down", nowMs);
     let at = runToQuiet(cluster, { planners, nowMs });
-    const lives = `slot 2 lives on node host-${nodeId}, which`;
+    const lives = `slot 2 is pinned to node host-${nodeId}, which`;
     expect(taskIn(cluster.view, 2).status.err).toContain(`${lives} is down: bring it back, or`);
     const node = cluster.view.node(nodeId);
     const status = { ...node?.status, state: "ready" as const, message: "", addr: "" };

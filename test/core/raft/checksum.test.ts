@@ -15,7 +15,7 @@ test("crc32() gives zlib's value, in one piece and in two", () => {
 });
 
 test("useNativeCrc32() takes only an implementation of the same sum", () => {
-  expect(() => useNativeCrc32(() => 1)).toThrow("The runtime's CRC-32 is zlib's");
+  expect(() => useNativeCrc32(() => 1)).toThrow("The runtime's CRC-32 differs from zlib's");
   const bytes = Uint8Array.of(3, 1, 4, 1, 5);
   const expected = crc32(bytes, 9);
   useNativeCrc32(zlibCrc32);

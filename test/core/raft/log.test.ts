@@ -73,7 +73,9 @@ describe("tryAppend()", () => {
   test("never undoes what is committed", () => {
     const log = logOf(1, 1);
     log.commitIndex = 2;
-    expect(() => tryAppend(log, { index: 1, term: 1 }, entriesOf(2, [2]))).toThrow(/undo commit/);
+    expect(() => tryAppend(log, { index: 1, term: 1 }, entriesOf(2, [2]))).toThrow(
+      /would remove committed entry/,
+    );
   });
 
   test("makes the log equal to the leader's up to the match, whatever it was", () => {

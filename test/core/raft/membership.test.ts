@@ -49,7 +49,7 @@ describe("planMembership()", () => {
   test("refuses to promote what is unknown, unreached, far behind, or not joined yet", () => {
     const change = { type: "promote", nodeId: "b" } as const;
     expect(plan("a", change)).toMatch(/not a member/);
-    expect(plan("a (b)", change, { matchIndex: () => undefined })).toMatch(/not reached/);
+    expect(plan("a (b)", change, { matchIndex: () => undefined })).toMatch(/not reachable/);
     expect(plan("a (b)", change, { matchIndex: () => 400 })).toMatch(/600 entries behind/);
     expect(plan("a (b)", change, { matchIndex: () => 1, lastIndex: 3 })).toMatch(
       /2 entries behind/,
@@ -84,7 +84,9 @@ describe("planMembership()", () => {
 
   test("bounds the number of members", () => {
     const many = Array.from({ length: MEMBERS_MAX }, (_, i) => `m${i}`).join(" ");
-    expect(plan(many, { type: "add-learner", nodeId: "x", addr: "x:1" })).toMatch(/most allowed/);
+    expect(plan(many, { type: "add-learner", nodeId: "x", addr: "x:1" })).toMatch(
+      /already has the maximum/,
+    );
   });
 
   test("changes one voter at a time, so that old and new majorities meet", () => {

@@ -470,11 +470,11 @@ describe("disturbance", () => {
   });
 
   test.each([
-    ["whose term falls", [3, 2], "the term of entry 4 falls from 3 to 2"],
+    ["whose term falls", [3, 2], "the term decreases from 3 to 2 at entry 4"],
     [
       "of an earlier term than the one before them",
       [0, 1],
-      "the term of entry 3 falls from 1 to 0",
+      "the term decreases from 1 to 0 at entry 3",
     ],
     ["of a term that is still to come", [3, 8], "an entry of term 8 in term 3"],
   ])("entries %s are refused, and their sender named", (_, terms, fault) => {

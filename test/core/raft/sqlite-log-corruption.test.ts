@@ -106,10 +106,10 @@ describe("sqlite-log after a kill", () => {
   test("refuses when a batch has gone that the witness knows, and says how many", () => {
     const dir = killed(5);
     flip(dir, 1);
-    expect(() => open(dir)).toThrow(/last 1 batches of it are missing/);
+    expect(() => open(dir)).toThrow(/last 1 write batches are missing/);
     expect(isRefusedAsDamaged(dir)).toBe(true);
     const log = open(dir, true);
-    expect(log.lost).toMatch(/last 1 batches/);
+    expect(log.lost).toMatch(/last 1 write batches/);
     expect(lastIndex(log)).toBe(4);
     // Accepted once; from then on it is as any other.
     expect(lastIndex(open(dir))).toBe(4);
@@ -181,7 +181,7 @@ describe("sqlite-log while it runs", () => {
     expect(() => again.readSnapshotPiece(5, 0)).toThrow(/does not match its checksum/);
     again.close();
     expect(existsSync(join(dir, "damaged"))).toBe(true);
-    expect(() => open(dir)).toThrow(/met while it ran/);
+    expect(() => open(dir)).toThrow(/corruption found at run time/);
     expect(isRefusedAsDamaged(dir)).toBe(true);
   });
 });

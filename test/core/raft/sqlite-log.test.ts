@@ -261,7 +261,7 @@ describe("sqlite-log", () => {
     tamper(dir, "UPDATE snapshot_piece SET data = x'07' WHERE piece = 0");
     expect(() => open(dir)).toThrow(/piece 0 of snapshot 5 does not match its checksum/);
     tamper(dir, "DELETE FROM snapshot_piece WHERE piece = 1");
-    expect(() => open(dir)).toThrow(/1 of 2 snapshot pieces/);
+    expect(() => open(dir)).toThrow(/1 of 2 snapshot chunks/);
   });
 
   test("refuses another node's file, another format, and a second user", () => {
@@ -271,9 +271,9 @@ describe("sqlite-log", () => {
     log.close();
     expect(() => open(dir, "b")).toThrow(/belongs to node "a"/);
     tamper(dir, `PRAGMA user_version = ${FORMAT_VERSION + 1}`);
-    expect(() => open(dir)).toThrow(/format is version 4, this program reads 1 to 3/);
+    expect(() => open(dir)).toThrow(/format is version 4, but this version of shoal reads 1 to 3/);
     tamper(dir, `PRAGMA application_id = 7`);
-    expect(() => open(dir)).toThrow(/no log of shoal/);
+    expect(() => open(dir)).toThrow(/not a shoal Raft log/);
   });
 
   test("begins a cluster, and begins it again by force with everything it had", () => {

@@ -186,7 +186,7 @@ describe("consensus worker", () => {
     node.state.propose?.("next", new TextEncoder().encode("two"));
     await until("both are applied", () => node.state.log.length === 2);
     await until("the refusal is told", () => node.state.refused.length === 1);
-    expect(node.state.refused[0]).toStartWith("big: Cannot propose: it has 4194305 bytes");
+    expect(node.state.refused[0]).toStartWith("big: Cannot propose: the size of 4194305 bytes");
   });
 
   test("three threads commit, survive the leader's end, and find their logs again", async () => {

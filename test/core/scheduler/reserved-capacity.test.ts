@@ -153,8 +153,8 @@ describe("the room of a slot whose task is not placed", () => {
         ({ text }) => text,
       );
     expect(why("web-next")).toEqual([
-      "CPU: 2 reserved by the task, 1 free of 4, 3 kept for slot 1 of db",
-      "port 5432/tcp of the host is slot 1 of db's",
+      "CPU: 2 reserved by the task, 1 free of 4, 3 reserved for slot 1 of db",
+      "host port 5432/tcp is used by slot 1 of db",
     ]);
     expect(why("db-next")).toEqual([]);
   });

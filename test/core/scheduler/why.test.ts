@@ -45,7 +45,7 @@ describe("verdictsOn()", () => {
     };
     const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", availability: "drain" })];
     expect(why(db, nodes)).toEqual([
-      "host-n2: home | slot 1 lives here, and goes nowhere else | give the slot another home (shoal slots move db 1 --node NODE)",
+      "host-n2: home | slot 1 is pinned to this node | move the slot to another node (shoal slots move db 1 --node NODE)",
       "host-n2: ready | its availability is drain | docker node update --availability active host-n2",
     ]);
     expect(why(db, [aNode({ id: "n1" }), aNode({ id: "n2" })])).toEqual(["host-n2: free"]);
@@ -90,7 +90,7 @@ describe("verdictsOn()", () => {
       why(web, [aNode({ id: "n1" })], { over: { ports, slot: 2 }, others: [web, [held]] }),
     ).toEqual([
       "host-n1: platform | it is linux/x86_64, the image is for linux/arm64 | use an image for this platform too, or --no-resolve-image if it has one",
-      "host-n1: host-port | port 80/tcp of the host is web.1.held's | publish another port, use mode ingress, or fewer replicas than nodes",
+      "host-n1: host-port | host port 80/tcp is used by web.1.held | publish another port, use mode ingress, or fewer replicas than nodes",
       "host-n1: max-replicas | it has 1 of at most 1 tasks of the service | raise --replicas-max-per-node above 1, or add a node",
     ]);
   });
@@ -111,8 +111,8 @@ describe("verdictsOn()", () => {
     expect(verdict?.reasons).toEqual([
       {
         filter: "encryption",
-        text: `it cannot carry encrypted networks: ${lack}`,
-        fix: "modprobe esp4 on host-n1, and have it loaded at boot (/etc/modules-load.d); or a network without --opt encrypted",
+        text: `it cannot use encrypted networks: ${lack}`,
+        fix: "run modprobe esp4 on host-n1 and load the module at boot (/etc/modules-load.d), or use a network without --opt encrypted",
       },
     ]);
   });

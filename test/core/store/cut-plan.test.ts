@@ -71,7 +71,10 @@ describe("cutPlan()", () => {
     expect(rows.task("t1")).toMatchObject({
       serviceId: "s1",
       spec: taskSpec(),
-      status: { state: "rejected", err: expect.stringContaining("Cannot store the task: it has") },
+      status: {
+        state: "rejected",
+        err: expect.stringContaining("Cannot store the task: its size of"),
+      },
     });
   });
 });

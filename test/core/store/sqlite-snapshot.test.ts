@@ -43,9 +43,9 @@ describe("encodeSnapshot()", () => {
   });
 
   test("of other bytes is refused", () => {
-    expect(() => decodeSnapshot(new Uint8Array())).toThrow("does not begin as a snapshot");
-    expect(snapshotFault(new Uint8Array(100))).toContain("does not begin as a snapshot");
+    expect(() => decodeSnapshot(new Uint8Array())).toThrow("header is not recognized");
+    expect(snapshotFault(new Uint8Array(100))).toContain("header is not recognized");
     expect(snapshotFault(encodeSnapshot(0, []))).toBeUndefined();
-    expect(() => decodeSnapshot(new Uint8Array(100))).toThrow("does not begin as a snapshot");
+    expect(() => decodeSnapshot(new Uint8Array(100))).toThrow("header is not recognized");
   });
 });

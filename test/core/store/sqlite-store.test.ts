@@ -192,7 +192,7 @@ describe("StateStore", () => {
     clear.close();
     expect(contents()).toMatch(words);
     const opened = openOrRebuildStateStore(path, undefined, SEALED);
-    expect(opened.rebuiltBecause).toBe("it was written before rows were sealed");
+    expect(opened.rebuiltBecause).toBe("it was written before encryption was enabled");
     expect(existsSync(`${path}.damaged`)).toBe(false);
     opened.store.applyEntries([entry(1, proposal([create("service", service)]))]);
     const reader = openStateReader(path, undefined, SEALED);
@@ -202,7 +202,7 @@ describe("StateStore", () => {
     opened.store.close();
     expect(contents()).not.toMatch(words);
     for (const [form, why] of [
-      [CLEAR_ROWS, "its rows are sealed"],
+      [CLEAR_ROWS, "its rows are encrypted"],
       [sealedRows(createRowSealer(new Uint8Array(32))), "Failed to decrypt a stored record"],
     ] as const) {
       const other = openOrRebuildStateStore(path, undefined, form);

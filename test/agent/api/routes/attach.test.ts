@@ -95,7 +95,7 @@ describe("POST /containers/create", () => {
     const twice = await createContainer(body);
     expect([twice.status, field(twice.body, "message")]).toEqual([
       400,
-      "Address already in use: 10.0.1.9 on network net1; choose another one, or leave it to the cluster",
+      "Address already in use: 10.0.1.9 on network net1; choose another address, or omit it to have one assigned",
     ]);
   });
 

@@ -303,7 +303,7 @@ describe("POST /networks/create", () => {
     [
       { Options: { encrypted: "" } },
       400,
-      "cannot create encrypted network new: the cluster's only node cannot encrypt (it has not said that it can)",
+      "cannot create encrypted network new: the cluster's only node cannot encrypt (it has not reported encryption support)",
     ],
     [{ ConfigFrom: { Network: "cfg" } }, 400, "cannot use the node-local configuration cfg"],
     [{ Driver: "nosuch", Scope: "swarm" }, 404, 'plugin "nosuch" not found'],

@@ -128,7 +128,7 @@ describe("POST /nodes/{id}/update", () => {
     [
       { Labels: { "shoal.down-after": "long" } },
       400,
-      'label shoal.down-after: "long" is no duration of at most 24h: use one such as 60s, 5m or 1h30m',
+      'label shoal.down-after: "long" is not a duration of at most 24h: use a value such as 60s, 5m or 1h30m',
     ],
   ])("rejects %j", async (set, status, message) => {
     const answer = await update(WORKER_ID, spec(set));

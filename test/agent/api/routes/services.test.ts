@@ -451,13 +451,16 @@ describe("POST /services/{id}/update", () => {
 
   test("rejects invalid labels and generic resources", async () => {
     const labels = [
-      [{ "shoal.update.progress-deadline": "soon" }, '"soon" is no duration'],
-      [{ "shoal.drain": "2h" }, '"2h" is no duration of at most 1h'],
-      [{ "shoal.publish.8080": "dsr" }, '"dsr" is no policy'],
+      [{ "shoal.update.progress-deadline": "soon" }, '"soon" is not a duration'],
+      [{ "shoal.drain": "2h" }, '"2h" is not a duration of at most 1h'],
+      [{ "shoal.publish.8080": "dsr" }, '"dsr" is not a valid policy'],
       [{ "shoal.publishes": "local" }, "did you mean shoal.publish?"],
-      [{ "shoal.stateful": "yes" }, '"yes" is not known: use true'],
+      [{ "shoal.stateful": "yes" }, '"yes" is not valid: use true'],
       [{ "shoal.statefull": "true" }, "did you mean shoal.stateful?"],
-      [{ "shoal.depends-on": "db:soon" }, 'label shoal.depends-on: "soon" is no condition: use'],
+      [
+        { "shoal.depends-on": "db:soon" },
+        'label shoal.depends-on: "soon" is not a valid condition: use',
+      ],
       [{ "shoal.depend-on": "db" }, "did you mean shoal.depends-on?"],
     ] as const;
     for (const [label, why] of labels) {
@@ -468,7 +471,7 @@ describe("POST /services/{id}/update", () => {
     await create({ Name: "kept-2" });
     const named = { Name: "kept", Labels: { "shoal.stateful": "true" } };
     expect((await create(named)).body).toEqual({
-      message: expect.stringContaining("a slot would have the name of service kept-2"),
+      message: expect.stringContaining("a slot name would conflict with service kept-2"),
     });
     const first = await lab.createService({
       Name: "first",
@@ -476,7 +479,7 @@ describe("POST /services/{id}/update", () => {
     });
     const second = { Name: "second", Labels: { "shoal.depends-on": "first:healthy" } };
     expect((await create(second)).body).toEqual({
-      message: expect.stringContaining("second waits for first waits for second, so that none"),
+      message: expect.stringContaining("second waits for first waits for second, so none"),
     });
     // A rollback cannot create a cycle either, even if the old spec was valid when it was set.
     await update(first, { Name: "first" });

@@ -161,7 +161,7 @@ test("a rollback that would unpin slots or duplicate names is rejected with an e
   expect([refused.status, refused.text]).toEqual([
     400,
     expect.stringContaining(
-      "service db was not stateful before: a rollback would forget the homes of its slots (1)",
+      "service db was not stateful before, so a rollback would unpin its slots (1)",
     ),
   ]);
   expect((await update({})).status).toBe(200);
@@ -172,7 +172,7 @@ test("a rollback that would unpin slots or duplicate names is rejected with an e
   const clash = await update({}, "&rollback=previous");
   expect([clash.status, clash.text]).toEqual([
     400,
-    expect.stringContaining("a slot would have the name of service db-2"),
+    expect.stringContaining("a slot name would conflict with service db-2"),
   ]);
 });
 
@@ -185,7 +185,7 @@ test("slot names stay reserved for the spec that a rollback would restore", asyn
   expect((await lab.call("POST", path, serviceSpec({ Name: "db" }))).status).toBe(200);
   const spec = serviceSpec({ Name: "db-2" });
   const refused = await lab.call("POST", "/services/create", spec);
-  expect(refused.text).toContain("name db-2 is for a slot of the stateful service db");
+  expect(refused.text).toContain("name db-2 is reserved for a slot of the stateful service db");
 });
 
 test.each([

@@ -201,7 +201,7 @@ describe("foundCluster()", () => {
       "invalid-argument: invalid CIDR address: 10.0.0.0",
     );
     expect(await refusal({ DefaultAddrPool: ["10.1.0.0/25"] })).toContain(
-      "invalid-argument: Cannot cut /24 subnets from pool 10.1.0.0/25",
+      "invalid-argument: Cannot allocate /24 subnets from pool 10.1.0.0/25",
     );
     expect(await refusal({ DefaultAddrPool: ["10.0.0.0/8", "10.1.0.0/16"] })).toBe(
       "invalid-argument: Cannot use pool 10.1.0.0/16: it overlaps pool 10.0.0.0/8",

@@ -33,7 +33,7 @@ test.each([
     "depends_on: [dbb]",
     "services.web.depends_on.dbb: service dbb is not defined: did you mean db?",
   ],
-  ["depends_on: [web]", "services.web.depends_on: s_web waits for s_web, so that none of them"],
+  ["depends_on: [web]", "services.web.depends_on: s_web waits for s_web, so none of them"],
   ["depends_on: [db, db]", 'services.web.depends_on[1] is "db": duplicate entry: remove it'],
   ["depends_on: [{db: x}]", "services.web.depends_on[0]: must be the name of a service"],
   ["depends_on: db", 'services.web.depends_on is "db": must be a map'],
@@ -44,11 +44,11 @@ test.each([
   ["depends_on: {db: {when: now}}", "services.web.depends_on.db.when: unknown key"],
   [
     "depends_on: {db: {condition: service_completed_successfully}}",
-    "services.web.depends_on: s_db is no job, and never completes: make it one (mode replicated-job)",
+    "services.web.depends_on: s_db is not a job, so it never completes: make it a job (mode replicated-job)",
   ],
   [
     "depends_on: {migrate: {condition: service_healthy}}",
-    "services.web.depends_on: s_migrate is a job, which ends: wait for it to be completed",
+    "services.web.depends_on: s_migrate is a job, so it never becomes healthy: use the condition completed",
   ],
 ])("%s is refused", (lines, problem) => {
   expect(problemsOf(fileOf(lines)).join("\n")).toContain(problem);
@@ -57,8 +57,8 @@ test.each([
 test("services that wait for each other are refused, each with its place", () => {
   const text = "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, depends_on: [a]}\n";
   expect(problemsOf(text)).toEqual([
-    "a.yml:2:29: services.a.depends_on: s_a waits for s_b waits for s_a, so that none of them would ever start: take one of these out",
-    "a.yml:3:29: services.b.depends_on: s_b waits for s_a waits for s_b, so that none of them would ever start: take one of these out",
+    "a.yml:2:29: services.a.depends_on: s_a waits for s_b waits for s_a, so none of them would ever start: remove one of these dependencies",
+    "a.yml:3:29: services.b.depends_on: s_b waits for s_a waits for s_b, so none of them would ever start: remove one of these dependencies",
   ]);
 });
 
