@@ -23,8 +23,8 @@ const isGood = (history: Operation[]) => {
   return violations.length === 0;
 };
 
-describe("a history by hand", () => {
-  test("of reads beside a write is good whichever they saw, as long as none goes back", () => {
+describe("handwritten histories", () => {
+  test("reads concurrent with a write may see either value, but never the old one after the new one", () => {
     const write = operation(["write", "a", 0, 10]);
     const old = operation(["read", null, 1, 2]);
     const seen = operation(["read", "a", 3, 4]);
@@ -34,7 +34,7 @@ describe("a history by hand", () => {
     ).toBe(false);
   });
 
-  test("of a stale read is bad, and the message names it", () => {
+  test("a stale read is a violation, and the message names it", () => {
     const history = [
       operation(["write", "a", 0, 1]),
       operation(["write", "b", 2, 3]),
@@ -46,12 +46,12 @@ describe("a history by hand", () => {
     expect(violations[0]?.message).toContain('late read "a" ok');
   });
 
-  test("of a lost write is bad", () => {
+  test("a lost write is a violation", () => {
     const history = [operation(["write", "a", 0, 1]), operation(["read", null, 2, 3])];
     expect(isGood(history)).toBe(false);
   });
 
-  test("lets an unknown write take effect late, or never, but not twice", () => {
+  test("a write of unknown outcome may take effect late or never, but not twice", () => {
     const unknown = operation(["write", "a", 0, 1], { outcome: "unknown" });
     const other = operation(["write", "b", 2, 3]);
     const read = (value: Value, startMs: number) =>
@@ -63,12 +63,12 @@ describe("a history by hand", () => {
     );
   });
 
-  test("does not let an unknown write take effect before its start", () => {
+  test("a write of unknown outcome cannot take effect before it started", () => {
     const unknown = operation(["write", "a", 5, 6], { outcome: "unknown" });
     expect(isGood([unknown, operation(["read", "a", 1, 2])])).toBe(false);
   });
 
-  test("follows a chain of unknown compare-and-sets", () => {
+  test("a chain of compare-and-sets of unknown outcome is followed", () => {
     const cas = (expected: Value, value: Value, outcome: Operation["outcome"]) =>
       operation(["cas", value, 0, 1], { expected, outcome });
     const chain = [cas(null, "a", "unknown"), cas("a", "b", "unknown"), cas("b", "c", "unknown")];
@@ -76,7 +76,7 @@ describe("a history by hand", () => {
     expect(isGood([...chain.slice(1), operation(["read", "c", 5, 6])])).toBe(false);
   });
 
-  test("does not let two compare-and-sets succeed on one value", () => {
+  test("two compare-and-sets cannot both succeed on the same value", () => {
     const history = [
       operation(["cas", "a", 0, 10], { expected: null }),
       operation(["cas", "b", 0, 10], { expected: null }),
@@ -84,14 +84,14 @@ describe("a history by hand", () => {
     expect(isGood(history)).toBe(false);
   });
 
-  test("does not let a compare-and-set fail on the value it expects", () => {
+  test("a compare-and-set cannot fail on the value that it expects", () => {
     const failed = operation(["cas", "b", 2, 3], { expected: "a", outcome: "fail" });
     expect(isGood([operation(["write", "a", 0, 1]), failed])).toBe(false);
     const other = operation(["write", "c", 0, 1], { outcome: "unknown" });
     expect(isGood([operation(["write", "a", 0, 1]), other, failed])).toBe(true);
   });
 
-  test("of two keys is judged key by key", () => {
+  test("each key is checked separately", () => {
     const history = [
       operation(["write", "a", 0, 1], { key: "x" }),
       operation(["read", null, 2, 3], { key: "y" }),
@@ -100,7 +100,7 @@ describe("a history by hand", () => {
     expect(checkLinearizability(history).violations.map(({ key }) => key)).toEqual(["x"]);
   });
 
-  test("is undecided when the search is given up", () => {
+  test("the verdict is undecided when the search hits its step limit", () => {
     const history = [operation(["write", "a", 0, 1]), operation(["read", null, 2, 3])];
     expect(checkLinearizability(history, { stepsMax: 1 })).toMatchObject({
       violations: [],
@@ -109,7 +109,7 @@ describe("a history by hand", () => {
   });
 });
 
-// ---- against a definition that only tries all orders ----------------------------------------------
+// ---- comparison with a brute-force search ---------------------------------------------------------
 
 function bruteForce(history: readonly Operation[]): boolean {
   const known = history.filter(
@@ -152,7 +152,7 @@ const anyOperation = fc
     }),
   );
 
-test("any small history gets the answer that trying all orders gives", () => {
+test("agrees with a brute-force search on small histories", () => {
   fc.assert(
     fc.property(fc.array(anyOperation, { maxLength: 7 }), (history) => {
       expect(isGood(history)).toBe(bruteForce(history));
@@ -161,13 +161,13 @@ test("any small history gets the answer that trying all orders gives", () => {
   );
 });
 
-// ---- histories of a real register -----------------------------------------------------------------
+// ---- histories of a correct register --------------------------------------------------------------
 
 type Step = {
   key: number;
   kind: number;
   gapMs: number;
-  /** From the start to the instant at which it happens, and from there to the answer. */
+  /** The time from the start until the operation takes effect. `afterMs` is the time from then to the response. */
   beforeMs: number;
   afterMs: number;
   isAnswerLost: boolean;
@@ -186,14 +186,14 @@ const anyStep: fc.Arbitrary<Step> = fc.record({
   hasRightGuess: fc.boolean(),
 });
 
-/** Clients that work one after the other on registers which do each operation at one instant. */
+/** Records the history of sequential clients that use atomic registers. */
 function simulate(steps: readonly Step[]): Operation[] {
   const clocksMs = Array.from({ length: CLIENT_COUNT }, () => 0);
   const planned = steps.map((step, index) => {
     const client = index % CLIENT_COUNT;
     const startMs = (clocksMs[client] ?? 0) + step.gapMs;
     const pointMs = startMs + step.beforeMs;
-    // A client that got no answer goes on at once; the operation may still be on its way.
+    // A client whose response is lost continues immediately, while its operation may still be in flight.
     const endMs = step.isAnswerLost ? startMs + 1 : pointMs + step.afterMs;
     clocksMs[client] = endMs + 0.5;
     return { step, index, client, startMs, pointMs, endMs };
@@ -228,19 +228,19 @@ function simulate(steps: readonly Step[]): Operation[] {
 const anySteps = fc.array(anyStep, { minLength: 10, maxLength: 150 });
 
 describe("a simulated register", () => {
-  test("gives good histories, also with lost answers", () => {
+  test("produces linearizable histories, even with lost responses", () => {
     fc.assert(
       fc.property(anySteps, (steps) => isGood(simulate(steps))),
       { numRuns: 300 },
     );
   });
 
-  test("with one stale read is caught", () => {
+  test("is caught when one read is stale", () => {
     let injected = 0;
     fc.assert(
       fc.property(anySteps, fc.nat(), (steps, pick) => {
         const history = simulate(steps);
-        // Values are unique: one that was certainly overwritten before a read began cannot be read.
+        // Values are unique, so a value that was definitely overwritten before a read began is stale.
         const stale = history.flatMap((read, at) =>
           read.op !== "read" || read.outcome !== "ok"
             ? []
@@ -274,7 +274,7 @@ describe("a simulated register", () => {
     expect(injected).toBeGreaterThan(50);
   });
 
-  test("that loses an acknowledged write is caught", () => {
+  test("is caught when it loses an acknowledged write", () => {
     fc.assert(
       fc.property(anySteps, fc.boolean(), (mixed, isCas) => {
         const steps = mixed.map((step) => ({ ...step, isAnswerLost: false }));
@@ -303,7 +303,7 @@ describe("a simulated register", () => {
     );
   });
 
-  test("is judged fast, also a long history with many unknown outcomes", () => {
+  test("is checked quickly, even for a long history with many unknown outcomes", () => {
     const steps = fc.sample(anyStep, { numRuns: 4_000, seed: 7 });
     const history = simulate(steps);
     const unknown = history.filter(({ outcome }) => outcome === "unknown").length;
@@ -314,7 +314,7 @@ describe("a simulated register", () => {
   });
 });
 
-/** A read of the first key, long after all else. */
+/** A read of the first key, long after all other operations. */
 const LAST_READ: Step = {
   key: 0,
   kind: 0,

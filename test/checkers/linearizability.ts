@@ -1,70 +1,67 @@
 /**
- * Decides whether a recorded history of reads, writes and compare-and-sets could have come from one
- * register per key that does each operation at one instant between its start and its end.
+ * A linearizability checker. It decides whether a history of reads, writes and compare-and-sets could have come from
+ * one atomic register per key. The simulator and the lab tests both use it.
  *
- * Keys are independent registers, so each is searched alone (locality). The search puts operations in
- * an order, one after the other: next may be any that began before all others still open have ended.
- * States that were met before (which operations are done, and the value) are not searched again.
+ * Keys are independent, so each is searched separately. The search builds an order one operation at a time, choosing
+ * among those that began before any remaining operation ended. Visited states (completed operations and value) are
+ * memoized.
  *
- * What is cut off without losing an answer:
- * 1. A read that fits the value now is taken at once: it changes nothing, so later is never better.
- * 2. An operation of unknown outcome is taken only where something could see it; a blind write must be
- *    seen by the very next step. Otherwise leaving it out does as well.
+ * Two optimizations prune the search without changing its result:
+ * 1. A read that matches the current value is taken immediately, because it changes nothing.
+ * 2. An operation of unknown outcome is taken only if another could observe it, and a blind write must be observed by
+ *    the very next step. Otherwise, omitting it is equivalent.
  *
- * Knows nothing of shoal; the simulator and the lab both use it.
- *
- * Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993); Lowe, "Testing for
- * Linearizability" (2017).
+ * Source: Wing and Gong, "Testing and Verifying Concurrent Objects" (1993); Lowe, "Testing for Linearizability" (2017).
  */
 
-/** null: the key is absent. */
+/** A register's value. `null` means that the key is absent. */
 export type Value = string | null;
 
 export type Operation = {
   process: string;
   key: string;
   op: "read" | "write" | "cas";
-  /** What was read, or what is written. */
+  /** The value that was read or written. */
   value: Value;
-  /** What a cas compares with. */
+  /** The value that a compare-and-set expects. */
   expected?: Value;
   startMs: number;
-  /** Not looked at when the outcome is unknown. */
+  /** Ignored if the outcome is unknown. */
   endMs: number;
   /**
-   * A failed cas has found another value than the expected one; a failed write had no effect. What is
-   * unknown takes effect at any time after its start, or never. Reads that are not ok say nothing.
+   * A failed compare-and-set found an unexpected value, and a failed write had no effect. An operation of unknown
+   * outcome may take effect at any time after its start, or never. Reads that are not `ok` are ignored.
    */
   outcome: "ok" | "fail" | "unknown";
 };
 
 export type Violation = {
   key: string;
-  /** Where the longest order that was found ends, and what could not follow. */
+  /** Describes where the longest valid order ends, and which operations could not follow. */
   message: string;
 };
 
 export type Verdict = {
   violations: Violation[];
-  /** Keys whose search was given up; they are neither good nor bad. */
+  /** The keys whose search hit the step limit without a result. */
   undecidedKeys: string[];
   /** States visited, over all keys. */
   stepCount: number;
 };
 
 export type CheckOptions = {
-  /** What a key is before the first operation. @default null */
+  /** The initial value of every key. @default null */
   initial?: Value;
-  /** Bound of the search, per key. @default STEPS_MAX */
+  /** The limit on search steps per key. @default STEPS_MAX */
   stepsMax?: number;
 };
 
 /** A history of some thousand operations with ten clients takes about one step per operation. */
 export const STEPS_MAX = 2_000_000;
-/** Operations shown in a violation. */
+/** The maximum number of operations shown in a violation. */
 const SHOWN_MAX = 12;
 
-/** Checks every key by itself. The order of the history does not matter. */
+/** Checks each key separately. The history may be in any order. */
 export function checkLinearizability(
   history: readonly Operation[],
   options: CheckOptions = {},
@@ -79,26 +76,26 @@ export function checkLinearizability(
   return verdict;
 }
 
-/** The operations of a key, prepared: known ones have happened, optional ones may have. */
+/** One key's operations. The `known` ones happened, and the `optional` ones may have. */
 type Register = {
-  /** By start. */
+  /** Sorted by start time. */
   known: Operation[];
-  /** By start; unknown writes and cas. */
+  /** The writes and compare-and-sets of unknown outcome, sorted by start time. */
   optional: Operation[];
-  /** Who could tell that a value was there: indices into known and optional. */
+  /** For each value, the operations that could observe it, as indexes into `known` and `optional`. */
   seers: Map<Value, { known: number[]; optional: number[] }>;
   failedCas: number[];
 };
 
 type State = {
-  /** All known operations below it are done… */
+  /** All known operations below this index are done. */
   mark: number;
-  /** …and these above it, ascending. */
+  /** The known operations above `mark` that are also done, in ascending order. */
   above: readonly number[];
   /** Optional operations that took effect, ascending. */
   used: readonly number[];
   value: Value;
-  /** The last step was an unknown blind write, which the next one must see. */
+  /** The last step was a blind write of unknown outcome, which the next step must observe. */
   mustBeSeen: boolean;
 };
 
@@ -124,7 +121,7 @@ function checkKey(operations: readonly Operation[], initial: Value, stepsMax: nu
     stepCount++;
     if (stepCount >= stepsMax) return { type: "undecided", stepCount };
     if (doneCount(settled) > doneCount(deepest)) deepest = settled;
-    // The last pushed is tried first: what is known to have happened.
+    // The stack pops in reverse, so known operations are tried before optional ones.
     stack.push(...optionalSteps(register, settled), ...knownSteps(register, settled).toReversed());
   }
   return { type: "violated", stepCount, message: explain(register, deepest) };
@@ -159,7 +156,7 @@ const expectedOf = (operation: Operation): Value => operation.expected ?? null;
 const doneCount = (state: State) => state.mark + state.above.length;
 const isDone = (state: State, index: number) => index < state.mark || state.above.includes(index);
 
-/** Known operations that may be next, and the time before which an optional one must have begun. */
+/** Returns the known operations that may come next, and the time by which an optional one must have started. */
 function nextOnes(register: Register, state: State): { indices: number[]; endMs: number } {
   const indices: number[] = [];
   let endMs = Number.POSITIVE_INFINITY;
@@ -181,7 +178,7 @@ function finish(register: Register, state: State, index: number): State {
   return { ...state, mark, above: [...above].toSorted((a, b) => a - b), mustBeSeen: false };
 }
 
-/** Does all reads and failed compares that fit the value as it is. */
+/** Completes all reads and failed compare-and-sets that are consistent with the current value. */
 function takeReads(register: Register, state: State): State {
   let settled = state;
   for (;;) {
@@ -243,7 +240,7 @@ function explain(register: Register, state: State): string {
 
 const text = (value: Value) => (value === null ? "absent" : `"${value}"`);
 
-/** One line: who did what, when, with what outcome. */
+/** Formats an operation as one line. */
 export function describe(operation: Operation): string {
   const { process, op, value, startMs, endMs, outcome } = operation;
   const times = `${startMs.toFixed(1)}–${outcome === "unknown" ? "?" : endMs.toFixed(1)} ms`;

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import { cidrsOverlap, formatIpv4, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 
-describe("IPv4 text", () => {
-  test("addresses are read and written", () => {
+describe("IPv4 parsing", () => {
+  test("addresses are parsed and formatted", () => {
     for (const text of ["0.0.0.0", "10.101.0.2", "192.168.77.254", "255.255.255.255"]) {
       expect(formatIpv4(parseIpv4(text) ?? -1)).toBe(text);
     }
@@ -20,7 +20,7 @@ describe("IPv4 text", () => {
     "a.b.c.d",
     "1.2.3.4 ",
     "::1",
-  ])("%p is no address", (text) => {
+  ])("%p is not an address", (text) => {
     expect(parseIpv4(text)).toBeUndefined();
   });
 
@@ -34,7 +34,7 @@ describe("IPv4 text", () => {
     ["10.0.1.0/24/8", undefined],
     ["10.0.1.0", undefined],
     ["fd00::/64", undefined],
-  ])("%s is read as a block, or as none", (text, block) => {
+  ])("%s is parsed as a block or rejected", (text, block) => {
     expect(parseIpv4Block(text)).toEqual(block);
   });
 });

@@ -49,7 +49,7 @@ function batchOf(index: number): PersistBatch {
 }
 
 describe("writeWithRoom()", () => {
-  test("passes what is no full disk", () => {
+  test("passes through results and errors other than a full disk", () => {
     expect(() => writeWithRoom(dir, {}, () => stop())).toThrow("waited");
     expect(writeWithRoom(dir, {}, () => 7)).toBe(7);
     expect(isDiskFull(new Error("database or disk is full"))).toBe(false);
@@ -57,11 +57,11 @@ describe("writeWithRoom()", () => {
 });
 
 describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
-  test("a writer is stopped before it could answer", () => {
+  test("a writer blocks before it can acknowledge the write", () => {
     expect(fullError().message).toBe("waited");
   });
 
-  test("a database that cannot get its shared file has no room either", () => {
+  test("a database that cannot create its shared-memory file counts as out of space", () => {
     const disk = smallDisk(MIB);
     try {
       const path = join(disk.dir, "some.db");
@@ -85,7 +85,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
     }
   });
 
-  test("the log takes the ballast's room without a word", () => {
+  test("the log deletes the ballast file and continues without reporting a full disk", () => {
     const disk = smallDisk(3 * MIB);
     try {
       const ballastPath = join(disk.dir, "ballast");
@@ -103,7 +103,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
     }
   });
 
-  test("the log waits for room, says so, and has the batch once", () => {
+  test("the log reports a full disk, waits for space, and writes the batch once", () => {
     const disk = smallDisk(8 * MIB);
     try {
       const said: string[] = [];
@@ -134,7 +134,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
     }
   });
 
-  test("the state waits for room, and has every entry once", () => {
+  test("the state store waits for space and applies every entry once", () => {
     const disk = smallDisk(8 * MIB);
     try {
       let waits = 0;
@@ -165,7 +165,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
     }
   });
 
-  test("too little room is not tried for", () => {
+  test("the write is not retried until enough space is free", () => {
     const disk = smallDisk(8 * MIB);
     try {
       const frees = [ROOM_BYTES - 1, ROOM_BYTES];

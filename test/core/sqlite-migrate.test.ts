@@ -17,7 +17,7 @@ function fileOf(version: number): Database {
 }
 
 describe("migrate()", () => {
-  test("goes through every step from the file's version on", () => {
+  test("runs every step from the file's version onward", () => {
     const db = fileOf(1);
     migrate(db, options);
     expect(db.query("SELECT * FROM thing").all()).toEqual([{ id: 7, colour: "red" }]);

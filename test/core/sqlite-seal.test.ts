@@ -14,7 +14,7 @@ const refusalOf = (run: () => unknown): string => {
   return "none";
 };
 
-test("what is sealed opens again, also for a later opening with the same key", () => {
+test("a sealed value can be opened, also by a later sealer with the same key", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.string(), (plain, context) => {
       const sealer = createRowSealer(KEY);
@@ -29,7 +29,7 @@ test("what is sealed opens again, also for a later opening with the same key", (
   );
 });
 
-test("another key, another place and any changed bit are refused", () => {
+test("a wrong key, a wrong context and any flipped bit are refused", () => {
   const sealer = createRowSealer(KEY);
   const sealed = sealer.seal("entry 1", new TextEncoder().encode("hunter2"));
   expect(refusalOf(() => sealer.open("entry 2", sealed))).toBe("internal");
@@ -49,7 +49,7 @@ test("another key, another place and any changed bit are refused", () => {
   }
 });
 
-test("no nonce comes twice: not in one opening, and each opening has a key of its own", () => {
+test("nonces never repeat within a sealer, and each sealer derives its own key", () => {
   const heads = new Set<string>();
   for (let opening = 0; opening < 3; opening++) {
     const sealer = createRowSealer(KEY);
@@ -60,7 +60,7 @@ test("no nonce comes twice: not in one opening, and each opening has a key of it
   expect(heads.size).toBe(3_000);
 });
 
-test("a name's token is the same for the same key and name only", () => {
+test("a name's token is equal only for the same key and name", () => {
   const [one, same] = [createRowSealer(KEY), createRowSealer(KEY)];
   const other = createRowSealer(new Uint8Array(32));
   expect(one.tokenOf("web")).toBe(same.tokenOf("web"));

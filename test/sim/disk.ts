@@ -1,13 +1,13 @@
-/** A disk that holds what the last finished transaction left, whatever happens to the process. */
+/** A fake Raft disk. It keeps the last completed transaction, whatever happens to the process. */
 import { crc32 } from "../../core/raft/checksum.ts";
 import type { LogStorage } from "../../core/raft/host.ts";
 import { EMPTY_CONFIGURATION } from "../../core/raft/messages.ts";
 import type { PersistBatch, StoredRaft } from "../../core/raft/raft.ts";
 
 export type Disk = LogStorage & {
-  /** What a process that starts now finds. */
+  /** Returns the state that a starting process would read. */
   read(): StoredRaft;
-  /** A manager that was removed and begins anew. */
+  /** Erases the disk, as a removed manager does before it rejoins. */
   wipe(): void;
   readonly persistCount: number;
 };
@@ -59,7 +59,7 @@ function emptyDisk(): StoredRaft {
   };
 }
 
-/** What sqlite-log.ts does with a batch, said again in the simplest way. */
+/** A minimal reimplementation of how sqlite-log.ts applies a batch. */
 function applyBatch(stored: StoredRaft, batch: PersistBatch): StoredRaft {
   const base = batch.base ?? stored.base;
   const first = batch.entries[0]?.index ?? Number.POSITIVE_INFINITY;

@@ -1,65 +1,65 @@
 /**
- * Swarm testing: the seed decides which faults exist at all and how hard they are, so that some seeds
- * are calm in one respect and extreme in another. Rates are per message or per second of virtual time.
+ * The fault configuration of the Raft simulator. The seed decides which faults are enabled and how severe they are
+ * ("swarm testing"). Rates are per message or per second of virtual time.
  */
 import type { Random } from "../../core/random.ts";
 
 export type Faults = {
-  /** A message is lost. */
+  /** The probability that a message is lost. */
   dropRate: number;
-  /** A message arrives twice. */
+  /** The probability that a message arrives twice. */
   duplicateRate: number;
-  /** A byte of a message is changed. */
+  /** The probability that a bit of a message is flipped. */
   damageRate: number;
-  /** Latency of a message: uniform between them; messages may overtake each other unless `isFifo`. */
+  /** Latency is uniformly distributed between these bounds. Messages may be reordered unless `isFifo` is set. */
   latencyMsMin: number;
   latencyMsMax: number;
   isFifo: boolean;
-  /** A message is held back for up to `spikeMs`. */
+  /** The probability that a message is delayed by up to `spikeMs`. */
   spikeRate: number;
   spikeMs: number;
   /** The nodes are split in two groups. */
   partitionsPerSecond: number;
   /** One direction between two nodes is cut. */
   oneWaysPerSecond: number;
-  /** How long either lasts at most. */
+  /** The maximum duration of a partition or one-way cut. */
   partitionMsMax: number;
-  /** A node dies, at a duty of its loop that is drawn too. */
+  /** A node crashes at a random step of its loop. */
   crashesPerSecond: number;
   downMsMax: number;
-  /** All nodes die within moments, each at a duty of its own, and return each in its own time. */
+  /** All nodes crash at nearly the same time, each at its own crash point, and restart independently. */
   blackoutsPerSecond: number;
-  /** A crash also loses what the state machine wrote last (state.db has no fsync of its own). */
+  /** The probability that a crash also loses the state machine's latest writes (state.db is not fsynced). */
   stateLossRate: number;
-  /** An election has been won: the winner dies, or is cut off, within `attackMsMax`. */
+  /** The probability that a new leader is crashed or cut off within `attackMsMax`. */
   leaderAttackRate: number;
-  /** Of these strikes, those that kill; the others cut off. */
+  /** The fraction of those attacks that crash the leader instead of cutting it off. */
   leaderCrashShare: number;
-  /** Of those cut off, the ones that still hear one node (or themselves). */
+  /** The fraction of cut-off leaders that stay connected to one random node. */
   friendShare: number;
-  /** Of these strikes, those that come at once: what the winner sends first is still under way. */
+  /** The fraction of attacks that happen immediately, while the leader's first messages are in flight. */
   attackAtOnceShare: number;
-  /** An election begins: another node dies within `attackMsMax`, and is soon back. */
+  /** The probability that another node crashes briefly within `attackMsMax` of the start of an election. */
   electionAttackRate: number;
   attackMsMax: number;
   electionTicks: number;
-  /** A node stands still: no ticks, no turns. */
+  /** A node is paused, and runs no ticks or turns. */
   pausesPerSecond: number;
   pauseMsMax: number;
-  /** Length of a node's tick over the nominal one. */
+  /** The relative variation in the nodes' tick intervals. */
   tickSkew: number;
-  /** Inputs gather for so long before a turn. */
+  /** The maximum time for which inputs accumulate before a turn. */
   turnDelayMsMax: number;
-  /** An fsync takes so long; the loop stands still meanwhile. */
+  /** The maximum duration of an fsync, which blocks the loop. */
   fsyncMsMax: number;
-  /** The state machine reports after so long. */
+  /** The maximum delay before the state machine reports progress. */
   applyDelayMsMax: number;
 
   proposalsPerSecond: number;
   readsPerSecond: number;
   membershipsPerSecond: number;
   transfersPerSecond: number;
-  /** A member that was removed speaks as if it led. */
+  /** A removed member sends a leader's messages. */
   formersPerSecond: number;
   snapshotEntries: number;
   tailEntries: number;
@@ -79,7 +79,7 @@ export function drawFaults(random: Random): Faults {
   return { ...faults, ...drawComing(random) };
 }
 
-/** Elections all the time, each struck at its most delicate moments: the rare orders need many tries. */
+/** A profile of constant elections, attacked at their most delicate moments, to provoke rare interleavings. */
 function drawTurmoil(random: Random): Partial<Faults> {
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
   return {
@@ -95,7 +95,7 @@ function drawTurmoil(random: Random): Partial<Faults> {
   };
 }
 
-/** Candidates race, their requests are long under way, and those who are to vote die and return meanwhile. */
+/** A profile of competing candidates on slow links, whose voters crash and restart while requests are in flight. */
 function drawRaces(random: Random): Partial<Faults> {
   const chance = (probability: number) => random.next() < probability;
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
@@ -120,8 +120,8 @@ function drawRaces(random: Random): Partial<Faults> {
 }
 
 /**
- * One leader after the other is struck within a few messages of its election, and is back an election or
- * two later: entries of several terms, each on few logs, that are taken up again and again.
+ * A profile in which each new leader is attacked right after its election and returns an election or two later. This
+ * leaves entries from several terms on a minority of logs.
  */
 function drawSuccession(random: Random): Partial<Faults> {
   const chance = (probability: number) => random.next() < probability;
@@ -151,7 +151,7 @@ function drawSuccession(random: Random): Partial<Faults> {
   };
 }
 
-/** Members come and go all the time, some as they were, some with nothing; logs are cut short. */
+/** A profile of constant membership changes, some with wiped disks, and frequent log compaction. */
 function drawComing(random: Random): Partial<Faults> {
   const chance = (probability: number) => random.next() < probability;
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));

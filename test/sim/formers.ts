@@ -1,6 +1,6 @@
 /**
- * A former member that goes on from its old disk as if it led, in a term above all others: what a removed manager sends
- * whose host nobody has switched off. It may have been removed a moment ago, so it may know where the others' logs end.
+ * Builds a message that a removed manager might send if it kept running from its old disk and acted as leader in a
+ * higher term. It may have been removed only just now, so the message matches the end of the target's log.
  */
 import { lastIndex, lastTerm } from "../../core/raft/log.ts";
 import type { Message } from "../../core/raft/messages.ts";

@@ -1,15 +1,15 @@
-/** A network that loses, delays, doubles, reorders and damages, between nodes known by name. */
+/** A fake network that drops, delays, duplicates, reorders and corrupts frames between named nodes. */
 import type { Random } from "../../core/random.ts";
 import type { Faults } from "./faults.ts";
 import type { World } from "./world.ts";
 
 export type Network = {
-  /** `extraDelayMs`: the sender was busy before it came to send. */
+  /** Sends a frame. `extraDelayMs` accounts for the time that the sender was busy before sending. */
   send(link: { from: string; to: string }, frame: Uint8Array, extraDelayMs: number): void;
   /** Cuts one direction for a while. */
   cut(link: { from: string; to: string }, durationMs: number): void;
   isCut(link: { from: string; to: string }): boolean;
-  /** From now on nothing goes wrong any more. */
+  /** Ends all network faults. */
   heal(): void;
 };
 
@@ -18,7 +18,7 @@ export function createNetwork(options: {
   random: Random;
   faults: Faults;
   deliver: (link: { from: string; to: string }, frame: Uint8Array) => void;
-  /** A frame is lost, and its sender may come to know: the connection broke. */
+  /** Called when a frame is lost, so that the sender can be notified of a broken connection. */
   lost: (link: { from: string; to: string }) => void;
 }): Network {
   const { world, random, faults, deliver, lost } = options;

@@ -1,6 +1,6 @@
 /**
- * One simulated manager: the real core and the real host loop, over a fake disk, a fake network and a
- * small state machine. Dies at a chosen duty of the loop, and begins again from what its disk holds.
+ * A simulated manager: the real Raft code and host loop over a fake disk, network and state machine. It can crash at a
+ * chosen step of the loop, and restarts from its disk.
  */
 import { createHost, type Host, hasWork, pushInput, runTurn } from "../../core/raft/host.ts";
 import type { HostInput, HostPorts } from "../../core/raft/host.ts";
@@ -38,7 +38,7 @@ export const CRASH_POINTS = [
 ] as const;
 export type CrashPoint = (typeof CRASH_POINTS)[number];
 
-/** Thrown by a port; whoever runs the turn takes the node down. */
+/** Thrown at a crash point. The code that runs the turn catches it and crashes the node. */
 export class SimulatedCrash extends Error {
   override name = "SimulatedCrash";
 }
@@ -48,13 +48,13 @@ export type SimNode = {
   disk: Disk;
   state: StateMachine;
   host: Host | undefined;
-  /** Counts the lives; events of an earlier one are void. */
+  /** Incremented at every start and crash. Events from an earlier value are ignored. */
   life: number;
   crashAt: CrashPoint | undefined;
   pausedUntilMs: number;
   wasPaused: boolean;
   isTurnScheduled: boolean;
-  /** The loop stands still in an fsync until then. */
+  /** The loop is blocked in an fsync until this time. */
   busyUntilMs: number;
   /** How long this turn has taken so far. */
   turnMs: number;
@@ -64,16 +64,16 @@ export type SimNode = {
   toldLeader: boolean;
   /** The term of the last candidacy that was seen. */
   candidateTerm: number;
-  /** The managers as a leader has named them last, over the node's session; on its disk. */
+  /** The managers as last reported over the node's session. The list survives restarts. */
   named: NamedManagers;
-  /** Of a former member: what its disk held when it was removed. */
+  /** For a former member: its Raft state at the time of its removal. */
   past: StoredRaft | undefined;
 };
 
 export type NodeEvents = {
   send(from: string, to: string, frame: Uint8Array, extraDelayMs: number): void;
   answer(node: SimNode, answer: RaftAnswer): void;
-  /** After anything that may have changed the node. */
+  /** Called after anything that may have changed the node. */
   observe(node: SimNode): void;
   applied(node: SimNode): void;
   restored(node: SimNode): void;
@@ -167,7 +167,7 @@ function scheduleTick(node: SimNode, context: NodeContext): void {
     if (isPaused(node, world)) {
       node.wasPaused = true;
     } else {
-      // The worker marks a late tick; a short stall it cannot tell from none.
+      // The real worker flags a late tick, but cannot detect a short stall.
       const isLate = node.wasPaused && random.next() < 0.7;
       node.wasPaused = false;
       input(node, context, isLate ? { type: "tick", isLate } : { type: "tick" });
@@ -197,7 +197,7 @@ function turn(node: SimNode, host: Host, context: NodeContext): void {
   try {
     runTurn(host);
   } catch (error) {
-    // What it had decided before it died may already be known to others.
+    // Check the node anyway, because its peers may have seen decisions that it made before crashing.
     events.observe(node);
     if (error instanceof SimulatedCrash) {
       crashNode(node, context, error.message);
@@ -210,7 +210,7 @@ function turn(node: SimNode, host: Host, context: NodeContext): void {
   }
   events.observe(node);
   node.busyUntilMs = world.nowMs + node.turnMs;
-  // As the worker does, if nothing else brings the word of a commit along; here, half of the time.
+  // The real worker sends a commit notice if no append follows. Here, that happens half of the time.
   const { life } = node;
   if (isCommitUntold(host.raft, host.raft.log.commitIndex) && context.random.next() < 0.5) {
     world.schedule(1, () => {
@@ -229,7 +229,7 @@ function createPorts(node: SimNode, context: NodeContext): HostPorts {
   const { life } = node;
   let lastReportMs = 0;
   const report = (what: HostInput) => {
-    // In order, as on a message port.
+    // Deliver reports in order, as a message port does.
     lastReportMs = Math.max(lastReportMs, world.nowMs + random.next() * faults.applyDelayMsMax);
     world.schedule(lastReportMs - world.nowMs, () => {
       if (node.life === life) input(node, context, what);

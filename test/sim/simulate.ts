@@ -1,6 +1,6 @@
 /**
- * One simulated life of a cluster, decided by a seed: first faults and load (safety: nothing wrong may
- * ever be seen), then the faults end and it must converge within a bound (liveness).
+ * Runs one simulation of a Raft cluster, determined by a seed. In the safety phase, faults and load must not cause a
+ * violation. In the liveness phase, the faults end, and the cluster must converge within a bounded time.
  */
 import { configurationOf, decodeConfiguration, findMember } from "../../core/raft/configuration.ts";
 import { encodeConfiguration } from "../../core/raft/configuration.ts";
@@ -34,13 +34,13 @@ import { createWorld, type World } from "./world.ts";
 
 export type SimulationOptions = {
   seed: number;
-  /** Voters at the beginning. */
+  /** The initial number of voters. */
   nodeCount: number;
-  /** One line per transition. */
+  /** Receives one line per state transition. */
   trace?: (line: string) => void;
 };
 
-/** What happened, to see that the faults and features were really exercised. */
+/** Counters that show whether the faults and features were actually exercised. */
 export type SimulationStats = {
   events: number;
   terms: number;
@@ -53,7 +53,7 @@ export type SimulationStats = {
   removals: number;
   wipes: number;
   transfers: number;
-  /** Turns in which messages of nodes were refused that are no members. */
+  /** The number of turns in which messages from non-members were rejected. */
   strangers: number;
   /** Virtual time from the end of the faults to convergence. */
   convergedMs: number;
@@ -61,12 +61,12 @@ export type SimulationStats = {
 
 export type SimulationResult = { seed: number; violations: string[]; stats: SimulationStats };
 
-/** Virtual time in which a healed cluster must elect, commit and bring everybody up to date. */
+/** The virtual time within which a healed cluster must elect a leader, commit an entry and update all members. */
 const LIVENESS_MS_MAX = 30_000;
 const LOG_CHECK_MS = 500;
-/** How often whoever leads names the managers to all nodes, as by their heartbeats. */
+/** How often the leader sends the list of managers to all nodes, as session heartbeats do. */
 const NAMING_MS = 500;
-/** Nodes beside the voters of the beginning, to be added. */
+/** The number of extra nodes that can be added as members. */
 const SPARE_COUNT = 2;
 const VIOLATIONS_MAX = 5;
 
@@ -88,7 +88,7 @@ type Simulation = {
   nextProposal: number;
   isCalm: boolean;
   marker: { proposal: number; index: number | undefined } | undefined;
-  /** Members whose last read was answered. */
+  /** The members whose final read has completed. */
   lastReaders: Set<string>;
   violations: string[];
   stats: SimulationStats;
@@ -145,7 +145,7 @@ function build(options: SimulationOptions): Simulation {
   const trace = (who: string, what: string) => {
     options.trace?.(`${world.nowMs.toFixed(0).padStart(7)}  ${who.padEnd(4)}  ${what}`);
   };
-  // Advisory, and in truth not always told.
+  // The notification is only advisory and the real transport may omit it, so send it only sometimes.
   const tellUnreachable = ({ from, to }: { from: string; to: string }) => {
     const sender = sim.nodes.find((candidate) => candidate.id === from);
     if (!sender || random.next() < 0.7) return;
@@ -238,7 +238,7 @@ function build(options: SimulationOptions): Simulation {
   return sim;
 }
 
-/** All begin with the same first entry, as if it had been committed long ago. */
+/** Bootstraps the cluster by giving all nodes the same committed first entry. */
 function foundCluster(nodes: readonly SimNode[]): void {
   const configuration = configurationOf(
     nodes.map(({ id }) => ({ nodeId: id, addr: `${id}:1`, isLearner: false, addedAtIndex: 1 })),
@@ -375,7 +375,7 @@ function pickNode(sim: Simulation): SimNode | undefined {
   return pick(sim.random, up);
 }
 
-/** A node that believes that it leads; several may. */
+/** Picks a node that considers itself the leader. There may be several. */
 function pickLeader(sim: Simulation): SimNode | undefined {
   const leaders = sim.nodes.filter((node) => node.host?.raft.role === "leader");
   return pick(sim.random, leaders);
@@ -388,7 +388,7 @@ function changeMembership(sim: Simulation): void {
   const leader = pickLeader(sim);
   const raft = leader?.host?.raft;
   if (!leader || !raft) return;
-  // Often one that was there before: coming back is where old promises matter.
+  // Often pick a former member, because rejoining is where its earlier votes and acknowledgements matter.
   const isReturn = random.next() < 0.3;
   const node = pick(
     random,
@@ -401,7 +401,7 @@ function changeMembership(sim: Simulation): void {
   let change: MembershipChange;
   if (!member) {
     if (random.next() < 0.7) wipeRemoved(sim, node);
-    // As the answer to its join does.
+    // Send the node the list of managers, as the response to a join does.
     name(sim, node, raft);
     // It is about to be a member again.
     node.past = undefined;
@@ -419,7 +419,7 @@ function changeMembership(sim: Simulation): void {
   input(leader, sim.context, { type: "conf-change", requestId, change });
 }
 
-/** Nodes know who takes part also by another way than their logs, and so hear a leader that these do not have yet. */
+/** Periodically sends nodes the list of managers, so that they accept a leader that is not in their log yet. */
 function startNaming(sim: Simulation): void {
   const { nodes, network, world } = sim;
   const tell = () => {
@@ -447,7 +447,7 @@ function name(sim: Simulation, node: SimNode, leader: Raft): void {
   });
 }
 
-/** The newest entry that took the node out, once that is committed and nobody's log brings it back. */
+/** Returns the index of the node's removal, if it is committed and no log contains a later re-addition. */
 function removalOf(sim: Simulation, node: SimNode): number | undefined {
   const { committed } = sim.check;
   let removedAt: number | undefined;
@@ -473,7 +473,7 @@ function removalOf(sim: Simulation, node: SimNode): number | undefined {
   return removedAt;
 }
 
-/** It speaks as a leader to one that knows of its removal, who must not care. */
+/** Makes a former member send a leader's message to a node that knows of its removal and must ignore it. */
 function letFormerSpeak(sim: Simulation): void {
   const { random, world, context } = sim;
   const former = pick(
@@ -486,7 +486,7 @@ function letFormerSpeak(sim: Simulation): void {
   world.schedule(random.next() * 50, () => {
     const raft = target.host?.raft;
     const removedAt = removalOf(sim, former);
-    // One that is about to be a member again speaks for itself.
+    // Skip a node that is about to rejoin.
     if (!raft || removedAt === undefined || former.past === undefined || sim.isCalm) return;
     const knownAt = hasJoined(raft) ? raft.log.commitIndex : target.named.asOf;
     if (knownAt < removedAt) return;
@@ -496,8 +496,8 @@ function letFormerSpeak(sim: Simulation): void {
 }
 
 /**
- * A manager that is demoted deletes its log; promoted again it begins anew under the same id. That is
- * safe once its removal is committed and nobody's log brings it back.
+ * Wipes a removed node's disk, as a demoted manager does, so that it rejoins with the same ID and an empty log. This is
+ * safe once its removal is committed and no log re-adds it.
  */
 function wipeRemoved(sim: Simulation, node: SimNode): void {
   if (removalOf(sim, node) === undefined) return;
@@ -511,12 +511,12 @@ function onRemoved(sim: Simulation, node: SimNode): void {
   sim.stats.removals++;
   sim.context.events.trace(node, "is removed");
   const index = node.host?.raft.removedAtIndex ?? 0;
-  // What this turn commits is looked at when it ends.
+  // Defer the check, because this turn's commits are recorded only when it ends.
   sim.world.schedule(0, () => {
     const entry = sim.check.committed.at(index);
     const isRemoval =
       entry?.type === "configuration" && !findMember(decodeConfiguration(entry.data), node.id);
-    // A snapshot may have carried this node over that entry, before anybody was looked at there.
+    // The entry may be unknown to the checker if the node skipped it by restoring a snapshot.
     if (entry && !isRemoval) {
       violate(sim, "membership", `${node.id} is told of a removal at ${index} that never was`);
     }
@@ -531,7 +531,7 @@ function startFaults(sim: Simulation): void {
   repeat(sim, faults.partitionsPerSecond, () => {
     const left = new Set(nodes.filter(() => random.next() < 0.5));
     const lastsMs = durationMs();
-    context.events.trace(nodes[0] as SimNode, `partition of ${lastsMs.toFixed(0)} ms`); // never empty
+    context.events.trace(nodes[0] as SimNode, `partition of ${lastsMs.toFixed(0)} ms`); // `nodes` is never empty.
     for (const a of nodes) {
       for (const b of nodes) {
         if (left.has(a) !== left.has(b)) network.cut({ from: a.id, to: b.id }, lastsMs);
@@ -552,7 +552,7 @@ function startFaults(sim: Simulation): void {
   });
   repeat(sim, faults.formersPerSecond, () => letFormerSpeak(sim));
   repeat(sim, faults.blackoutsPerSecond, () => {
-    context.events.trace(nodes[0] as SimNode, "blackout"); // never empty
+    context.events.trace(nodes[0] as SimNode, "blackout"); // `nodes` is never empty.
     for (const node of nodes) if (node.host) crashSoon(sim, node, faults.downMsMax);
   });
 }
@@ -562,7 +562,7 @@ function crashSoon(sim: Simulation, node: SimNode, downMsMax: number): void {
   sim.stats.crashes++;
   const { life } = node;
   node.crashAt = pick(random, CRASH_POINTS);
-  // Some points are not passed soon by every node: then it dies wherever it is.
+  // The node may not reach the crash point soon, so crash it after a timeout in any case.
   const patienceMs = node.crashAt === "at-rest" ? 0 : Math.min(300, downMsMax);
   world.schedule(patienceMs, () => {
     if (node.life === life && !sim.isCalm) crashNode(node, context, "at rest");
@@ -572,7 +572,7 @@ function crashSoon(sim: Simulation, node: SimNode, downMsMax: number): void {
   });
 }
 
-/** The windows in which raft is most delicate are short: strike in them, and again while it leads. */
+/** Crashes or cuts off a new leader in the short window in which Raft is most fragile, and repeats while it leads. */
 function attackLeader(sim: Simulation, leader: SimNode): void {
   const { faults, random, world, network, nodes } = sim;
   if (sim.isCalm || random.next() >= faults.leaderAttackRate) return;
@@ -586,7 +586,7 @@ function attackLeader(sim: Simulation, leader: SimNode): void {
       crashSoon(sim, leader, faults.downMsMax);
       return;
     }
-    // Cut off, but for one node perhaps.
+    // Cut the leader off from all nodes, or from all but one.
     const friend = random.next() < faults.friendShare ? pick(random, nodes) : undefined;
     const lastsMs = random.next() * faults.partitionMsMax;
     for (const other of nodes) {
@@ -611,7 +611,7 @@ function attackElection(sim: Simulation, candidate: SimNode): void {
   });
 }
 
-/** The faults end: everybody is up and heard. */
+/** Ends all faults, restarts every node and heals the network. */
 function calm(sim: Simulation): void {
   const { faults } = sim;
   sim.isCalm = true;
@@ -621,7 +621,7 @@ function calm(sim: Simulation): void {
     node.pausedUntilMs = 0;
     node.crashAt = undefined;
     if (!node.host && node.life > 0) startNode(node, sim.context);
-    // Turns of a paused node were put off to the end of its pause.
+    // A paused node's turn was deferred to the end of its pause, so schedule a new one.
     else if (node.host) {
       node.isTurnScheduled = false;
       input(node, sim.context, { type: "tick", isLate: true });
@@ -629,7 +629,7 @@ function calm(sim: Simulation): void {
   }
 }
 
-/** A leader commits something new, every member has applied it, and answers a read. */
+/** Reports whether a leader has committed a new entry, and every member has applied it and served a read. */
 function hasConverged(sim: Simulation): boolean {
   const leader = sim.nodes.find((node) => {
     const raft = node.host?.raft;
@@ -637,7 +637,7 @@ function hasConverged(sim: Simulation): boolean {
   });
   const raft = leader?.host?.raft;
   if (!leader || !raft) return false;
-  // One that was taken out while it was away may ask for votes in later terms: nobody hears it.
+  // Ignore higher terms on non-members: a node removed while offline may campaign, but its peers ignore it.
   const isStale = sim.nodes.some(
     (node) => findMember(raft.configuration, node.id) && (node.host?.raft.term ?? 0) > raft.term,
   );
@@ -647,7 +647,7 @@ function hasConverged(sim: Simulation): boolean {
   }
   const { index } = sim.marker;
   if (index === undefined) {
-    // Dropped, or not answered yet: ask again now and then.
+    // The proposal was dropped or is still pending, so occasionally propose a new one.
     if (sim.random.next() < 0.2) sim.marker = undefined;
     return false;
   }

@@ -1,6 +1,6 @@
 /**
- * The replicated state of the simulator: a hash over everything applied, so that any difference in
- * content or order shows at once. It outlives its process; a crash may take its newest part.
+ * The simulator's state machine: a hash of all applied entries, which exposes any difference in content or order. It
+ * survives a crash, but may lose its latest entries.
  */
 import { crc32 } from "../../core/raft/checksum.ts";
 import type { Entry } from "../../core/raft/messages.ts";
@@ -8,12 +8,12 @@ import type { Entry } from "../../core/raft/messages.ts";
 export type StateMachine = {
   appliedIndex: number;
   hash: number;
-  /** Earlier (index, hash) pairs, oldest first: what a crash may fall back to. */
+  /** Earlier (index, hash) pairs, oldest first, to which a crash may revert. */
   checkpoints: { index: number; hash: number }[];
 };
 
 const CHECKPOINTS_MAX = 40;
-/** A snapshot is padded to so many bytes per applied entry, to a bound: it has several pieces. */
+/** Snapshots are padded in proportion to the applied index, up to this size, so that they span several chunks. */
 const PADDING_BYTES_MAX = 1_200;
 
 export function createStateMachine(): StateMachine {
@@ -40,7 +40,7 @@ export function takeSnapshot(state: StateMachine): Uint8Array {
   return bytes;
 }
 
-/** False when the bytes are not those of `takeSnapshot` at that index. */
+/** Restores a snapshot. Returns false if it is not the output of `takeSnapshot` at that index. */
 export function restoreSnapshot(state: StateMachine, index: number, data: Uint8Array): boolean {
   const view = new DataView(data.buffer, data.byteOffset);
   state.appliedIndex = view.getUint32(0);
@@ -52,7 +52,7 @@ export function restoreSnapshot(state: StateMachine, index: number, data: Uint8A
   return state.appliedIndex === index;
 }
 
-/** A power cut: the last `count` applied entries are gone. */
+/** Simulates a power failure by discarding the last `count` applied entries. */
 export function loseTail(state: StateMachine, count: number): void {
   const keep = Math.max(1, state.checkpoints.length - count);
   state.checkpoints.length = Math.min(state.checkpoints.length, keep);

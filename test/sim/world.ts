@@ -1,10 +1,10 @@
-/** Virtual time: one queue of (timeMs, order of arrival), and nothing else moves the clock. */
+/** The virtual clock and its event queue, ordered by time and then by insertion. Only the queue advances the clock. */
 
 export type World = {
   nowMs: number;
-  /** Runs `run` after `delayMs`, behind everything scheduled for that moment before. */
+  /** Runs `run` after `delayMs`, after any events already scheduled for that time. */
   schedule(delayMs: number, run: () => void): void;
-  /** Runs the next event; false when there is none. */
+  /** Runs the next event. Returns false if there is none. */
   runNext(): boolean;
   readonly eventCount: number;
 };

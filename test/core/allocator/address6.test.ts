@@ -24,20 +24,20 @@ const net = (name: string, over: Partial<Network> = {}): Network => ({
 });
 
 describe("address6Of()", () => {
-  test("the n-th address of one subnet has the n-th of the other", () => {
+  test("maps the n-th IPv4 address to the n-th IPv6 address", () => {
     const network = net("net", SIX);
     expect(address6Of(network, "10.0.1.7")).toBe("fd00:1::7");
     expect(address6Of(network, "10.0.1.254")).toBe("fd00:1::fe");
     expect(address6Of(net("old"), "10.0.1.7")).toBeUndefined();
   });
 
-  test("whoever would have the gateway gets the place of the IPv4 gateway", () => {
+  test("an address that would map to the IPv6 gateway takes the IPv4 gateway's offset instead", () => {
     const network = net("net", { ...SIX, gateway6: "fd00:1::7" });
     expect(address6Of(network, "10.0.1.7")).toBe("fd00:1::1");
     expect(address6Of(network, "10.0.1.8")).toBe("fd00:1::8");
   });
 
-  test("no two holders of a network have one, and none has the gateway", () => {
+  test("maps every IPv4 address of a network to a distinct address other than the gateway", () => {
     fc.assert(
       fc.property(
         fc.integer({ min: 20, max: 29 }),
@@ -77,10 +77,10 @@ describe("address6Of()", () => {
   });
 });
 
-describe("subnets of IPv6", () => {
+describe("IPv6 subnets", () => {
   const view = (...networks: Network[]) => aState({ networks }).view;
 
-  test("a cluster has a /48 of its own, and networks the lowest free /64 of it", () => {
+  test("each cluster has its own /48, and a network gets the lowest free /64 in it", () => {
     const empty = view();
     const prefix = clusterPrefix6(empty.cluster()?.id ?? "");
     expect(prefix).toMatch(/^fd[0-9a-f]{2}:[0-9a-f]{1,4}:[0-9a-f]{1,4}::\/48$/);
@@ -89,7 +89,7 @@ describe("subnets of IPv6", () => {
     expect(first.gateway6).toBe(first.subnet6.replace("/64", "1"));
     const second = chooseSubnet6(view(net("one", first)));
     expect(second.subnet6).toBe(first.subnet6.replace("::/64", ":1::/64"));
-    // Next to a user's own block within it: after that.
+    // A user-defined block inside the prefix is skipped.
     const wide = { subnet6: prefix.replace("/48", "/62"), gateway6: first.gateway6 };
     expect(chooseSubnet6(view(net("wide", wide))).subnet6).toBe(
       first.subnet6.replace("::/64", ":4::/64"),
@@ -97,7 +97,7 @@ describe("subnets of IPv6", () => {
     expect(clusterPrefix6("a".repeat(25))).not.toBe(clusterPrefix6("b".repeat(25)));
   });
 
-  test("one that tasks of a removed network still hold is not given out", () => {
+  test("a subnet that tasks of a removed network still use is not allocated", () => {
     const gone = chooseSubnet6(view());
     const service = aService("web");
     const task = aTask(service, {
@@ -123,7 +123,7 @@ describe("subnets of IPv6", () => {
       ...(gateway6 === undefined ? {} : { gateway6 }),
     });
 
-  test("a user's own is taken in canonical form", () => {
+  test("a user-defined subnet is normalized", () => {
     expect(check("FD00:2:0::9/64")).toEqual({ subnet6: "fd00:2::/64", gateway6: "fd00:2::1" });
     expect(check("2001:db8::/120", "2001:db8::FE/120").gateway6).toBe("2001:db8::fe");
   });
@@ -145,7 +145,7 @@ describe("subnets of IPv6", () => {
 });
 
 describe("on a network with IPv6", () => {
-  test("services, tasks and users' containers get both addresses; on others nothing changes", () => {
+  test("services and tasks get both addresses, and IPv4-only networks are unaffected", () => {
     const service = aService("web", { networks: ["net", "plain"] });
     const task = aTask(service, { id: "task", state: "new" });
     const networks = [
@@ -165,7 +165,7 @@ describe("on a network with IPv6", () => {
     ]);
   });
 
-  test("a user's container has both addresses", () => {
+  test("a standalone container gets both addresses", () => {
     const network = net("net", SIX);
     const attachable = { ...network, spec: { ...network.spec, Attachable: true } };
     const { object } = planAttachment(
@@ -177,7 +177,7 @@ describe("on a network with IPv6", () => {
   });
 });
 
-test("mesh addresses of nodes lie where no network may be", () => {
+test("the mesh addresses of nodes are in the reserved IPv6 pool", () => {
   expect(meshAddress6("10.255.0.1")).toBe("fd73:686f:616c::aff:1");
   expect(cidrs6Overlap(`${meshAddress6("255.255.255.255")}/128`, MESH_POOL6)).toBe(true);
   expect(isMeshAddress6("fd73:686f:616c::1:2")).toBe(true);

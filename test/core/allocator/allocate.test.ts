@@ -22,7 +22,7 @@ const net = (over: Parameters<typeof aNetwork>[1] = {}) =>
   aNetwork("net", { subnet: "10.0.1.0/24", gateway: "10.0.1.1", ...over });
 const predefined = (name: string, driver: string) => aNetwork(name, { driver, predefined: true });
 
-/** One service and one new task of it, allocated. */
+/** Runs the allocator for one service with one new task. */
 function allocate(service: Service, networks: Network[]) {
   const task = aTask(service, { id: "task", state: "new" });
   const cluster = aState({ services: [service], networks, tasks: [task] });
@@ -32,7 +32,7 @@ function allocate(service: Service, networks: Network[]) {
 }
 
 describe("planAllocation()", () => {
-  test("gives VIPs and addresses on each overlay network, in this order", () => {
+  test("allocates VIPs, then task addresses, on each overlay network", () => {
     const web = aService("web", {
       networks: ["net", "ingress", "host"],
       ports: [{ TargetPort: 80, PublishedPort: 8080 }],
@@ -56,7 +56,7 @@ describe("planAllocation()", () => {
     expect(task?.status).toMatchObject({ state: "pending", message: "pending task scheduling" });
   });
 
-  test("no networks and no ports: no attachment", () => {
+  test("attaches no network to a task without networks or ports", () => {
     const { task, service } = allocate(aService("web"), [anIngressNetwork()]);
     expect(task?.networks).toEqual([]);
     expect(service?.endpoint?.virtualIps).toEqual([]);
@@ -95,7 +95,7 @@ describe("planAllocation()", () => {
     expect(service?.endpoint?.virtualIps).toEqual([]);
   });
 
-  test("keeps VIPs and dynamic ports over updates", () => {
+  test("keeps VIPs and dynamic ports across updates", () => {
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
       networks: [net(), anIngressNetwork()],
@@ -119,7 +119,7 @@ describe("planAllocation()", () => {
     expect(after?.virtualIps).toEqual(before?.virtualIps ?? []);
   });
 
-  test("tells which network is full and how to help, and goes on when there is room", () => {
+  test("reports which network is full and what to do, and resumes when addresses are free", () => {
     const small = net({ subnet: "10.0.1.0/29" });
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
@@ -139,7 +139,7 @@ describe("planAllocation()", () => {
     expect(cluster.view.tasks().length).toBe(3);
   });
 
-  test("a service whose network has no room for a VIP tells it in its tasks", () => {
+  test("reports in a service's tasks that its network has no address left for the VIP", () => {
     const small = net({ subnet: "10.0.1.0/29" });
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
@@ -154,7 +154,7 @@ describe("planAllocation()", () => {
     expect(err).toContain('network "net"');
   });
 
-  test("never gives the address of a task on a down node to another", () => {
+  test("never reuses the address of a task on a down node", () => {
     const cluster = aState({
       nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
       networks: [net({ subnet: "10.0.1.0/29" })],
@@ -166,12 +166,12 @@ describe("planAllocation()", () => {
     updateSpec(cluster, "web", (spec) => scaleTo(spec, 4), nowMs);
     nowMs = runToQuiet(cluster, { planners: PLANNERS, nowMs });
     const addresses = runningTasks(cluster.view, "web").map((task) => task.networks?.[0]?.address);
-    // Of five: the VIP, one lost, three running.
+    // The subnet has five addresses: the VIP, the lost task and three running tasks.
     expect(addresses.length).toBe(3);
     expect(addresses.some((address) => lost.has(address))).toBe(false);
   });
 
-  test("a network without a subnet is named, and nothing is allocated", () => {
+  test("reports a network without a subnet and allocates nothing", () => {
     const { subnet: _none, ...bare } = net();
     const { task, service, plan } = allocate(aService("web", { networks: ["net"] }), [bare]);
     expect(task?.status.err).toContain('network "net" has no subnet');

@@ -35,7 +35,7 @@ function withNetwork(subnet: string, Attachable = true) {
   return { rows, attach };
 }
 
-test("containers on a network of a local driver get no address, and share one attachment a node", () => {
+test("containers on a local-driver network get no address and share one attachment per node", () => {
   const { rows } = withNetwork("10.9.0.0/29");
   applyOrThrow(
     rows,
@@ -59,7 +59,7 @@ test("containers on a network of a local driver get no address, and share one at
   ).toEqual(["n1", "n2"]);
 });
 
-test("each container gets an address of its own, until there is none", () => {
+test("each container gets its own address until the subnet is full", () => {
   const { attach } = withNetwork("10.9.0.0/29");
   const addresses = Array.from({ length: 5 }, (_, i) => attach(`c${i}`).address);
   expect(new Set(addresses).size).toBe(5);
@@ -67,7 +67,7 @@ test("each container gets an address of its own, until there is none", () => {
   expect(() => attach("c6")).toThrow("could not find an available IP");
 });
 
-test("the address that a user wants is given, unless it is taken or nobody can have it", () => {
+test("a requested address is granted unless it is taken or unusable", () => {
   const { rows } = withNetwork("10.9.0.0/24");
   const ask = (address: string) =>
     planAttachment(
@@ -91,13 +91,13 @@ test("a network that is unknown, or not attachable, is refused", () => {
   expect(() => planAttachment(rows, request, seededRandom(1))).toThrow("network other not found");
 });
 
-test("one node cannot take everything", () => {
+test("the number of attachments per node is limited", () => {
   const { attach } = withNetwork("10.9.0.0/16");
   for (let i = 0; i < ATTACHMENTS_PER_NODE_MAX; i++) attach(`c${i}`);
   expect(() => attach("more")).toThrow("already hold 1000 addresses");
 });
 
-test("its network stays, and an address is not given twice", () => {
+test("an attachment blocks the removal of its network, and its address is not allocated twice", () => {
   const { rows, attach } = withNetwork("10.9.0.0/24");
   const held = attach("db");
   const refused = applyNext(rows, [{ type: "remove", table: "network", id: "net" }]).outcome;
@@ -107,7 +107,7 @@ test("its network stays, and an address is not given twice", () => {
   expect(twice).toMatchObject({ type: "refused", code: "failed-precondition" });
 });
 
-test("what containers of a removed node hold is given back", () => {
+test("the attachments of a removed node are released", () => {
   const { rows, attach } = withNetwork("10.9.0.0/24");
   attach("db");
   const input = { view: rows, nowMs: 0, random: seededRandom(1) };
@@ -117,7 +117,7 @@ test("what containers of a removed node hold is given back", () => {
   expect(rows.attachments()).toEqual([]);
 });
 
-test("a node that cannot encrypt gets no address on an encrypted network, and is told why", () => {
+test("a node that cannot encrypt gets no address on an encrypted network, and the error says why", () => {
   const { rows } = withNetwork("10.9.0.0/29");
   const spec = { Attachable: true, Options: { encrypted: "" } };
   const block = { subnet: "10.8.0.0/29", gateway: "10.8.0.1" };
@@ -136,7 +136,7 @@ test("a node that cannot encrypt gets no address on an encrypted network, and is
   expect(attach()).toBe("10.8.0.2");
 });
 
-test("a worker is told of a network by id, name, or the beginning of one id", () => {
+test("a worker finds a network by ID, name or unique ID prefix", () => {
   const { rows } = withNetwork("10.9.0.0/29");
   const { id } = rows.networkByName("net") ?? { id: "" };
   for (const ref of [id, "net", id.slice(0, -1)]) expect(findForWorker(rows, ref)?.id).toBe(id);

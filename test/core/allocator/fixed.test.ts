@@ -12,7 +12,7 @@ function asking(name: string, Addresses: Record<string, string>): Service {
   service.spec.TaskTemplate.ContainerSpec.EngineOptions = { Addresses };
   return service;
 }
-/** The addresses, or the errors, of the new tasks. */
+/** Runs the allocator and returns the address or error of each new task. */
 function allocate(services: Service[], tasks: Task[]): Record<string, string> {
   const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })];
   const cluster = aState({ services, networks: [net], tasks, nodes });
@@ -29,8 +29,8 @@ function allocate(services: Service[], tasks: Task[]): Record<string, string> {
 const isNew = (service: Service, id: string, slot = 1) =>
   aTask(service, { id, slot, state: "new" });
 
-describe("an address that a service has asked for", () => {
-  test("is its task's, by the network's name or as the only one", () => {
+describe("a service's static address", () => {
+  test("is assigned to its task, with the network named or implied", () => {
     const [a, b] = [asking("a", { net: "10.0.1.5" }), asking("b", { "": "10.0.1.6" })];
     expect(allocate([a, b], [isNew(a, "ta"), isNew(b, "tb")])).toEqual({
       ta: "10.0.1.5",
@@ -38,17 +38,17 @@ describe("an address that a service has asked for", () => {
     });
   });
 
-  test("is kept free for it while it has no task", () => {
+  test("stays reserved while the service has no task", () => {
     const a = asking("a", { "": "10.0.1.4" });
     const other = aService("other", { networks: ["net"], replicas: 4 });
     const tasks = [1, 2, 3].map((slot) => isNew(other, `o${slot}`, slot));
     const found = allocate([a, other], tasks);
     expect(Object.values(found)).not.toContain("10.0.1.4");
-    // The subnet has six addresses: gateway, two VIPs, the kept one, and two more.
+    // The subnet has six addresses: the gateway, two VIPs, the static address and two more.
     expect(found["o3"]).toContain("could not find an available IP");
   });
 
-  test("is waited for while a task has it, also on a node that is down", () => {
+  test("is not reassigned while another task holds it, even on a down node", () => {
     const a = asking("a", { "": "10.0.1.5" });
     const held = aTask(a, {
       id: "held",
@@ -63,7 +63,7 @@ describe("an address that a service has asked for", () => {
     expect(allocate([a], [dead, isNew(a, "next")])["next"]).toBe("10.0.1.5");
   });
 
-  test("must be of a network that the service is on", () => {
+  test("must be on a network that the service is attached to", () => {
     const a = asking("a", { elsewhere: "10.0.1.5" });
     expect(allocate([a], [isNew(a, "t")])["t"]).toContain('not attached to network "elsewhere"');
   });
@@ -88,16 +88,16 @@ describe("checkFixedAddresses()", () => {
     [{ "": "10.0.1.1" }, "its gateway is 10.0.1.1"],
     [{ "": "10.0.1.7" }, "has 10.0.1.0/29"],
     [{ "": "10.0.2.5" }, "has 10.0.1.0/29"],
-  ])("of %j: %s", (addresses, text) => {
+  ])("for %j reports: %s", (addresses, text) => {
     expect(check(addresses)).toContain(text);
   });
 
-  test("refuses what another service has asked for", () => {
+  test("refuses the static address of another service", () => {
     const text = check({ "": "10.0.1.5" }, [asking("b", { net: "10.0.1.5" })]);
     expect(text).toContain("it belongs to service b");
   });
 
-  test("refuses what a slot of a stateful service keeps, with or without a task", () => {
+  test("refuses the address of a stateful slot, whether or not the slot has a task", () => {
     const db = {
       ...aService("db", { replicas: 1 }),
       slots: { 3: { addresses: { net: "10.0.1.5" } } },

@@ -14,13 +14,13 @@ import { cidrsOverlap } from "../../../core/ipv4.ts";
 import { aCluster, aNetwork, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 
 describe("chooseSubnet()", () => {
-  test("gives the lowest free subnet of the cluster's pools", () => {
+  test("returns the lowest free subnet of the cluster's pools", () => {
     const net = (name: string, subnet: string) => aNetwork(name, { subnet });
     const { view } = aState({ networks: [net("a", "10.0.0.0/24"), net("b", "10.0.2.0/23")] });
     expect(chooseSubnet(view)).toEqual({ subnet: "10.0.1.0/24", gateway: "10.0.1.1" });
   });
 
-  test("keeps out of the hosts' own networks, while there is room elsewhere", () => {
+  test("avoids the hosts' own networks while other subnets are free", () => {
     const source = { subnetSize: 24, meshPool: "10.255.0.0/16", used: ["10.1.0.0/24"] };
     const within = (pool: string, ...hostAddresses: string[]) =>
       chooseSubnet({ ...source, addressPools: [pool], hostAddresses }).subnet;
@@ -29,7 +29,7 @@ describe("chooseSubnet()", () => {
     expect(within("10.0.0.0/24", "10.0.0.5")).toBe("10.0.0.0/24");
   });
 
-  test("passes over addresses that tasks still hold of a removed network", () => {
+  test("skips addresses that tasks of a removed network still hold", () => {
     const stopping = aTask(aService("web"), {
       nodeId: "n1",
       desiredState: "remove",
@@ -40,7 +40,7 @@ describe("chooseSubnet()", () => {
     expect(chooseSubnet(view).subnet).toBe("10.0.1.0/24");
   });
 
-  test("passes over the mesh pool and takes the next pool when one is full", () => {
+  test("skips the mesh pool and uses the next pool when one is full", () => {
     const source = { subnetSize: 24, meshPool: "10.255.0.0/16", used: ["10.254.255.0/24"] };
     expect(chooseSubnet({ ...source, addressPools: ["10.254.255.0/24", "10.255.0.0/15"] })).toEqual(
       {
@@ -53,7 +53,7 @@ describe("chooseSubnet()", () => {
     );
   });
 
-  test("never overlaps what is used, and finds the same as a scan", () => {
+  test("never overlaps a used subnet, and agrees with a linear scan", () => {
     const used = fc.array(
       fc.record({ at: fc.integer({ min: 0, max: 63 }), length: fc.integer({ min: 22, max: 28 }) }),
       { maxLength: 12 },
@@ -86,7 +86,7 @@ describe("validateSubnet()", () => {
     );
   });
 
-  test("with a range of addresses, takes the gateway from it", () => {
+  test("takes the gateway from the IP range if one is given", () => {
     const wish = { subnet: "10.9.0.0/16", ipRange: "10.9.3.7/24" };
     const chosen = { subnet: "10.9.0.0/16", ipRange: "10.9.3.0/24" };
     expect(validateSubnet(view, wish)).toEqual({ ...chosen, gateway: "10.9.3.0" });
@@ -129,7 +129,7 @@ describe("validatePools()", () => {
       expect(() => validatePools(pools, size, "10.255.0.0/16")).toThrow(message);
     });
   }
-  test("takes the defaults", () => validatePools(["10.0.0.0/8"], 24, "10.255.0.0/16"));
+  test("accepts the defaults", () => validatePools(["10.0.0.0/8"], 24, "10.255.0.0/16"));
 });
 
 describe("takeAddress()", () => {
@@ -158,11 +158,11 @@ describe("takeAddress()", () => {
     return taken.map((address) => Number(address.split(".")[3]));
   };
 
-  test("gives every address but network, gateway and broadcast, each once", () => {
+  test("returns every address except the network, gateway and broadcast addresses, each once", () => {
     expect(takeAll(pool([]))).toEqual([2, 3, 4, 5, 6]);
   });
 
-  test("of a network with a range gives those of it, whatever is taken beside", () => {
+  test("returns only addresses in the network's IP range, regardless of those used outside it", () => {
     const spec = {
       ...network.spec,
       IPAM: { Driver: "default", Config: [{ IPRange: "10.0.1.8/29" }] },
@@ -186,7 +186,7 @@ describe("takeAddress()", () => {
     expect(explainExhaustion(found)).toContain("all 7 addresses of ip-range 10.0.1.8/29");
   });
 
-  test("goes on after the newest task's, also a dead one's, and comes round", () => {
+  test("continues after the newest task's address, even if that task is dead, and wraps around", () => {
     const dead = { state: "failed" as const, desiredState: "shutdown" as const };
     expect(takeAll(pool([at("a", 2, 30), { ...at("b", 4, 10), ...dead }]))).toEqual([5, 6, 3, 4]);
   });

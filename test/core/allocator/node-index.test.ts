@@ -17,13 +17,13 @@ describe("chooseNodePlaces()", () => {
   const indexOf = (nodes: ReturnType<typeof node>[]) =>
     chooseNodePlace(aState({ nodes }).view).index;
 
-  test("counts from 1, after the newest node's, and comes round", () => {
+  test("starts at 1, continues after the newest node's index and wraps around", () => {
     expect(indexOf([])).toBe(1);
     expect(indexOf([node("a", 7, { ageMs: 10 }), node("b", 3)])).toBe(4);
     expect(indexOf([node("a", 1, { ageMs: 10 }), node("b", MARKED_INDEX_MAX)])).toBe(2);
   });
 
-  test("gives several at once, as many as there are, and says when there is none", () => {
+  test("allocates several indexes at once, up to the number available, and reports when none is left", () => {
     const cluster = aCluster({ meshPool: "10.255.0.0/29" });
     const nodes = [3, 5].map((at) => node(`n${at}`, at, { meshAddress: `10.255.0.${at}` }));
     expect(chooseNodePlaces(aState({ cluster, nodes }).view, 3)).toEqual([
@@ -40,7 +40,7 @@ describe("chooseNodePlaces()", () => {
     );
   });
 
-  describe("with more nodes than marks", () => {
+  describe("with more nodes than firewall marks", () => {
     const [first, ...others] = Array.from({ length: MARKED_INDEX_MAX }, (_, at) => ({
       ...node(`n${at + 1}`, at + 1, { meshAddress: `10.255.${(at + 1) >> 8}.${(at + 1) & 255}` }),
       level: 2,
@@ -56,7 +56,7 @@ describe("chooseNodePlaces()", () => {
       level: 2,
     });
 
-    test("gives indexes beyond them once none is free, one after the other, and a free one first", () => {
+    test("allocates indexes above the mark range in sequence, but prefers a free one within it", () => {
       expect(indexes(full, 2)).toEqual([4_096, 4_097]);
       expect(indexes([...full, beyond(4_096), beyond(4_099)], 2)).toEqual([4_100, 4_101]);
       expect(indexes([...others, beyond(4_096)], 3)).toEqual([1, 4_097, 4_098]);
@@ -68,20 +68,20 @@ describe("chooseNodePlaces()", () => {
       expect(place?.meshAddress).toBe("10.255.16.0");
     });
 
-    test("refuses while a node would leave them out, and names it", () => {
+    test("refuses while a node is too old for such indexes, and names that node", () => {
       const { level: _, ...old } = first;
       const named = { ...old, description: { ...first.description, Hostname: "till7" } };
       const older = [named as NodeObject, ...others];
       expect(() => indexes(older, 1)).toThrow(
         "the cluster has 4095 nodes, and the limit is 4095 while some nodes run an older shoal: install this version on till7, or",
       );
-      // What is free goes on being given.
+      // Free indexes within the mark range are still allocated.
       expect(indexes([named as NodeObject, ...others.slice(1)], 3)).toEqual([2]);
       const left = { state: "down", message: NODE_LEFT_MESSAGE, addr: "" } as const;
       expect(indexes([{ ...old, status: left }, ...others], 1)).toEqual([4_096]);
       const many = full.map(({ level: __, ...rest }) => rest);
       expect(() => indexes(many, 1)).toThrow(/ and 4090 more, or remove/);
-      // Until the level is raised a node of the first release could still join.
+      // Until the feature level is raised, a 0.1.0 node could still join.
       expect(() => indexes(full, 1, 1)).toThrow(
         "the level will rise automatically within a minute",
       );

@@ -8,7 +8,7 @@ import {
 import { aService, aState } from "../../fixtures/cluster.ts";
 
 describe("allocatePorts()", () => {
-  test("keeps given ports and fills in the lowest free dynamic one by protocol", () => {
+  test("keeps explicit ports and assigns the lowest free dynamic port per protocol", () => {
     const taken = aService("taken", { ports: [{ TargetPort: 1, PublishedPort: 30_000 }] });
     const table = openPortTable(aState({ services: [taken] }).view);
     const web = aService("web", {
@@ -27,7 +27,7 @@ describe("allocatePorts()", () => {
     ]);
   });
 
-  test("gives a port that was chosen to the target that the spec names for it by now", () => {
+  test("gives a dynamic port to the target that now requests it explicitly", () => {
     const chosen = { Protocol: "tcp", PublishMode: "ingress" } as const;
     const web = aService("web", {
       ports: [{ TargetPort: 80 }, { TargetPort: 81, PublishedPort: 30_000 }],
@@ -45,7 +45,7 @@ describe("allocatePorts()", () => {
     );
   });
 
-  test("two services may have one host-mode port, but not beside an ingress port", () => {
+  test("two services may share a host-mode port, but not with an ingress port", () => {
     const host = { TargetPort: 80, PublishedPort: 8080, PublishMode: "host" as const };
     const view = aState({ services: [aService("a", { ports: [host] })] }).view;
     expect(allocatePorts(openPortTable(view), aService("b", { ports: [host] }))).toBeArrayOfSize(1);
@@ -55,7 +55,7 @@ describe("allocatePorts()", () => {
     );
   });
 
-  test("says that the dynamic ports are used up", () => {
+  test("reports when the dynamic ports are exhausted", () => {
     const count = DYNAMIC_PORT_MAX - DYNAMIC_PORT_MIN + 1;
     const all = Array.from({ length: count }, (_, index) => ({ TargetPort: index + 1 }));
     const table = openPortTable(aState({}).view);

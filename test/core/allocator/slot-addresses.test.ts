@@ -9,7 +9,7 @@ import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../fixtur
 const labels = { "shoal.stateful": "true" };
 const net = aNetwork("net", { subnet: "10.0.1.0/29", gateway: "10.0.1.1" });
 net.spec.Attachable = true;
-/** With a home and an address for slot 1. */
+/** A stateful service whose slot 1 has a pinned node and an address. */
 const db = (address = "10.0.1.4"): Service => ({
   ...aService("db", { networks: ["net"], replicas: 1, labels, mode: "dnsrr" }),
   slots: { 1: { nodeId: "n1", addresses: { net: address } } },
@@ -30,7 +30,7 @@ function world(services: Service[], tasks: Task[]) {
   return aState({ services, networks: [structuredClone(net)], tasks, nodes });
 }
 
-/** The first leg of the new task, or why it has none. */
+/** Runs the allocator and returns the new task's first network attachment, or its error. */
 function allocate(services: Service[], tasks: Task[]) {
   const cluster = world(services, tasks);
   const input = { view: cluster.view, nowMs: START_MS, random: cluster.random };
@@ -41,7 +41,7 @@ function allocate(services: Service[], tasks: Task[]) {
 }
 
 describe("the address of a stateful slot", () => {
-  test("is given to its next task, which is also found by the slot's name", () => {
+  test("is assigned to the slot's next task, along with the slot name as an alias", () => {
     expect(allocate([db()], [isNew(db())])).toEqual({
       networkId: "net",
       address: "10.0.1.4",
@@ -49,21 +49,21 @@ describe("the address of a stateful slot", () => {
     });
   });
 
-  test("is taken from the task before it while nothing is written down yet", () => {
+  test("is taken from the previous task if the slot has no recorded address yet", () => {
     const { slots: _slots, ...service } = db();
     const tasks = [holding(service, { state: "failed" }), isNew(service)];
     expect(allocate([service], tasks)).toMatchObject({ address: "10.0.1.4" });
   });
 
-  test("is waited for while the task before it may still run", () => {
+  test("is not reassigned while the previous task may still be running", () => {
     const wait = "waiting for task db.1.old to stop and release the slot's addresses";
     expect(allocate([db()], [holding(db()), isNew(db())])).toBe(wait);
-    // Also on its home that is down.
+    // The same holds when the pinned node is down.
     const away = { ...db(), slots: { 1: { nodeId: "n2", addresses: { net: "10.0.1.4" } } } };
     expect(allocate([away], [holding(away, { nodeId: "n2" }), isNew(away)])).toBe(wait);
   });
 
-  test("is another one when somebody has it, and when it is on a down node that is its home no more", () => {
+  test("changes if another service holds it, or if it is held on a down node that the slot has left", () => {
     const other = aService("other", { networks: ["net"], replicas: 1, mode: "dnsrr" });
     for (const holder of [holding(other), holding(db(), { nodeId: "n2" })]) {
       const leg = allocate([db(), other], [holder, isNew(db())]);
@@ -71,7 +71,7 @@ describe("the address of a stateful slot", () => {
     }
   });
 
-  test("is kept from tasks, containers and wishes of others while the slot is empty", () => {
+  test("stays reserved against other tasks, containers and static addresses while the slot is empty", () => {
     const other = aService("other", { networks: ["net"], replicas: 4, mode: "dnsrr" });
     const tasks = [1, 2, 3, 4].map((slot) => aTask(other, { id: `o${slot}`, slot, state: "new" }));
     const cluster = world([db(), other], tasks);

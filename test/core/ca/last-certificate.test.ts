@@ -12,11 +12,11 @@ test.each([
   ["one that was replaced", { key: "k1", atMs: 0 }, false],
   ["one of a CA that dates back an hour", { key: "k3", atMs: known.atMs - 60 * MINUTE_MS }, true],
   ["one that was replaced a day before", { key: "k1", atMs: known.atMs - DAY_MS }, false],
-])("in place of the known certificate %s is remembered or not", (_, shown, isRemembered) => {
+])("decides whether %s replaces the known certificate", (_, shown, isRemembered) => {
   expect(isSuccessor(known, shown)).toBe(isRemembered);
 });
 
-test("once it has expired, the known one and later ones are renewed", () => {
+test("an expired certificate is renewed only if it is the known one or a later one", () => {
   expect(isLast(known, known)).toBe(true);
   expect(isLast(known, { key: "k3", atMs: known.atMs + 1 })).toBe(true);
   expect(isLast(known, { key: "k3", atMs: known.atMs - 60 * MINUTE_MS })).toBe(true);

@@ -13,7 +13,7 @@ const rotation = {
   isSigning: false,
 };
 
-/** A cluster that has begun to rotate its root, with a manager m and a worker w. */
+/** Builds a cluster that has started a root rotation, with manager `m` and worker `w`. */
 function rotating() {
   const rows = createMemoryRows();
   const node = (id: string, index: number, role: "manager" | "worker") =>
@@ -32,7 +32,7 @@ function rotating() {
     const set = { description: { ...DESCRIPTION, TLSInfo } };
     applyOrThrow(rows, { type: "update", table: "node", id, set });
   };
-  /** Plans and applies until nothing is left to do; gives the cluster then. */
+  /** Plans and applies until there are no more actions, and returns the cluster object. */
   const settle = () => {
     for (;;) {
       const { actions } = planRootRotation({ view: rows, nowMs: 0, random: seededRandom(1) });
@@ -45,7 +45,7 @@ function rotating() {
   return { rows, says, settle };
 }
 
-test("the new root signs once every node trusts both, and stands alone once all are of it", () => {
+test("the new root signs once every node trusts both, and replaces the old one once all nodes use it", () => {
   const { says, settle } = rotating();
   const old = settle();
   const both = trustedRoots(old);
@@ -57,7 +57,7 @@ test("the new root signs once every node trusts both, and stands alone once all 
   const signing = settle();
   expect(signingCa(signing)).toEqual({ certificatePem: NEW, keyPem: "new key" });
   expect(signing.joinTokens).toEqual(old.joinTokens);
-  // A joining node finds the manager of its token's root only now.
+  // The new join tokens work only once a manager has a certificate from the new root.
   says("m", both, "NEW");
   expect(settle().joinTokens).toEqual(rotation.joinTokens);
   says("w", both, "NEW");
@@ -67,7 +67,7 @@ test("the new root signs once every node trusts both, and stands alone once all 
   expect(trustedRoots(done)).toBe(NEW);
 });
 
-test("a node that is down holds the rotation up until it is removed or has left", () => {
+test("a down node blocks the rotation until it is removed or has left", () => {
   for (const end of ["removed", "left"]) {
     const { rows, says, settle } = rotating();
     const both = trustedRoots(settle());
@@ -86,7 +86,7 @@ test("a node that is down holds the rotation up until it is removed or has left"
   }
 });
 
-test("a rotation that takes another's place keeps what that has made trusted until its own end", () => {
+test("a rotation that replaces another keeps the replaced root trusted until it completes", () => {
   const { rows, says, settle } = rotating();
   const { id, rootCa } = settle();
   const all = trustedRoots(settle()) + "-----BEGIN third-----\n";
@@ -101,7 +101,7 @@ test("a rotation that takes another's place keeps what that has made trusted unt
   expect(trustedRoots(settle())).toBe(third.certificatePem);
 });
 
-test("a rotation turned back ends at the root it began from", () => {
+test("a reverted rotation ends with the original root", () => {
   const { rows, says, settle } = rotating();
   const { id, rootCa } = settle();
   const back = { ...rotation, ...rootCa, issuerPublicKey: "OLD", replacedPem: NEW };

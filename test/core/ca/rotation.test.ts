@@ -5,11 +5,11 @@ import { seededRandom } from "../../../core/random.ts";
 describe("renewAtMs()", () => {
   const life = { notBeforeMs: 1_000, notAfterMs: 101_000 };
 
-  test("starts at half of the life", () => {
+  test("starts at half of the lifetime", () => {
     expect(renewAtMs(life, 0)).toBe(51_000);
   });
 
-  test("stays between 50 and 80 % of the life", () => {
+  test("stays between 50% and 80% of the lifetime", () => {
     const random = seededRandom(7);
     for (let round = 0; round < 1_000; round++) {
       const atMs = renewAtMs(life, random.next());
@@ -18,7 +18,7 @@ describe("renewAtMs()", () => {
     }
   });
 
-  test("refuses a certificate without a life and a random number out of range", () => {
+  test("refuses a zero lifetime and a random number out of range", () => {
     expect(() => renewAtMs({ notBeforeMs: 5, notAfterMs: 5 }, 0)).toThrow("positive");
     expect(() => renewAtMs(life, 1)).toThrow("[0, 1)");
   });

@@ -25,7 +25,7 @@ import {
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
 
-/** Two nodes, a published service on a network, secrets and configs, no tasks yet. */
+/** Builds a state with two nodes, a published service on a network, secrets and configs, and no tasks. */
 function world() {
   const rows = createMemoryRows();
   applyOrThrow(
@@ -47,7 +47,7 @@ function world() {
         status: { state: "ready", message: "", addr: "" },
       }),
     ),
-    // Has joined, and never had a session: its address may be another's.
+    // This node has joined but never had a session, so its address may belong to another node.
     create("node", nodeDraft("n3", 3)),
     create("network", networkDraft("net1", {}, { subnet: "10.0.1.0/24" })),
     create("secret", secretDraft("sec1")),
@@ -96,7 +96,7 @@ const body = (rows: Rows, nodeId: string, key: string) =>
   assignmentsFor(rows, nodeId).get(key)?.body;
 
 describe("assignmentsFor()", () => {
-  test("gives a registry's credentials to the nodes of the service's tasks only", () => {
+  test("sends registry credentials only to nodes that run the service's tasks", () => {
     const rows = world();
     const spec = taskSpec({ PullOptions: { RegistryAuth: "credentials-of-web" } });
     const service = { Name: "web", TaskTemplate: spec, Mode: { Replicated: {} } };
@@ -113,7 +113,7 @@ describe("assignmentsFor()", () => {
     expect(textFor("n2")).not.toContain("credentials-of-web");
   });
 
-  test("gives settings, peers, networks and services with an endpoint to every node", () => {
+  test("sends settings, peers, networks and services with an endpoint to every node", () => {
     const rows = world();
     expect(keys(assignmentsFor(rows, "n2"))).toEqual([
       "network/net1",
@@ -150,7 +150,7 @@ describe("assignmentsFor()", () => {
     expect(assignmentsFor(rows, "unknown")).toEqual(new Map());
   });
 
-  test("tells a node's site, by its label", () => {
+  test("includes a node's site label", () => {
     const rows = world();
     const Labels = { "shoal.site": "ship-3" };
     const spec = { Labels, Role: "worker" as const, Availability: "active" as const };
@@ -159,7 +159,7 @@ describe("assignmentsFor()", () => {
     expect(body(rows, "n1", "peer/n1")).not.toHaveProperty("site");
   });
 
-  test("gives a task with its secrets and configs to its node, its endpoint to all", () => {
+  test("sends a task with its secrets and configs to its node, and its endpoint to all nodes", () => {
     const rows = world();
     addTask(rows, "t1");
     expect(keys(assignmentsFor(rows, "n1"))).toEqual(
@@ -181,7 +181,7 @@ describe("assignmentsFor()", () => {
     });
   });
 
-  test("tells the slot's name of a stateful service's task until that is to stop", () => {
+  test("includes the slot name of a stateful task until the task is shut down", () => {
     const rows = world();
     const serviceLabels = { "shoal.stateful": "true" };
     const desired = ["running", "shutdown"] as const;
@@ -258,7 +258,7 @@ describe("assignmentsFor()", () => {
     },
   );
 
-  test("gives no endpoint to a task on node-local networks only", () => {
+  test("creates no endpoint for a task that has only node-local networks", () => {
     const rows = world();
     addTask(rows, "t1", { networks: [{ networkId: "net1", aliases: [] }] });
     expect(has(rows, "endpoint/t1")).toBe(false);
@@ -273,7 +273,7 @@ describe("diffAssignments()", () => {
     return { put: put.map((item) => item.key), removed };
   };
 
-  test("does not put a task again for its own status report, only the endpoint it changes", () => {
+  test("after a status report, resends the changed endpoint but not the task", () => {
     const rows = world();
     addTask(rows, "t1");
     const report = (state: "preparing" | "running", message: string): StoreAction => ({
@@ -289,7 +289,7 @@ describe("diffAssignments()", () => {
     });
   });
 
-  test("puts a task whose desired state changed", () => {
+  test("resends a task whose desired state changed", () => {
     const rows = world();
     addTask(rows, "t1", { status: taskStatus("running") });
     const stop = {
@@ -307,7 +307,7 @@ describe("diffAssignments()", () => {
     ]);
   });
 
-  test("does not put a peer again when a node's status changes", () => {
+  test("does not resend a peer when its node's status changes", () => {
     const rows = world();
     const status = { state: "down", message: "", addr: "" } as const;
     expect(after(rows, { type: "update", table: "node", id: "n2", set: { status } })).toEqual({
@@ -316,7 +316,7 @@ describe("diffAssignments()", () => {
     });
   });
 
-  test("gives what turns one set into the other", () => {
+  test("returns a diff that turns the first set into the second", () => {
     fc.assert(
       fc.property(proposals, fc.nat(), (list, cut) => {
         const rows = createMemoryRows();
@@ -342,7 +342,7 @@ describe("diffAssignments()", () => {
 });
 
 describe("applyAssignments()", () => {
-  test("replaces everything by a complete set", () => {
+  test("replaces everything when it receives a complete set", () => {
     const rows = world();
     const before = assignmentsFor(rows, "n1");
     const after = assignmentsFor(rows, "n2");

@@ -33,7 +33,7 @@ import {
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
 
-/** What a node's parts hold, by what its session gives them; `isOld`: it is of the first release. */
+/** Tracks the assignments that a node holds as its session delivers them. `isOld` simulates a 0.1.0 node. */
 function simulatedNode(nodeId: string, isOld: boolean) {
   let items = new Map<string, AssignmentItem>();
   let generation = 0;
@@ -72,7 +72,7 @@ function simulatedNode(nodeId: string, isOld: boolean) {
 const ATTACHED = { networkId: "net1", address: "10.0.0.2/24", aliases: [] };
 
 describe("dispatchRound()", () => {
-  test("keeps every session at the set computed from scratch, whoever leads", () => {
+  test("keeps every session equal to the set computed from scratch, across leader changes", () => {
     fc.assert(
       fc.property(
         proposals,
@@ -80,7 +80,7 @@ describe("dispatchRound()", () => {
         fc.infiniteStream(fc.nat(11)),
         (list, perRound, chances) => {
           const rows = createMemoryRows();
-          // All managers apply the same; each remembers less or more of it.
+          // All managers apply the same entries but remember different amounts of history.
           const memories = [createRecent(), createRecent(5, 3), createRecent(0, 0)];
           let recent = createRecent();
           let dispatch = createDispatch(rows, recent, 0);
@@ -96,14 +96,14 @@ describe("dispatchRound()", () => {
             const chance = chances.next().value ?? 0;
             const memory = memories[chance];
             if (memory) {
-              // Another leads now, and every session begins anew.
+              // The leader changes, so every session restarts.
               memories[chance] = recent;
               recent = memory;
               dispatch = createDispatch(rows, recent, i * 100);
               changes = [];
               for (const node of nodes.values()) node.open(dispatch);
             }
-            // One more node connects in each of the first rounds, some of the first release.
+            // One more node connects in each of the first rounds. Some run 0.1.0.
             const nodeId = `n${i / perRound + 1}`;
             if (rows.node(nodeId) && !nodes.has(nodeId)) {
               nodes.set(nodeId, simulatedNode(nodeId, nodes.size % 3 === 2));
@@ -111,7 +111,7 @@ describe("dispatchRound()", () => {
             }
             const broken = nodes.get(`n${chance - 5}`);
             if (broken) broken.open(dispatch);
-            // A step may have to wait, and comes later then.
+            // A step of the shared table may be delayed until a later round.
             const isStep = i * 1_000 >= dispatch.nextStepMs;
             const round = dispatchRound(dispatch, rows, changes, i * 1_000);
             changes = [];
@@ -125,7 +125,7 @@ describe("dispatchRound()", () => {
             expect(isStep).toBe(true);
             for (const [id, node] of nodes) {
               if (!rows.node(id)) {
-                // As the shell does when the node is removed.
+                // The leader drops the receiver when its node is removed.
                 dropReceiver(dispatch, id);
                 nodes.delete(id);
                 continue;
@@ -161,7 +161,7 @@ describe("dispatchRound()", () => {
     expect(dispatchRound(dispatch, rows, changes, 0).messages).toEqual([]);
   });
 
-  test("tells of hosts that join one after the other together, and at once when one has a task", () => {
+  test("batches nodes that join in quick succession, but sends at once when one gets a task", () => {
     const rows = createMemoryRows();
     const joined = (index: number) =>
       create("node", nodeDraft(`n${index}`, index, { description: DESCRIPTION }));
@@ -178,7 +178,7 @@ describe("dispatchRound()", () => {
       addReceiver(dispatch, id, { nodeId: id, held: { mark: "", payloads: [] } });
     }
     dispatchRound(dispatch, rows, [], 0);
-    /** Keys of the shared part that all are told in a round. */
+    /** Runs a round and returns the keys of the shared table that it sends to all nodes. */
     const told = (action: StoreAction, nowMs: number) =>
       dispatchRound(dispatch, rows, applyOrThrow(rows, action), nowMs).updates.flatMap(
         ({ steps }) => steps.flatMap((step) => step.put.map(({ key }) => key)),
@@ -191,7 +191,7 @@ describe("dispatchRound()", () => {
     const keys = told(create("task", taskDraft("t1", "s1", set)), 100 + COMPANY);
     expect(keys).toContain("endpoint/t1");
     expect(keys).toContain("peer/n60");
-    // Who comes then is told of when some time has passed, though nothing else happens.
+    // A later joiner is sent after a delay, even if nothing else changes.
     expect(told(joined(200), 101 + COMPANY)).toEqual([]);
     const { updates } = dispatchRound(dispatch, rows, [], 1_000);
     expect(updates.flatMap(({ steps }) => steps[0]?.put.map(({ key }) => key))).toEqual([

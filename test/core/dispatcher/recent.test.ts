@@ -9,7 +9,7 @@ const entry = (index: number, proposalId: string, ...ids: string[]) => ({
 });
 const idsOf = (touched: { id: string }[] | undefined) => touched?.map(({ id }) => id);
 
-test("says what has changed since a mark, each object once", () => {
+test("returns the objects changed since a mark, each once", () => {
   const recent = createRecent();
   expect(recent.since(recent.mark())).toBeUndefined();
   recent.take(entry(1, "a", "t1", "t2"));
@@ -20,14 +20,14 @@ test("says what has changed since a mark, each object once", () => {
   expect(idsOf(recent.since(mark))).toEqual(["t3", "t2"]);
 });
 
-test("knows nothing since the mark of a log that went another way", () => {
+test("returns nothing for a mark from a diverged log", () => {
   const [recent, other] = [createRecent(), createRecent()];
   recent.take(entry(7, "a", "t1"));
   other.take(entry(7, "x", "t1"));
   expect(recent.since(other.mark())).toBeUndefined();
 });
 
-test("forgets the oldest, and says so", () => {
+test("evicts the oldest entries and returns nothing for their marks", () => {
   const recent = createRecent(2, 100);
   recent.take(entry(1, "a", "t1"));
   const first = recent.mark();

@@ -27,10 +27,10 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 
-/** Nodes that are always heard, so that no silence is one of a large part. */
+/** Nodes that always send heartbeats, so that other failures do not count as a mass disconnect. */
 const COMPANY = ["o1", "o2", "o3", "o4"];
 
-/** Default period 1 s, so expiry after 4 s and a grace of 12 s. */
+/** The default heartbeat period is 1 s, so sessions expire after 4 s and the grace period is 12 s. */
 function world() {
   const rows = createMemoryRows();
   applyOrThrow(
@@ -71,12 +71,12 @@ const run = ({ rows, sessions, silent }: World, nowMs: number) => {
 };
 const statesOf = ({ rows }: World, ids: readonly string[]): (string | undefined)[] =>
   ids.map((id) => rows.node(id)?.status.state);
-/** Of those that are no company. */
+/** Returns the states of the nodes that are not in `COMPANY`. */
 const states = (w: World) =>
   w.rows.nodes().flatMap(({ id, status }) => (COMPANY.includes(id) ? [] : [status.state]));
 
 describe("sessions", () => {
-  test("make a node ready with its description and addresses, once", () => {
+  test("mark a node ready with its description and addresses, once", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     expect(run(w, 0)).toEqual({ ended: [], actionCount: 1 });
@@ -88,7 +88,7 @@ describe("sessions", () => {
     expect(run(w, 1)).toEqual({ ended: [], actionCount: 0 });
   });
 
-  test("tell of a host whose clock is wrong, for as long as it is", () => {
+  test("report clock skew for as long as it lasts", () => {
     const w = world();
     const messages = [2 * 86_400_000, 30_000].map((clockAheadMs, at) => {
       openSession(w.sessions, { ...session("n1", `s${at}`), clockAheadMs }, at);
@@ -99,7 +99,7 @@ describe("sessions", () => {
     expect(states(w)[0]).toBe("ready");
   });
 
-  test("tell of a host that other nodes do not reach, for as long as it is so", () => {
+  test("report a firewall problem for as long as it lasts", () => {
     const w = world();
     const messages = [{ firewall: "set it otherwise" }, {}].map((set, at) => {
       const description = { ...DESCRIPTION, ...set };
@@ -110,7 +110,7 @@ describe("sessions", () => {
     expect(messages).toEqual(["set it otherwise", ""]);
   });
 
-  test("do not end at once when the heartbeat's period is next to nothing", () => {
+  test("do not expire immediately when the heartbeat period is close to zero", () => {
     const w = world();
     const spec = { ...w.rows.cluster()!.spec, Dispatcher: { HeartbeatPeriod: 1 } };
     applyOrThrow(w.rows, { type: "update", table: "cluster", id: "c1", set: { spec } });
@@ -118,14 +118,14 @@ describe("sessions", () => {
     expect(run(w, 300).ended).toEqual([]);
   });
 
-  test("keep a data path address that the node does not tell", () => {
+  test("keep the stored data path address if the node sends none", () => {
     const w = world();
     openSession(w.sessions, { ...session("n2", "a"), dataPathAddr: "" }, 0);
     run(w, 0);
     expect(w.rows.node("n2")?.dataPathAddr).toBe("192.0.2.2");
   });
 
-  test("tell which certificate a node had last, which an older one does not change", () => {
+  test("record a node's latest certificate and ignore older ones", () => {
     const w = world();
     const open = (certificate: ShownCertificate, nowMs: number) => {
       openSession(w.sessions, { ...session("n1", String(nowMs)), certificate }, nowMs);
@@ -137,7 +137,7 @@ describe("sessions", () => {
     expect(open({ key: "k1", atMs: 1 }, 2)).toBe("k2");
   });
 
-  test("end after four missed heartbeats, and the node is down at once", () => {
+  test("expire after four missed heartbeats, and mark the node down immediately", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     run(w, 0);
@@ -156,14 +156,14 @@ describe("sessions", () => {
     expect(run(w, 6_000)).toEqual({ ended: [], actionCount: 0 });
   });
 
-  test("leave nodes never heard of as they are until the grace time has passed", () => {
+  test("leave nodes that never connected unchanged until the grace period ends", () => {
     const w = world();
     expect(run(w, 11_999).actionCount).toBe(0);
     run(w, 12_000);
     expect(states(w)).toEqual(["down", "down"]);
   });
 
-  test("do not give the grace time to a member that consensus does not hear of either", () => {
+  test("give no grace period to a manager that Raft cannot reach either", () => {
     const w = world();
     w.sessions.silentMembers = new Set(["n1"]);
     expect(run(w, 2_999).actionCount).toBe(0);
@@ -171,7 +171,7 @@ describe("sessions", () => {
     expect(states(w)).toEqual(["down", "unknown"]);
   });
 
-  test("give a node that joins later its own grace time", () => {
+  test("give a node that joins later its own grace period", () => {
     const w = world();
     applyOrThrow(w.rows, create("node", nodeDraft("n3", 3)));
     run(w, 10_000);
@@ -181,7 +181,7 @@ describe("sessions", () => {
     expect(states(w)).toEqual(["down", "down", "down"]);
   });
 
-  test("give the grace time of at least 8 s when heartbeats are quick", () => {
+  test("use a grace period of at least 8 s when the heartbeat period is short", () => {
     const w = world();
     const spec = { ...w.rows.cluster()!.spec, Dispatcher: { HeartbeatPeriod: 100e6 } };
     applyOrThrow(w.rows, { type: "update", table: "cluster", id: "c1", set: { spec } });
@@ -193,7 +193,7 @@ describe("sessions", () => {
     expect(states(w)).toEqual(["down", "down"]);
   });
 
-  test("a closed session's node has until its expiry to come back", () => {
+  test("the node of a closed session may reconnect until the session would have expired", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     run(w, 0);
@@ -207,7 +207,7 @@ describe("sessions", () => {
     expect(w.rows.node("n1")?.status.state).toBe("ready");
   });
 
-  test("a newer session ends the older one, whose end is then ignored", () => {
+  test("a new session replaces the old one, whose close is then ignored", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     expect(openSession(w.sessions, session("n1", "b"), 1)).toEqual({
@@ -221,7 +221,7 @@ describe("sessions", () => {
     expect(openSession(w.sessions, session("n1", "b"), 2)).toBeUndefined();
   });
 
-  test("a node that others declare down stays so, until it opens a new session", () => {
+  test("a node that was marked down elsewhere stays down until it opens a new session", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     run(w, 0);
@@ -246,7 +246,7 @@ describe("sessions", () => {
     expect(w.sessions.nodes.has("n1")).toBe(false);
   });
 
-  test("nobody is blamed for time in which the leader itself was held up", () => {
+  test("time in which the leader was stalled does not count as missed heartbeats", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     forgiveDelay(w.sessions, 20_000, 20_000);
@@ -254,7 +254,7 @@ describe("sessions", () => {
     expect(states(w)).toEqual(["ready", "unknown"]);
   });
 
-  test("a new heartbeat period counts from when it is known, and is never too short to be kept", () => {
+  test("a new heartbeat period counts from when it is set, and has a lower limit", () => {
     const w = world();
     const setPeriod = (HeartbeatPeriod: number) => {
       const spec = { ...w.rows.cluster()!.spec, Dispatcher: { HeartbeatPeriod } };
@@ -264,7 +264,7 @@ describe("sessions", () => {
     openSession(w.sessions, session("n1", "a"), 0);
     run(w, 0);
     run(w, 9_000);
-    // By this one n1 would have been silent for long.
+    // With the new period, n1 would have expired long ago.
     setPeriod(1e9);
     run(w, 9_001);
     expect(w.rows.node("n1")?.status.state).toBe("ready");
@@ -275,8 +275,8 @@ describe("sessions", () => {
   });
 });
 
-describe("a node that is away", () => {
-  /** `n1` with this label, heard at 0. */
+describe("a disconnected node", () => {
+  /** Gives `n1` these labels and opens its session at time 0. */
   const labelled = (Labels: Record<string, string>) => {
     const w = world();
     const spec = { ...w.rows.node("n1")!.spec, Labels };
@@ -290,19 +290,19 @@ describe("a node that is away", () => {
     return w.rows.node("n1")?.status.state;
   };
 
-  test("is given up as late as its label says, and gets no requests meanwhile", () => {
+  test("is marked down after shoal.down-after, and is disconnected until then", () => {
     const w = labelled({ "shoal.down-after": "1m" });
     const at = [3_999, 4_000, 59_999, 60_000].map((ms) => stateAt(w, ms));
     expect(at).toEqual(["ready", "disconnected", "disconnected", "down"]);
   });
 
-  test("that may be silent for minutes is so only after as many of its own heartbeats", () => {
+  test("with a down-after of minutes is disconnected only after missing its slower heartbeats", () => {
     const w = labelled({ "shoal.down-after": "5m" });
     const at = [149_999, 150_000, 299_999, 300_000].map((ms) => stateAt(w, ms));
     expect(at).toEqual(["ready", "disconnected", "disconnected", "down"]);
   });
 
-  test("has time to hear of its new heartbeat period when its label goes", () => {
+  test("has time to learn its new heartbeat period when the label is removed", () => {
     const w = labelled({ "shoal.down-after": "5m" });
     expect(stateAt(w, 29_000)).toBe("ready");
     const spec = { ...w.rows.node("n1")!.spec, Labels: {} };
@@ -314,18 +314,18 @@ describe("a node that is away", () => {
     ]);
   });
 
-  test("is waited for when it has said that its agent restarts", () => {
+  test("is not marked down for a while after it announced an agent restart", () => {
     const w = labelled({});
     expect(takeFarewell(w.sessions, "n1", "restarts", 1_000)).toBe("a");
     const at = [1_000, 30_999, 31_000].map((ms) => stateAt(w, ms));
     expect(at).toEqual(["unknown", "unknown", "down"]);
     openSession(w.sessions, session("n1", "b"), 40_000);
     expect(stateAt(w, 40_000)).toBe("ready");
-    // Its next silence is one.
+    // The notice applies only once.
     expect(stateAt(w, 44_000)).toBe("down");
   });
 
-  test("is waited for longer when it comes back as another program, unless its label says how long", () => {
+  test("gets more time for an upgrade, unless its label sets the time", () => {
     const w = labelled({});
     takeFarewell(w.sessions, "n1", "upgrades", 0);
     expect([0, 149_999, 150_000].map((ms) => stateAt(w, ms))).toEqual([
@@ -338,7 +338,7 @@ describe("a node that is away", () => {
     expect([9_999, 10_000].map((ms) => stateAt(told, ms))).toEqual(["unknown", "down"]);
   });
 
-  test("is waited for by the next leader too, and as long as its label says", () => {
+  test("gets its restart hold from the next leader too, for as long as its label says", () => {
     const w = labelled({ "shoal.restart-hold": "2m" });
     takeFarewell(w.sessions, "n1", "restarts", 0);
     run(w, 0);
@@ -353,14 +353,14 @@ describe("a node that is away", () => {
     expect([3_999, 4_000].map((ms) => stateAt(hurried, ms))).toEqual(["ready", "down"]);
   });
 
-  test("is down at once when its host is shut down", () => {
+  test("is marked down immediately when its host shuts down", () => {
     const w = labelled({ "shoal.down-after": "1h" });
     takeFarewell(w.sessions, "n1", "shuts-down", 1_000);
     expect(stateAt(w, 1_000)).toBe("down");
     expect(w.rows.node("n1")?.status.message).toBe("its host was shut down");
   });
 
-  test("is ready again when it has told of the tasks that were given up, or after a while", () => {
+  test("is ready again once it has reported its disconnected tasks, or after a timeout", () => {
     for (const hasTold of [true, false]) {
       const w = labelled({});
       applyOrThrow(
@@ -381,12 +381,12 @@ describe("a node that is away", () => {
   });
 });
 
-describe("a large part of the nodes", () => {
-  test("that fell silent at once is not given up for a minute", () => {
+describe("a mass disconnect", () => {
+  test("delays marking the nodes down by a minute", () => {
     const w = world();
     for (const id of ["n1", "n2"]) openSession(w.sessions, session(id, id), 0);
     run(w, 0);
-    // Heartbeats come at different moments of a second.
+    // Heartbeats arrive at different times within a second.
     recordHeartbeat(w.sessions, { nodeId: "n2", sessionId: "n2" }, 900);
     w.silent = new Set(["o1", "o2"]);
     const all = ["n1", "n2", "o1", "o2", "o3", "o4"];
@@ -400,7 +400,7 @@ describe("a large part of the nodes", () => {
     expect(new Set(statesOf(w, all.slice(0, 4)))).toEqual(new Set(["down"]));
   });
 
-  test("leaves behind those that are still silent when the others are back", () => {
+  test("ends when most nodes return, and the remaining ones are marked down", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
     run(w, 0);
@@ -421,21 +421,21 @@ describe("a large part of the nodes", () => {
     expect(statesOf(w, ["n1", "o1", "o2", "o3"])).toEqual(["down", "ready", "ready", "ready"]);
   });
 
-  test("is more than half, and none of those that were silent before", () => {
+  test("needs more than half of the nodes, not counting those that were already down", () => {
     const w = world();
     for (const id of ["n1", "n2"]) openSession(w.sessions, session(id, id), 0);
     run(w, 0);
     w.silent = new Set(["o1"]);
     run(w, 4_000);
     expect(statesOf(w, ["n1", "n2", "o1"])).toEqual(["down", "down", "down"]);
-    // One of the three that are left.
+    // Only one of the three remaining nodes fails.
     run(w, 12_000);
     w.silent.add("o2");
     run(w, 16_000);
     expect(statesOf(w, ["o2", "o3", "o4"])).toEqual(["down", "ready", "ready"]);
   });
 
-  test("is seen though the last words of some come late, when the first are given up", () => {
+  test("is detected even if some nodes expire after the first ones were marked down", () => {
     const w = world();
     for (const id of ["n1", "n2"]) openSession(w.sessions, session(id, id), 0);
     run(w, 0);
@@ -447,7 +447,7 @@ describe("a large part of the nodes", () => {
     expect(statesOf(w, ["o2", "o3", "o4"])).toEqual(["disconnected", "disconnected", "ready"]);
   });
 
-  test("does not count who was lost long before, whatever has happened to the leader since", () => {
+  test("does not count nodes lost long ago, even after a leader change or stall", () => {
     const threeLost = () => {
       const w = world();
       for (const id of ["n1", "n2"]) openSession(w.sessions, session(id, id), 0);

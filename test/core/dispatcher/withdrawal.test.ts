@@ -31,7 +31,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 
-/** Task t1 runs on n1 and is balanced by n1 and n2, which have had their complete sets (generation 1). */
+/** Task t1 runs on n1. Nodes n1 and n2 balance to it and have received their complete sets (generation 1). */
 function serving(labels: Record<string, string> = {}, mode: "vip" | "dnsrr" = "vip") {
   const rows = createMemoryRows();
   const ready = (id: string, index: number) =>
@@ -92,8 +92,8 @@ const setNode = (state: NodeState): StoreAction => {
   return { type: "update", table: "node", id: "n1", set: { status } };
 };
 
-describe("a task that serves and is wanted no more", () => {
-  test("goes out of all tables first, and is told to stop after their word and its drain time", () => {
+describe("a serving task that is shut down", () => {
+  test("leaves all load balancers first, and is stopped after the acknowledgements and its drain time", () => {
     const { dispatch, round } = serving();
     expect(round(1_000, shutdown)).toEqual({
       told: ["a 2?: out", "b 2?: out"],
@@ -108,13 +108,13 @@ describe("a task that serves and is wanted no more", () => {
     expect(round(1_060 + DRAIN_MS)).toEqual({ told: ["a 3: shutdown"], wakeAtMs: undefined });
   });
 
-  test("is told to be leaving when nothing will replace it", () => {
+  test("is flagged as leaving when it will not be replaced", () => {
     const { round } = serving();
     const remove = { ...shutdown, set: { desiredState: "remove" } } as const;
     expect(round(1_000, remove).told).toEqual(["a 2?: out,leaving", "b 2?: out"]);
   });
 
-  test("without a service address drains for as long as clients may remember its own", () => {
+  test("without a VIP drains for as long as clients may cache its address", () => {
     const { dispatch, round } = serving({}, "dnsrr");
     round(0, shutdown);
     for (const sessionId of ["a", "b"]) acknowledge(dispatch, { sessionId, generation: 2 });
@@ -128,7 +128,7 @@ describe("a task that serves and is wanted no more", () => {
     expect(labelled.round(10).wakeAtMs).toBe(1_010);
   });
 
-  test("is not held longer than the bound by a node that says nothing", () => {
+  test("is held only up to the timeout by a node that does not acknowledge", () => {
     const { round } = serving();
     round(0, shutdown);
     expect(round(ACK_WAIT_MS)).toEqual({ told: [], wakeAtMs: ACK_WAIT_MS + DRAIN_MS });
@@ -143,7 +143,7 @@ describe("a task that serves and is wanted no more", () => {
     expect(round(10).wakeAtMs).toBe(10 + DRAIN_MS);
   });
 
-  test("is told as running to a session that its node opens anew meanwhile", () => {
+  test("is still sent as running if its node opens a new session meanwhile", () => {
     const { dispatch, round } = serving();
     round(0, shutdown);
     dropReceiver(dispatch, "a");
@@ -154,7 +154,7 @@ describe("a task that serves and is wanted no more", () => {
     expect(told[0]).toContain("out");
   });
 
-  test("of a node that is down drains without anybody's word, should the node come back", () => {
+  test("on a down node drains without waiting for acknowledgements, in case the node returns", () => {
     const { dispatch, round } = serving();
     round(0, setNode("down"));
     dropReceiver(dispatch, "a");
@@ -165,7 +165,7 @@ describe("a task that serves and is wanted no more", () => {
     expect(round(1_000 + DRAIN_MS).told).toEqual(["c 2: shutdown"]);
   });
 
-  test("is let go at once when it has ended or its service is removed", () => {
+  test("is released immediately when it exits or its service is removed", () => {
     const failed: StoreAction = {
       type: "task-status",
       id: "t1",
@@ -188,7 +188,7 @@ describe("a task that serves and is wanted no more", () => {
     expect(round(0).wakeAtMs).toBe(5_000);
   });
 
-  test("is held for the longest wait by a leader that finds it leaving", () => {
+  test("is held for the maximum time by a new leader", () => {
     const { rows, round } = serving();
     round(0, shutdown);
     const dispatch = createDispatch(rows, createRecent(), 100);
@@ -210,7 +210,7 @@ describe("the drain time", () => {
     const { spec } = serviceDraft("s1", { Labels: labels });
     return { type: "update", table: "service", id: "s1", set: { spec } };
   };
-  /** Withdraws t1 after the actions; returns the leader's wait and the node's. */
+  /** Applies the actions, withdraws t1, and returns how long the leader and the node wait. */
   const waits = (labels: Record<string, string>, ...actions: StoreAction[]) => {
     const { rows, dispatch, round } = serving(labels);
     round(0, ...actions);
@@ -256,7 +256,7 @@ describe("the drain time", () => {
   });
 });
 
-test("drainMsOf() reads a number with its unit, and nothing else", () => {
+test("drainMsOf() accepts only a number with a unit", () => {
   const read = (text: string) => drainMsOf({ "shoal.drain": text });
   expect(["0s", "250ms", "1.5s", "2m", "1h"].map(read)).toEqual([
     0, 250, 1_500, 120_000, 3_600_000,

@@ -30,7 +30,7 @@ function plan(meshKeys: MeshKey[], nodes: NodeObject[], networks = [encrypted()]
 }
 
 describe("planMeshKeys()", () => {
-  test("there are keys only while there is an encrypted network", () => {
+  test("keeps keys only while there is an encrypted network", () => {
     expect(plan([], [], [aNetwork("clear")])).toEqual({
       kept: [],
       isNewWanted: false,
@@ -41,14 +41,14 @@ describe("planMeshKeys()", () => {
     expect(gone).toEqual({ kept: [], isNewWanted: false, isDue: true });
   });
 
-  test("another one is made after its life, and the old one is kept beside it", () => {
+  test("creates a new key when the current one expires, and keeps both", () => {
     const young = plan([key("a", MESH_KEY_LIFETIME_MS - 1)], [node("n1", ["a"])]);
     expect(young).toEqual({ kept: ["a"], isNewWanted: false, isDue: false });
     const old = plan([key("a", MESH_KEY_LIFETIME_MS)], [node("n1", ["a"])]);
     expect(old).toEqual({ kept: ["a"], isNewWanted: true, isDue: true });
   });
 
-  test("the old one is dropped once every node that encrypts has the new one, and some time has passed", () => {
+  test("drops the old key after the overlap time, once every encrypting node has the new one", () => {
     const keys = (ageMs: number) => [key("a", 2 * ageMs), key("b", ageMs)];
     const both = { kept: ["a", "b"], isNewWanted: false, isDue: false };
     const all = [node("n1", ["a", "b"]), node("n2", ["b"])];
@@ -68,7 +68,7 @@ describe("planMeshKeys()", () => {
     expect(plan(keys(MESH_KEY_OVERLAP_MS), [...all, left, cannot, node("n5")])).toEqual(dropped);
   });
 
-  test("a node that is away holds the old one until the next is made, not for ever", () => {
+  test("an offline node delays dropping the old key only until the next key is created", () => {
     const keys = [key("a", 2 * MESH_KEY_LIFETIME_MS), key("b", MESH_KEY_LIFETIME_MS)];
     expect(plan(keys, [node("n1", ["a"])])).toEqual({
       kept: ["b"],
@@ -77,13 +77,13 @@ describe("planMeshKeys()", () => {
     });
   });
 
-  test("a clock that was set back makes no keys", () => {
+  test("creates no key when the clock was set back", () => {
     const later = plan([key("a", -MESH_KEY_LIFETIME_MS)], [node("n1", ["a"])]);
     expect(later.isDue).toBe(false);
   });
 });
 
-test("a node that has said nothing is taken for one that cannot", () => {
+test("a node that has not reported encryption support counts as unable to encrypt", () => {
   expect(encryptionLack(node("n1"))).toBe("it has not reported encryption support");
   expect(encryptionLack(node("n1", []))).toBeUndefined();
 });

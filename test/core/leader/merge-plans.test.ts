@@ -11,7 +11,7 @@ const planner = (plan: Partial<Plan>): Planner => {
 };
 
 describe("planAll()", () => {
-  test("joins plans in the planners' order and wakes at the earliest time", () => {
+  test("merges plans in planner order and wakes at the earliest time", () => {
     const reason = { objectId: "t1", message: "why" };
     const plan = planAll(
       [
@@ -29,7 +29,7 @@ describe("planAll()", () => {
     });
   });
 
-  test("gives no wake time when no planner asks for one", () => {
+  test("returns no wake time when no planner requests one", () => {
     expect(planAll([planner({})], input)).toEqual({ actions: [], reasons: [] });
   });
 
@@ -43,7 +43,7 @@ describe("planAll()", () => {
     expect(seen).toEqual([input, input]);
   });
 
-  test("takes plans of any length", () => {
+  test("accepts plans of any length", () => {
     const actions = Array.from({ length: 200_000 }, () => remove("x"));
     expect(planAll([planner({ actions })], input).actions).toHaveLength(200_000);
   });

@@ -65,12 +65,12 @@ const scenarioArbitrary = fc.record({
   isTogether: fc.boolean(),
 });
 
-/** What must hold in every state, whatever the planners, nodes and users did. `wasAway`: tasks, for the next look. */
+/** Checks the invariants that must hold in every state. `wasAway` collects tasks that were ever disconnected. */
 function checkSafety(view: ClusterView, wasAway: Set<string>): void {
   const capacity = new Map(view.nodes().map((node) => [node.id, 4e9]));
   const inSlot = new Map<string, Task[]>();
   for (const task of view.tasksByService("kept")) {
-    // Its node is written down one round after it was placed there.
+    // The pinned node is recorded one round after the task is placed.
     const home = view.service("kept")?.slots?.[task.slot]?.nodeId ?? task.nodeId;
     expect(`${task.id} ${task.nodeId ?? home}`).toBe(`${task.id} ${home}`);
   }
@@ -81,7 +81,7 @@ function checkSafety(view: ClusterView, wasAway: Set<string>): void {
       capacity.set(task.nodeId, (capacity.get(task.nodeId) ?? 0) - reserved);
     }
     if (isAway(view, task)) wasAway.add(task.id);
-    // One that was away may serve beside its successor until that one runs.
+    // A task that was disconnected may run alongside its replacement until the replacement is running.
     if (task.desiredState !== "running" || wasAway.has(task.id)) continue;
     const key = `${task.serviceId}/${task.slot > 0 ? task.slot : task.nodeId}`;
     inSlot.set(key, [...(inSlot.get(key) ?? []), task]);
@@ -89,7 +89,7 @@ function checkSafety(view: ClusterView, wasAway: Set<string>): void {
   for (const [id, rest] of capacity) expect(`${id} ${Math.min(rest, 0)}`).toBe(`${id} 0`);
   for (const [key, tasks] of inSlot) {
     const service = view.service(tasks[0]?.serviceId ?? "");
-    // The order may have been changed by a rollback while two ran.
+    // A rollback may have changed the update order while two tasks were running.
     const isStateful = service?.spec.Labels?.["shoal.stateful"] === "true";
     const isStartFirst = service?.spec.UpdateConfig?.Order === "start-first" && !isStateful;
     expect(`${key} ${tasks.length > (isStartFirst ? 3 : 1)}`).toBe(`${key} false`);
@@ -115,7 +115,7 @@ test("PLANNERS keep slots, resources and addresses safe in random histories, and
             ports: [{ TargetPort: 80 }],
           }),
           aService("second", { ...common, replicas: 2, ports: [{ TargetPort: 81 }] }),
-          // Stateful: test/core/placement/stateful.test.ts has more of it.
+          // See test/core/placement/stateful.test.ts for more tests of stateful services.
           aService("kept", {
             ...common,
             replicas: 3,
@@ -130,7 +130,7 @@ test("PLANNERS keep slots, resources and addresses safe in random histories, and
         const Orchestration = { TaskHistoryRetentionLimit: historyLimit };
         set(cluster, "cluster", "cluster", { spec: { ...spec, Orchestration } }, 1);
       }
-      // Image 3 is bad: half of its tasks die as they start.
+      // Image 3 is broken: half of its tasks fail at startup.
       const agent = anAgent((task): TaskState | undefined =>
         task.spec.ContainerSpec.Image === "busybox:3" && task.id < "i" ? "failed" : undefined,
       );

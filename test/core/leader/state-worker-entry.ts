@@ -1,4 +1,6 @@
-/** A state worker with a planner of the test's own: one task for each service, started after a delay. */
+/**
+ * Entry point of a state worker with a test planner, which creates one task per service and starts it after a delay.
+ */
 import { newId } from "../../../core/ids.ts";
 import type { Plan, Planner } from "../../../core/store/plan.ts";
 import { startStateWorker } from "../../../core/leader/worker.ts";
@@ -35,5 +37,5 @@ const planOneTask: Planner = ({ view, nowMs, random }) => {
   return plan;
 };
 
-// Imported for the constant by the test, run as an entry by its worker.
+// The test imports this file for the constant, and its worker runs it as the entry point.
 if (!Bun.isMainThread) startStateWorker([planOneTask]);

@@ -1,4 +1,4 @@
-/** Reports of nodes while what they say waits for consensus. */
+/** Tests status reports that are queued while earlier ones wait for Raft. */
 import { expect, test } from "bun:test";
 import { ClusterError } from "../../../core/errors.ts";
 import { startReports } from "../../../core/leader/status-reports.ts";
@@ -40,7 +40,7 @@ function aWorld() {
     time: {
       wallMs: () => AT_MS,
       after: (delayMs, run) => {
-        // Only what is to happen soon: nothing is too late here.
+        // Run only short timers, so that nothing times out.
         if (delayMs < 1_000) timers.push(run);
         return () => undefined;
       },
@@ -62,20 +62,20 @@ function aWorld() {
   return { reports, report, flush, proposed };
 }
 
-test("a node that has much waiting is refused, and keeps nobody else out", async () => {
+test("a node with a full queue is refused without blocking other nodes", async () => {
   const { reports, report, flush, proposed } = aWorld();
   const first = report("n1", "preparing");
   expect(await report("n1", "running")).toBe("busy");
   const other = report("n2", "preparing");
   flush();
-  // What is under way waits no more.
+  // Reports that were already proposed no longer count against the queue.
   const next = report("n1", "running");
   flush();
   reports.applied(proposed);
   expect(await Promise.all([first, other, next])).toEqual(["taken", "taken", "taken"]);
 });
 
-test("whoever waits is told when leadership ends", async () => {
+test("pending reports are answered when leadership ends", async () => {
   const { reports, report, flush } = aWorld();
   const underWay = report("n1", "preparing");
   flush();

@@ -1,4 +1,4 @@
-/** The leader's loop over real planners and rows, with the test as its clock and as consensus. */
+/** Tests the leader loop with the real planners and store. The test provides the clock and stands in for Raft. */
 import { describe, expect, test } from "bun:test";
 import { createRecent } from "../../../core/dispatcher/recent.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -25,7 +25,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 
-/** A leader whose proposals are committed after a moment, if consensus would take them. */
+/** Starts a leader whose proposals commit after a short delay, unless Raft would reject them. */
 function lead(world: StoreAction[], planners: readonly Planner[] = PLANNERS) {
   const rows = createMemoryRows();
   applyOrThrow(rows, ...world);
@@ -76,16 +76,16 @@ function lead(world: StoreAction[], planners: readonly Planner[] = PLANNERS) {
     leader,
     outputs,
     clock,
-    /** Nodes that send no heartbeats any more. */
+    /** Nodes that have stopped sending heartbeats. */
     dead,
-    /** The main thread stands still, and reads nothing that nodes say. */
+    /** Simulates a blocked main thread, which reads no messages from nodes. */
     setMainBusy: (value: boolean) => {
       isMainBusy = value;
     },
     setBusy: (value: boolean) => {
       isBusy = value;
     },
-    /** Lets time pass; the open sessions' nodes go on to say that they live. */
+    /** Advances the clock. Nodes with an open session keep sending heartbeats. */
     pass: (ms: number) => {
       const untilMs = nowMs + ms;
       for (;;) {
@@ -94,7 +94,7 @@ function lead(world: StoreAction[], planners: readonly Planner[] = PLANNERS) {
         if (!next || next.atMs > untilMs) break;
         timers.shift();
         nowMs = next.atMs;
-        // Through the main thread, as its own sign of life.
+        // Heartbeats and the main thread's own pulse both pass through the main thread.
         if (!isMainBusy) {
           leader.pulse();
           for (const { id: nodeId } of rows.nodes()) {
@@ -127,7 +127,7 @@ const WORLD = [
   create("node", nodeDraft("n2", 2)),
   create("node", nodeDraft("n3", 3)),
 ];
-/** Of the first service; what a user waits for. */
+/** Creates a service and returns whether its task is scheduled within 2 s. */
 const newServiceStarts = (world: ReturnType<typeof lead>) => {
   world.commit(create("service", serviceDraft("s1")));
   world.pass(2_000);
@@ -144,10 +144,10 @@ const refusalOf = (run: () => unknown) => {
   }
 };
 
-describe("the leader's loop", () => {
-  test("a node that no log entry can hold keeps no new service waiting", () => {
+describe("the leader loop", () => {
+  test("a node description too large for a log entry does not block new services", () => {
     const world = lead(WORLD);
-    // The transport lets none through that is as big (net/rpc/schemas.ts).
+    // In production the transport rejects a description this large (net/rpc/schemas.ts).
     const Labels = { big: "x".repeat(PROPOSAL_BYTES_MAX) };
     world.open("n1", { description: { Engine: { EngineVersion: "28", Labels } } });
     world.open("n2");
@@ -161,7 +161,7 @@ describe("the leader's loop", () => {
     ]);
   });
 
-  test("a node with another's data path address is refused by the other's name", () => {
+  test("a node with another node's data path address is refused, and the error names that node", () => {
     const world = lead(WORLD);
     world.open("n1");
     world.pass(100);
@@ -172,13 +172,13 @@ describe("the leader's loop", () => {
     expect(world.rows.node("n1")?.dataPathAddr).toBe("192.0.2.1");
   });
 
-  test("of two new nodes with one address the second is refused, though neither is stored yet", () => {
+  test("the second of two new nodes with the same address is refused, even before either is stored", () => {
     const world = lead(WORLD);
     world.open("n1", { dataPathAddr: "192.0.2.9" });
     expect(refusalOf(() => world.open("n2", { dataPathAddr: "192.0.2.9" }))).toContain("host-n1");
   });
 
-  test("a machine that joined again gets its address once its old node is down", () => {
+  test("a host that rejoined gets its address once its old node is down", () => {
     const world = lead(WORLD);
     world.open("n1");
     world.pass(100);
@@ -188,7 +188,7 @@ describe("the leader's loop", () => {
     expect(refusalOf(() => world.open("n2", { dataPathAddr: "192.0.2.1" }))).toBe("no refusal");
   });
 
-  test("nodes that have worked with one address go on to", () => {
+  test("nodes that already share an address may keep it", () => {
     const twin = { dataPathAddr: "192.0.2.1", description: DESCRIPTION };
     const world = lead([
       WORLD[0] ?? create("cluster", clusterDraft()),
@@ -200,7 +200,7 @@ describe("the leader's loop", () => {
     }
   });
 
-  test("places behind different address translations may have the same addresses", () => {
+  test("nodes behind different NATs may have the same address", () => {
     const world = lead(WORLD);
     const at = (behind: string) => ({ dataPathAddr: "10.0.0.5", description: { behind } });
     world.open("n1", at("198.51.100.1"));
@@ -208,7 +208,7 @@ describe("the leader's loop", () => {
     expect(refusalOf(() => world.open("n3", at("198.51.100.1")))).toContain("host-n1");
   });
 
-  test("a node that has moved gets the address of one that is not connected", () => {
+  test("a node that moved may take the address of a node that is not connected", () => {
     const world = lead(WORLD);
     world.open("n1");
     world.open("n2");
@@ -221,7 +221,7 @@ describe("the leader's loop", () => {
     expect(world.rows.node("n2")?.dataPathAddr).toBe("192.0.2.1");
   });
 
-  test("a node's times are within the task's life by the leader's clock", async () => {
+  test("clamps a node's timestamps to the task's lifetime on the leader's clock", async () => {
     const world = lead(WORLD);
     world.open("n1");
     world.pass(100);
@@ -239,15 +239,15 @@ describe("the leader's loop", () => {
     expect(told).toBeGreaterThan(firstMs);
     expect(told).toBeLessThan(firstMs + 10_000);
     const index = world.rows.index;
-    // Repeated after a new session, it is no news.
+    // The same report, repeated after a reconnect, causes no write.
     expect(await report(taskStatus("preparing", { atMs: 1e300 }))).toBe(told);
     expect(world.rows.index).toBe(index);
     expect(await report(taskStatus("running", { atMs: -1e300 }))).toBeGreaterThanOrEqual(told);
-    // A few seconds are no error; nor is an end that is told late.
+    // A skew of a few seconds is tolerated, and so is an exit that is reported late.
     expect(await report(taskStatus("complete", { atMs: firstMs + 3 }))).toBe(firstMs + 3);
   });
 
-  test("plans again soon after consensus refused, and tells those who report at once", async () => {
+  test("plans again soon after Raft rejects a proposal, and fails status reports immediately", async () => {
     const world = lead(WORLD);
     world.open("n1");
     world.pass(100);
@@ -270,7 +270,7 @@ describe("the leader's loop", () => {
     expect(world.rows.tasksByService("s2")).toHaveLength(1);
   });
 
-  test("blames nobody for what its main thread does not read, and finds who is dead after that", () => {
+  test("does not expire sessions while its main thread is blocked, and detects dead nodes afterwards", () => {
     const nodeIds = ["n1", "n2", "n3", "n4", "n5"];
     const world = lead([
       create("cluster", clusterDraft()),
@@ -291,7 +291,7 @@ describe("the leader's loop", () => {
     expect(down()).toEqual(["n5"]);
   });
 
-  test("a node that is back before its tasks have successors keeps them", async () => {
+  test("a node that returns before its tasks are replaced keeps them", async () => {
     const down = { state: "down", message: "heartbeat failure", addr: "" } as const;
     const world = lead([
       create("cluster", clusterDraft()),
@@ -300,7 +300,7 @@ describe("the leader's loop", () => {
       create("service", serviceDraft("s1")),
       create("task", taskDraft("t1", "s1", { nodeId: "n1", status: taskStatus("running") })),
     ]);
-    // Before the leader's first round.
+    // The node reconnects before the leader's first round.
     world.open("n1");
     const told = { nodeId: "n1", sessionId: "n1", statuses: [], hasToldAll: true };
     await world.leader.report(told);
@@ -310,7 +310,7 @@ describe("the leader's loop", () => {
     expect(world.rows.tasksByService("s1").map(({ id }) => id)).toEqual(["t1"]);
   });
 
-  test("plans at once when its wall clock was set", () => {
+  test("plans immediately when the wall clock jumps", () => {
     const plannedAtMs: number[] = [];
     const world = lead(WORLD, [
       ({ nowMs }) => {

@@ -9,7 +9,7 @@ const updateOf = (count: number): SharedUpdate => ({
   removed: Array.from({ length: count }, (_, at) => `endpoint/some-task-${at}`),
 });
 
-test("gives back what it took, small or large, and of what is large a part of the bytes", () => {
+test("updates of any size survive packing, and large ones are compressed", () => {
   for (const count of [0, 3, 5_000]) {
     expect(unpackUpdate(packUpdate(updateOf(count)))).toEqual(updateOf(count));
   }
@@ -17,7 +17,7 @@ test("gives back what it took, small or large, and of what is large a part of th
   expect(packUpdate(large).length).toBeLessThan(JSON.stringify(large).length / 4);
 });
 
-test("what cannot be read is no update", () => {
+test("unreadable bytes unpack to undefined", () => {
   const packed = packUpdate(updateOf(5_000));
   for (const bytes of [packed.subarray(0, 100), new Uint8Array(), Uint8Array.of(0x28, 1, 2)]) {
     expect(unpackUpdate(bytes)).toBeUndefined();

@@ -29,17 +29,17 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 
-/** The code of the error that the promise is rejected with (`expect().rejects` blocks the event loop). */
+/** Returns the code of the error that the promise rejects with. `expect().rejects` would block the event loop. */
 const refusalOf = (promise: Promise<unknown>): Promise<unknown> =>
   promise.then(
     () => "no error",
     (error: unknown) => (error instanceof ClusterError ? error.code : error),
   );
 
-/** Longer than any wait that succeeds, on two shared cores. */
+/** Longer than any successful wait takes on two shared cores. */
 const WAIT_MS_MAX = 10_000;
 
-/** Waits for a condition, looked at again whenever something came. */
+/** Waits for conditions, which are rechecked on every `wake`. */
 function waiter() {
   const checks = new Set<() => void>();
   return {
@@ -66,8 +66,8 @@ function waiter() {
 }
 
 /**
- * A real state worker thread, with the test as consensus: a log of one that commits what is proposed
- * at once (unless told to lose it).
+ * Starts a real state worker thread. The test stands in for Raft with a single-member log that commits each proposal
+ * immediately, unless it is set to lose them.
  */
 async function startWorker(dir: string, log: Uint8Array[] = []) {
   const worker = new Worker(new URL("./state-worker-entry.ts", import.meta.url));
@@ -142,7 +142,7 @@ async function startWorker(dir: string, log: Uint8Array[] = []) {
     lead: (isLeader: boolean, term = 1) =>
       send({ type: "leadership", isLeader, term, ...(isLeader ? { leaderId: "m1" } : {}) }),
     toldApplied: (index: number) => until(`applied ${index}`, () => toldApplied.includes(index)),
-    /** Commits as if another manager's API had proposed it. */
+    /** Commits actions as if another manager had proposed them. */
     commit: (actions: StoreAction[], mode: Proposal["mode"] = "all"): Promise<Outcome> => {
       const id = `${dir}-${proposalCount++}`;
       append(encodeProposal(proposal(actions, { id, mode })));
@@ -163,10 +163,10 @@ async function startWorker(dir: string, log: Uint8Array[] = []) {
       until(`end of session ${sessionId}`, () =>
         outputs.find((o) => o.type === "session-end" && o.sessionId === sessionId),
       ),
-    /** Waits until the state, read as the main thread does, satisfies the condition. */
+    /** Waits until the state, read through the main thread's reader, satisfies the condition. */
     state: <T>(what: string, read: Parameters<typeof reader.read<T | undefined | false>>[0]) =>
       until(what, () => reader.read(read)),
-    /** As if the main thread stood still, and read nothing that nodes say. */
+    /** Simulates a blocked main thread, which reads no messages from nodes. */
     setMainBusy: (isBusy: boolean) => {
       isMainBusy = isBusy;
     },
@@ -204,7 +204,7 @@ async function start(dir = newDir(), log: Uint8Array[] = []) {
 }
 
 describe("state worker", () => {
-  test("applies entries and tells outcomes and changes", async () => {
+  test("applies entries and reports outcomes and changes", async () => {
     const worker = await start();
     expect(worker.ready).toEqual({ type: "ready", appliedIndex: 0 });
     expect(await worker.commit(WORLD)).toEqual({ type: "applied", index: 1, droppedCount: 0 });
@@ -230,7 +230,7 @@ describe("state worker", () => {
     ["follower", false],
     ["leader", true],
   ])(
-    "brings what a %s applied to the file soon, and at once when it is awaited",
+    "on a %s, persists applied entries soon, and immediately when they are awaited",
     async (_, leads) => {
       const worker = await start();
       if (leads) worker.lead(true);
@@ -239,7 +239,7 @@ describe("state worker", () => {
         worker.append(encodeProposal(proposal([create("node", nodeDraft(id, i + 1))])));
       }
       await worker.toldApplied(50);
-      // Many entries together, in order, and none is forgotten.
+      // Entries are reported in batches, in order, and none is lost.
       const applied = worker.outputs.filter((output) => output.type === "applied");
       expect(applied.length).toBeLessThan(25);
       expect(applied.flatMap((o) => o.changes.map((change) => change.id))).toEqual(ids);
@@ -254,13 +254,13 @@ describe("state worker", () => {
     },
   );
 
-  test("goes on after its applied index when it is started again", async () => {
+  test("resumes from its applied index after a restart", async () => {
     const dir = newDir();
     const first = await startWorker(dir);
     await first.commit(WORLD);
     await first.close();
     expect(first.exit()).toMatchObject({ code: 0, wasAsked: true });
-    // One more entry was committed meanwhile; the first is not applied a second time.
+    // One more entry was committed meanwhile. The first is not applied again.
     first.log.push(encodeProposal(proposal([create("node", nodeDraft("n3", 3))])));
     const second = await start(dir, first.log);
     expect(second.ready).toEqual({ type: "ready", appliedIndex: 1 });
@@ -268,16 +268,16 @@ describe("state worker", () => {
     expect(second.reader.read((view) => view.nodes().length)).toBe(3);
   });
 
-  test("dies on a gap in the log rather than go on", async () => {
+  test("crashes on a gap in the log", async () => {
     const worker = await start();
     worker.send({ type: "apply", entries: [{ index: 7, term: 1, data: new Uint8Array() }] });
-    // Bun ends the thread with code 0 here, so the code tells nothing.
+    // Bun ends the thread with exit code 0 here, so check the error instead.
     const exit = await worker.until("the worker's end", worker.exit);
     expect(exit.wasAsked).toBe(false);
     expect(exit.error?.message).toBe("Entry 7 follows applied index 0");
   });
 
-  test("stands still before a feature level that it lacks, also when it is started again", async () => {
+  test("stops applying at an unsupported feature level, also after a restart", async () => {
     const dir = newDir();
     const worker = await startWorker(dir);
     await worker.commit(WORLD);
@@ -300,7 +300,7 @@ describe("state worker", () => {
     expect(again.reader.read((view) => view.nodes().length)).toBe(2);
   });
 
-  test("tells a digest that is the same for the same state, however it came about", async () => {
+  test("computes the same digest for the same state, however it was reached", async () => {
     const check = { ...proposal([]), isCheck: true } as const;
     const digestOf = async (worker: Awaited<ReturnType<typeof start>>) => {
       worker.append(encodeProposal(check));
@@ -332,7 +332,7 @@ describe("state worker", () => {
     expect(snapshot.index).toBe(1);
     const other = await start();
     other.send({ type: "restore", index: 1, term: 1, data: snapshot.data });
-    // Consensus and the main thread are told over two ports, in no order.
+    // The Raft thread and the main thread are notified over separate ports, in no fixed order.
     await Promise.all([
       other.toldApplied(1),
       other.until("the main thread is told", () => other.outputs[0]),
@@ -341,7 +341,7 @@ describe("state worker", () => {
     expect(other.reader.read((view) => view.nodes().map((node) => node.id))).toEqual(["n1", "n2"]);
   });
 
-  test("refuses sessions while it does not lead", async () => {
+  test("refuses sessions while it is not the leader", async () => {
     const worker = await start();
     await worker.commit(WORLD);
     expect(await refusalOf(worker.openSession("n1", "a"))).toBe("not-leader");
@@ -349,7 +349,7 @@ describe("state worker", () => {
     expect(await worker.sessionEnd("a")).toMatchObject({ reason: "leadership lost" });
   });
 
-  test("leads: makes a node ready, plans, dispatches, wakes, takes reports", async () => {
+  test("as leader, marks a node ready, plans, dispatches, wakes on time and accepts reports", async () => {
     const worker = await start();
     await worker.commit([...WORLD, create("secret", secretDraft("x"))]);
     worker.lead(true);
@@ -386,7 +386,7 @@ describe("state worker", () => {
     const stateNow = () => worker.reader.read((view) => view.task(taskId)?.status.state);
     await worker.until("the report in the file", () => stateNow() === "running");
 
-    // What is known already costs no entry.
+    // A report that changes nothing adds no log entry.
     const length = worker.log.length;
     expect(await report(taskStatus("running"))).toEqual({ type: "done" });
     expect(await report(taskStatus("starting"))).toEqual({ type: "done" });
@@ -402,7 +402,7 @@ describe("state worker", () => {
     expect(echoes).toEqual([]);
   });
 
-  test("declares a silent node down and ends its session", async () => {
+  test("marks a node down after missed heartbeats and ends its session", async () => {
     const worker = await start();
     const spec = { ...clusterDraft().spec, Dispatcher: { HeartbeatPeriod: 100e6 } };
     await worker.commit([create("cluster", clusterDraft({ spec })), ...WORLD.slice(1)]);

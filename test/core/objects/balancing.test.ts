@@ -9,17 +9,17 @@ import {
 const web = { Protocol: "tcp", PublishedPort: 8080 };
 
 describe("balancing labels", () => {
-  test("without labels a service is balanced evenly and keeps the client's address", () => {
+  test("without labels a service is balanced evenly and preserves the client's address", () => {
     expect(balancingOf(undefined)).toEqual({});
     expect(publishPolicyOf({}, web)).toBe("preserve");
   });
 
-  test("preference and affinity are read, each on its own", () => {
+  test("preference and affinity are parsed independently", () => {
     expect(balancingOf({ "shoal.balance.prefer": "local" })).toEqual({ isLocalFirst: true });
     expect(balancingOf({ "shoal.balance.affinity": "client" })).toEqual({ hasAffinity: true });
   });
 
-  test("the label that names a port most closely decides its policy", () => {
+  test("the most specific label for a port decides its policy", () => {
     const labels = {
       "shoal.publish": "snat",
       "shoal.publish.8080": "local",
@@ -44,7 +44,7 @@ describe("balancing labels", () => {
     expect(publishPolicyOf(labels, web)).toBe("preserve");
   });
 
-  test("good labels and those of others are no problem", () => {
+  test("valid and unrelated labels are accepted", () => {
     const labels = {
       "shoal.balance.prefer": "local",
       "shoal.balance.affinity": "client",

@@ -12,7 +12,7 @@ function zoneOf(name: string) {
   if (!zone) throw new Error(`No zone ${name}`);
   return zone;
 }
-/** The next times of a text after a moment, in that zone's UTC. */
+/** Returns the next `count` times of a cron expression in `zone`, formatted in UTC. */
 function next(text: string, after: string, count = 1, zone = "UTC"): (string | undefined)[] {
   const times = timesOf(text);
   const found: (string | undefined)[] = [];
@@ -35,7 +35,7 @@ test.each([
   ["0 9 * * MON-FRI", "2026-11-20T09:00:00Z", ["2026-11-23T09:00", "2026-11-24T09:00"]],
   ["0 0 * * 7", "2026-11-23T00:00:00Z", ["2026-11-29T00:00", "2026-12-06T00:00"]],
   ["0 0 * * 5-7", "2026-11-23T00:00:00Z", ["2026-11-27T00:00", "2026-11-28T00:00"]],
-  // One of the two fields of days is enough, if both are given.
+  // If both day of month and day of week are given, either may match.
   ["0 0 13 * 5", "2026-11-10T00:00:00Z", ["2026-11-13T00:00", "2026-11-20T00:00"]],
   ["0 0 13 * *", "2026-11-14T00:00:00Z", ["2026-12-13T00:00", "2027-01-13T00:00"]],
   ["0 0 */2 * 1", "2026-11-23T00:00:00Z", ["2026-12-07T00:00", "2026-12-21T00:00"]],
@@ -50,7 +50,7 @@ describe("in a time zone", () => {
   const berlin = (text: string, after: string, count: number) =>
     next(text, after, count, "Europe/Berlin");
 
-  test("the clocks there are meant", () => {
+  test("uses local time", () => {
     expect(berlin("0 3 * * *", "2026-07-01T00:00:00Z", 1)).toEqual(["2026-07-01T01:00"]);
     expect(berlin("0 3 * * *", "2026-12-01T00:00:00Z", 1)).toEqual(["2026-12-01T02:00"]);
     expect(next("0 0 * * 1", "2026-11-22T00:00:00Z", 1, "Asia/Kolkata")).toEqual([
@@ -58,17 +58,17 @@ describe("in a time zone", () => {
     ]);
   });
 
-  test("a time that is left out when they are put forward does not come that day", () => {
+  test("a time skipped by daylight saving does not occur that day", () => {
     expect(berlin("30 2 * * *", "2027-03-27T00:00:00Z", 2)).toEqual([
       "2027-03-27T01:30",
       "2027-03-29T00:30",
     ]);
-    // The day is found all the same, though it has 23 hours.
+    // The day is still found although it has 23 hours.
     expect(berlin("15 0 29 3 *", "2027-03-20T00:00:00Z", 1)).toEqual(["2027-03-28T22:15"]);
     expect(berlin("0 0 28 3 *", "2027-03-20T00:00:00Z", 1)).toEqual(["2027-03-27T23:00"]);
   });
 
-  test("a time that comes twice when they are put back is one, but of every hour each is", () => {
+  test("a time repeated by daylight saving occurs once, unless the schedule runs every hour", () => {
     expect(berlin("30 2 * * *", "2026-10-24T12:00:00Z", 2)).toEqual([
       "2026-10-25T00:30",
       "2026-10-26T01:30",
@@ -80,7 +80,7 @@ describe("in a time zone", () => {
     ]);
   });
 
-  test("every second hour is named hours, and all hours by their numbers are every hour", () => {
+  test("a step of two counts as specific hours, and a full list of hours counts as every hour", () => {
     const hours = (cron: string) => berlin(cron, "2026-10-24T21:30:00Z", 4);
     expect(hours("0 */2 * * *")).toEqual([
       "2026-10-24T22:00",
@@ -91,32 +91,32 @@ describe("in a time zone", () => {
     expect(hours("0 0-23 * * *")).toEqual(hours("0 * * * *"));
   });
 
-  test("a day begins on time after clocks were put forward by two hours", () => {
+  test("a day starts on time after clocks go forward by two hours", () => {
     expect(next("0 0 29 3 *", "2027-03-20T00:00:00Z", 1, "Antarctica/Troll")).toEqual([
       "2027-03-28T22:00",
     ]);
   });
 
-  test("clocks are put back by half an hour or two in some places", () => {
-    // From 2:00 to 1:30.
+  test("handles clocks that go back by half an hour or two hours", () => {
+    // The clock goes back from 2:00 to 1:30.
     expect(next("45 1 * * *", "2026-04-04T00:00:00Z", 2, "Australia/Lord_Howe")).toEqual([
       "2026-04-04T14:45",
       "2026-04-05T15:15",
     ]);
-    // From 3:00 to 1:00.
+    // The clock goes back from 3:00 to 1:00.
     expect(next("30 1 * * *", "2026-10-24T12:00:00Z", 2, "Antarctica/Troll")).toEqual([
       "2026-10-24T23:30",
       "2026-10-26T01:30",
     ]);
   });
 
-  test("an unknown one is none", () => {
+  test("an unknown zone is undefined", () => {
     expect(timeZone("Mars/Olympus")).toBeUndefined();
     expect(timeZone("")).toBeUndefined();
   });
 });
 
-test("a day that never comes has no next time", () => {
+test("an impossible date has no next time", () => {
   expect(next("0 0 30 2 *", "2026-01-01T00:00:00Z")).toEqual([undefined]);
 });
 
@@ -139,7 +139,7 @@ test.each([
   expect(parseCron(text)).toContain(problem);
 });
 
-test("the next time is the first minute that fits, whatever was asked", () => {
+test("the next time is the first matching minute, for any expression", () => {
   const number = (min: number, max: number) => fc.integer({ min, max }).map(String);
   const field = (min: number, max: number) =>
     fc.oneof(fc.constant("*"), number(min, max), fc.constant(`*/${Math.ceil((max - min) / 3)}`));
@@ -171,7 +171,7 @@ test("the next time is the first minute that fits, whatever was asked", () => {
         );
       };
       if (foundMs !== undefined) expect(fits(foundMs)).toBe(true);
-      // Nothing before it, as far as it is worth looking, but what comes twice.
+      // No earlier minute within three days matches, except times that daylight saving repeats.
       const untilMs = Math.min(foundMs ?? Number.POSITIVE_INFINITY, afterMs + 3 * 86_400_000);
       for (let atMs = afterMs + 60_000; atMs < untilMs; atMs += 60_000) {
         if (!fits(atMs)) continue;

@@ -8,7 +8,7 @@ import {
 const named = (Kind: string, Value: string) => ({ NamedResourceSpec: { Kind, Value } });
 const discrete = (Kind: string, Value: number) => ({ DiscreteResourceSpec: { Kind, Value } });
 
-test("readGenericResources() takes both kinds and drops what is neither", () => {
+test("readGenericResources() accepts named and discrete resources and drops anything else", () => {
   const list = [named("gpu", "a"), discrete("ssd", 3), discrete("hdd", 0), {}, null, "x", 4];
   expect(readGenericResources([...list, { NamedResourceSpec: { Kind: 1 } }])).toEqual([
     named("gpu", "a"),
@@ -16,7 +16,7 @@ test("readGenericResources() takes both kinds and drops what is neither", () => 
   ]);
 });
 
-test("genericReservationProblem() refuses names, and what is no amount", () => {
+test("genericReservationProblem() refuses named resources and invalid amounts", () => {
   expect(genericReservationProblem([discrete("gpu", 2), discrete("ssd", 0)])).toBeUndefined();
   expect(genericReservationProblem([named("gpu", "a")])).toBe("invalid argument for resource gpu");
   for (const wrong of [{}, null, discrete("", 1), discrete("gpu", -1), discrete("gpu", 1.5)]) {
@@ -24,7 +24,7 @@ test("genericReservationProblem() refuses names, and what is no amount", () => {
   }
 });
 
-test("resourceEnvironment() has one line for each kind, in capitals", () => {
+test("resourceEnvironment() returns one uppercase variable per kind", () => {
   expect(resourceEnvironment([named("gpu", "a"), discrete("ssd", 3), named("gpu", "b")])).toEqual([
     "DOCKER_RESOURCE_GPU=a,b",
     "DOCKER_RESOURCE_SSD=3",

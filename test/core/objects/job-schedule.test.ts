@@ -10,7 +10,7 @@ test.each([
   [{ "shoal.schedule": "@daily", "shoal.schedule.timezone": "Europe/Berlin" }],
   [{ "shoal.schedule": "0 3 * * *", "shoal.schedule.overlap": "replace" }],
   [{}],
-])("%j can stand", (labels) => {
+])("%j is accepted", (labels) => {
   expect(scheduleProblem(job(labels))).toBeUndefined();
   expect(nextRunAfter(job(labels), 0) !== undefined).toBe("shoal.schedule" in labels);
 });
@@ -35,7 +35,7 @@ test.each([
   expect(nextRunAfter(job(labels), 0)).toBeUndefined();
 });
 
-test("a service that is no job has no times", () => {
+test("only a job can have a schedule", () => {
   const spec = aServiceSpec("web", { replicas: 1, labels: { "shoal.schedule": "@daily" } });
   expect(scheduleProblem(spec)).toBe(
     "label shoal.schedule: a replicated service cannot have a schedule: use mode replicated-job or global-job, or remove the label",

@@ -11,12 +11,12 @@ const withLabels = (Labels: Record<string, string>, set: Partial<NodeDescription
 const bytesOf = (value: unknown) => Buffer.byteLength(JSON.stringify(value));
 
 describe("boundDescription()", () => {
-  test("leaves alone what has room", () => {
+  test("leaves a description within the limit unchanged", () => {
     const description = withLabels({ zone: "a", text: "x".repeat(60_000) });
     expect(boundDescription(description)).toBe(description);
   });
 
-  test("leaves out the longest labels, and says how many", () => {
+  test("drops the longest labels and reports how many", () => {
     const long = Array.from({ length: 20 }, (_, i) => [`long${i}`, "ü".repeat(4_000)]);
     const { Engine, cut } = boundDescription(
       withLabels({ ...Object.fromEntries(long), zone: "a", disk: "ssd" }),
@@ -26,7 +26,7 @@ describe("boundDescription()", () => {
     expect(cut).toStartWith("12 of 22 engine labels were omitted");
   });
 
-  test("keeps plugins and resources before labels", () => {
+  test("drops labels before plugins and resources", () => {
     const names = Array.from({ length: 3_000 }, (_, i) => `plugin-${i}`);
     const GenericResources = names.map((Value) => ({ NamedResourceSpec: { Kind: "gpu", Value } }));
     const bounded = boundDescription({
@@ -43,7 +43,7 @@ describe("boundDescription()", () => {
     expect(bounded.cut).toMatch(/^\d+ of 3000 engine labels/);
   });
 
-  test("never gives more than its bound, and the same again", () => {
+  test("never exceeds the limit and is idempotent", () => {
     for (const count of [100, 3_000, 60_000]) {
       const labels = Array.from({ length: count }, (_, i) => [`l${i}`, "x".repeat(900)]);
       const once = boundDescription(withLabels(Object.fromEntries(labels)));

@@ -15,13 +15,13 @@ const revision = (text: string) => ({
   images: {},
 });
 
-test("withRevision() numbers revisions for ever and keeps the newest", () => {
+test("withRevision() keeps counting revisions and retains the newest ones", () => {
   let revisions: StackRevision[] = [];
   for (let i = 0; i < REVISIONS_MAX + 3; i += 1) revisions = withRevision(revisions, revision(""));
   expect(revisions.map(({ number }) => number)).toEqual([4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
 });
 
-test("withRevision() keeps fewer of large ones, and the newest whatever its size", () => {
+test("withRevision() retains fewer large revisions, but always the newest", () => {
   const half = "x".repeat(STACK_LENGTH_MAX / 2 - 1_000);
   let revisions: StackRevision[] = [];
   for (let i = 0; i < 4; i += 1) revisions = withRevision(revisions, revision(half));

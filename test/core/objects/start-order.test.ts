@@ -43,7 +43,7 @@ test.each([
   expect(problemOf(text)).toContain(problem);
 });
 
-test("a job is waited for to its end", () => {
+test("a dependency on a job cannot use the condition healthy", () => {
   const job = aServiceSpec("migrate", { job: { total: 1, max: 1 } });
   expect(problemOf("migrate:completed", [job])).toBeUndefined();
   expect(problemOf("migrate", [job])).toBeUndefined();
@@ -52,16 +52,16 @@ test("a job is waited for to its end", () => {
   );
 });
 
-test("a service that is not there yet may be named", () => {
+test("a dependency may name a service that does not exist yet", () => {
   expect(problemOf("later:healthy")).toBeUndefined();
 });
 
-test("services that would wait for each other are refused, with the way round", () => {
+test("a dependency cycle is refused, and the error lists it", () => {
   const others = [waiting("a", "b,x"), waiting("b", "x,c"), waiting("c", "web"), waiting("x", "y")];
   expect(problemOf("a", others)).toBe(
     "web waits for a waits for b waits for c waits for web, so none of them would ever start: remove one of these dependencies",
   );
   expect(problemOf("x", others)).toBeUndefined();
-  // A circle of others is not this one's fault.
+  // A cycle among other services is not an error of this service.
   expect(problemOf("p", [waiting("p", "q"), waiting("q", "p")])).toBeUndefined();
 });

@@ -18,7 +18,7 @@ const spec = (labels: Record<string, string>, wish: ServiceWish = { replicas: 3 
 const on = { "shoal.stateful": "true" };
 
 describe("stateful labels", () => {
-  test("are read, and absent mean never and ordered", () => {
+  test("are parsed, with the defaults never and ordered", () => {
     expect(isStateful(spec(on))).toBe(true);
     expect(isStateful(spec({}))).toBe(false);
     expect(replaceAfterMs(on)).toBe(Number.POSITIVE_INFINITY);
@@ -69,7 +69,7 @@ describe("stateful labels", () => {
     expect(statefulProblem({ ...long, Mode: { Replicated: { Replicas: 9 } } })).toBeUndefined();
   });
 
-  test("good labels and those of others are no problem", () => {
+  test("valid and unrelated labels are accepted", () => {
     const all = {
       ...on,
       "shoal.stateful.replace-after": "never",
@@ -91,7 +91,7 @@ describe("slotNameProblem()", () => {
     );
   });
 
-  test("lets names alone that are no slot's", () => {
+  test("accepts names that cannot be slot names", () => {
     const others = ["db-0", "db-02", "db-a", "db-2-x", "db2"].map((name) => other(name));
     expect(slotNameProblem(spec(on), others)).toBeUndefined();
     expect(slotNameProblem(other("db-2"), [spec({})])).toBeUndefined();
@@ -109,7 +109,7 @@ describe("slotNameOf()", () => {
 
 describe("rollbackProblem()", () => {
   const service = { ...aService("db", { replicas: 2, labels: on }), slots: { 1: {}, 2: {} } };
-  test("is the homes that a spec without the label would forget", () => {
+  test("refuses a rollback that would unpin the slots", () => {
     expect(rollbackProblem(service, spec({}))).toBe(
       "service db was not stateful before, so a rollback would unpin its slots (1, 2); revert the other settings with docker service update, or remove the label if that is intended (docker service update --label-rm shoal.stateful db)",
     );
@@ -126,7 +126,7 @@ test("forgetSlot() leaves the other slots", () => {
 });
 
 describe("moveSlot()", () => {
-  test("changes the home and keeps addresses and other slots", () => {
+  test("changes the pinned node and keeps the addresses and other slots", () => {
     const service = {
       ...aService("db", { replicas: 2 }),
       slots: { 1: { nodeId: "n1", addresses: { net: "10.0.1.4" } }, 2: { nodeId: "n2" } },

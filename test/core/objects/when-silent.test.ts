@@ -5,7 +5,7 @@ import { aService } from "../../fixtures/cluster.ts";
 const problem = (value: string, wish = {}) =>
   whenSilentProblem(aService("web", { ...wish, labels: { "shoal.when-silent": value } }).spec);
 
-test("the label is one of three, and a time within its bounds", () => {
+test("the label accepts replace, stay, or stop with a duration within limits", () => {
   for (const good of ["replace", "stay", "stop:10s", "stop:1h30m"]) {
     expect(problem(good)).toBeUndefined();
   }
@@ -16,7 +16,7 @@ test("the label is one of three, and a time within its bounds", () => {
   }
 });
 
-test("jobs and stateful services have rules of their own", () => {
+test("the label is refused for jobs and stateful services", () => {
   expect(problem("stay", { job: { total: 1 } })).toContain("does not apply to jobs");
   const labels = { "shoal.when-silent": "stay", "shoal.stateful": "true" };
   expect(whenSilentProblem(aService("db", { replicas: 1, labels }).spec)).toContain(

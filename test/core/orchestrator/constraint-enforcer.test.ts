@@ -42,7 +42,7 @@ test("planConstraintEnforcement() stops a task whose node lost its label, and it
   expect(errs).toContain("assigned node no longer meets constraints");
 });
 
-test("planConstraintEnforcement() moves the younger tasks when the node has less than they reserve", () => {
+test("planConstraintEnforcement() moves the newest tasks when reservations exceed the node's capacity", () => {
   const service = aService("web", { replicas: 4, reserve: { cpus: 2 } });
   const cluster = aState({
     nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
@@ -66,7 +66,7 @@ test("planConstraintEnforcement() moves the younger tasks when the node has less
       .slice(0, 1),
   );
   expect(runningTasks(cluster.view, "web")).toHaveLength(4);
-  // A description that tells nothing moves nothing.
+  // A description that reports no resources moves nothing.
   shrinkTo("n1", 0);
   runToQuiet(cluster, { planners: PLANNERS, nowMs });
   expect(runningTasks(cluster.view, "web").some((task) => task.nodeId === "n1")).toBe(true);

@@ -27,7 +27,7 @@ import {
 const planners = PLANNERS;
 const SECOND_NS = 1_000_000_000;
 
-/** All replicas run on n1, which is drained; `others` may take them then. */
+/** Starts all replicas on n1, adds the nodes `others`, and drains n1. */
 function drained(wish: ServiceWish, others = ["n2", "n3"]) {
   const service = aService("web", { replicas: 6, ...wish });
   const cluster = aState({ nodes: [aNode({ id: "n1" })], services: [service] });
@@ -40,7 +40,7 @@ function drained(wish: ServiceWish, others = ["n2", "n3"]) {
   return { cluster, nowMs };
 }
 
-/** Runs to the end; how many ran at the least and at the most of times. */
+/** Runs to completion and returns the minimum and maximum number of running tasks. */
 function watched(cluster: TestCluster, nowMs: number, onRound?: (view: ClusterView) => void) {
   const seen = { fewest: Number.POSITIVE_INFINITY, most: 0 };
   runToQuiet(cluster, {
@@ -67,18 +67,21 @@ describe("a drained node", () => {
     [{ Parallelism: 2 }, 4],
     [{ Parallelism: 4 }, 2],
     [{ Parallelism: 0 }, 0],
-  ])("gives its tasks away by the update settings %j: at least %d run", (update, least) => {
-    const { cluster, nowMs } = drained(update ? { update } : {});
-    const seen = watched(cluster, nowMs, (view) => {
-      const slots = liveTasks(view, "web").map((task) => task.slot);
-      expect(new Set(slots).size).toBe(slots.length);
-    });
-    expect(seen.fewest).toBe(least);
-    expect(runningTasks(cluster.view, "web").length).toBe(6);
-    expect(countOn(cluster, "n1")).toBe(0);
-  });
+  ])(
+    "moves its tasks according to the update config %j: at least %d keep running",
+    (update, least) => {
+      const { cluster, nowMs } = drained(update ? { update } : {});
+      const seen = watched(cluster, nowMs, (view) => {
+        const slots = liveTasks(view, "web").map((task) => task.slot);
+        expect(new Set(slots).size).toBe(slots.length);
+      });
+      expect(seen.fewest).toBe(least);
+      expect(runningTasks(cluster.view, "web").length).toBe(6);
+      expect(countOn(cluster, "n1")).toBe(0);
+    },
+  );
 
-  test("with start-first all replicas run at every moment", () => {
+  test("with start-first keeps all replicas running throughout", () => {
     const { cluster, nowMs } = drained({ update: { Order: "start-first", Parallelism: 2 } });
     const seen = watched(cluster, nowMs);
     expect(seen.fewest).toBe(6);
@@ -87,9 +90,9 @@ describe("a drained node", () => {
     expect(countOn(cluster, "n1")).toBe(0);
   });
 
-  describe("whose successors take a minute for their image", () => {
+  describe("whose replacement tasks take a minute to pull the image", () => {
     const PULL_MS = 60_000;
-    /** How many ran at the least, and what the cluster became. */
+    /** Runs the drain and returns the minimum number of running tasks and the final cluster. */
     const pulled = (outcome: "ready" | "rejected") => {
       const { cluster, nowMs } = drained({ replicas: 3, restart: { Delay: SECOND_NS } });
       const after = stoppingIn(200);
@@ -119,14 +122,14 @@ describe("a drained node", () => {
       return { fewest, cluster, endMs };
     };
 
-    test("keeps each until the image is there", () => {
+    test("keeps each task until the image is pulled", () => {
       const { fewest, cluster } = pulled("ready");
       expect(fewest).toBe(2);
       expect(countOn(cluster, "n1")).toBe(0);
       expect(runningTasks(cluster.view, "web").length).toBe(3);
     });
 
-    test("keeps them all when it cannot be had, also when the node is active again", () => {
+    test("keeps all tasks if the pull fails, also after the node is active again", () => {
       const { fewest, cluster, endMs } = pulled("rejected");
       expect(fewest).toBe(3);
       setAvailability(cluster, "n1", "active", endMs);
@@ -136,12 +139,12 @@ describe("a drained node", () => {
     });
   });
 
-  test("whose successors have used up their attempts keeps its tasks, and none is made any more", () => {
+  test("keeps its tasks once the replacements have used up their attempts, and no more are created", () => {
     for (const Order of ["stop-first", "start-first"] as const) {
       const restart = { Delay: 5 * SECOND_NS, MaxAttempts: 3 };
       const { cluster, nowMs } = drained({ replicas: 1, restart, update: { Order } });
       const after = anAgent();
-      // It ends: the planners have nothing left to do.
+      // This terminates because the planners run out of work.
       runToQuiet(cluster, {
         planners,
         nowMs,
@@ -155,7 +158,7 @@ describe("a drained node", () => {
     }
   });
 
-  test("keeps what an update cannot replace, as that finds no place", () => {
+  test("keeps a task whose updated replacement cannot be scheduled", () => {
     const { cluster, nowMs } = drained({ replicas: 1 });
     updateSpec(
       cluster,
@@ -173,7 +176,7 @@ describe("a drained node", () => {
     expect(countOn(cluster, "n1")).toBe(1);
   });
 
-  test("that no other can stand in for is left slot by slot, each after its wait", () => {
+  test("is emptied slot by slot, each after a timeout, if no other node is available", () => {
     const { cluster, nowMs } = drained({ replicas: 3 }, []);
     runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + PLACE_WAIT_MS - 1_000 });
     expect(countOn(cluster, "n1")).toBe(2);
@@ -182,7 +185,7 @@ describe("a drained node", () => {
     expect(cluster.view.service("web")?.updateStatus).toBeUndefined();
   });
 
-  test("keeps what start-first cannot start elsewhere, until the progress deadline", () => {
+  test("keeps a task that start-first cannot start elsewhere, until the progress deadline", () => {
     const { cluster, nowMs } = drained({ replicas: 2, update: { Order: "start-first" } }, []);
     runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + PROGRESS_DEADLINE_DEFAULT_MS - 1_000 });
     expect(countOn(cluster, "n1")).toBe(2);
@@ -190,7 +193,7 @@ describe("a drained node", () => {
     expect(countOn(cluster, "n1")).toBe(0);
   });
 
-  test("that is active again keeps what it has, and the successors under way are ended", () => {
+  test("that becomes active again keeps its tasks, and pending replacements are stopped", () => {
     const { cluster, nowMs } = drained({ replicas: 2, update: { Order: "start-first" } }, []);
     const laterMs = runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 1_000 });
     expect(cluster.view.tasksByService("web").length).toBe(3);
@@ -200,7 +203,7 @@ describe("a drained node", () => {
     expect(runningTasks(cluster.view, "web").length).toBe(2);
   });
 
-  test("is not held up by a task that fails again and again", () => {
+  test("is not blocked by a task that keeps failing", () => {
     const { cluster, nowMs } = drained({ restart: { Delay: 0, Condition: "any" } });
     const failing = anAgent((task) =>
       task.slot === 1 && task.nodeId !== "n1" ? "failed" : undefined,
@@ -216,7 +219,7 @@ describe("a drained node", () => {
     expect(runningTasks(cluster.view, "web").length).toBe(5);
   });
 
-  test("stops what its restart policy does not want again, by order start-first too", () => {
+  test("stops tasks that the restart policy does not replace, even with start-first", () => {
     const { cluster, nowMs } = drained({
       restart: { Condition: "none" },
       update: { Order: "start-first" },
@@ -226,7 +229,7 @@ describe("a drained node", () => {
     expect(cluster.view.tasksByService("web").length).toBe(6);
   });
 
-  test("shares the parallelism with an update that goes on", () => {
+  test("shares the parallelism with an update in progress", () => {
     const { cluster, nowMs } = drained({ update: { Parallelism: 2, Monitor: SECOND_NS } });
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs);
     expect(watched(cluster, nowMs).fewest).toBe(4);
@@ -239,7 +242,7 @@ describe("a drained node", () => {
     expect(cluster.view.service("web")?.updateStatus?.state).toBe("completed");
   });
 
-  test("is left too by what an update cannot reach, whose own first task fits nowhere", () => {
+  test("is emptied even while an update is stuck on a task that cannot be scheduled", () => {
     const { cluster, nowMs } = drained({ replicas: 3 });
     const fitsNowhere = (spec: ServiceSpec) => {
       spec.TaskTemplate.Placement = { Constraints: ["node.labels.zone==none"] };
@@ -250,7 +253,7 @@ describe("a drained node", () => {
     expect(countOn(cluster, "n1")).toBe(0);
   });
 
-  test("never has fewer running than the settings allow, whatever else is done", () => {
+  test("never has fewer running tasks than the settings allow, in random scenarios", () => {
     const order = fc.constantFrom("stop-first" as const, "start-first" as const);
     fc.assert(
       fc.property(
@@ -276,12 +279,12 @@ describe("a drained node", () => {
               const least = replicas - (Order === "start-first" ? 0 : Parallelism);
               expect(runningTasks(view, "web").length).toBeGreaterThanOrEqual(least);
               if (rounds !== atRound) return;
-              // The second node goes before the first is empty, perhaps in the midst of an update.
+              // The second node is drained before the first is empty, possibly during an update.
               setAvailability(cluster, "n2", "drain", atMs);
               if (isUpdated) updateSpec(cluster, "web", (spec) => setImage(spec, "b:2"), atMs);
             },
           };
-          // What was changed in a last round is planned in another run.
+          // A change made in the last round is planned in a second run.
           nowMs = runToQuiet(cluster, { ...options, nowMs });
           const left = rounds < atRound ? ["n2", "n3"] : ["n3"];
           rounds = Math.max(rounds, atRound);

@@ -62,7 +62,7 @@ describe("a node whose engine is down", () => {
     expect([nodesAfter(HOUR_MS), desired()]).toEqual([["n1"], "running"]);
   });
 
-  test("gives up an unstarted task after the grace period, without using a restart attempt", () => {
+  test("releases an unstarted task after the grace period, without using a restart attempt", () => {
     const one = withOutage({ replicas: 1, restart: { MaxAttempts: 1 } }, "assigned");
     one.nodesAfter(STRANDED_AFTER_MS - 1);
     expect(one.desired()).toBe("running");

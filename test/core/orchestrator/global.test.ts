@@ -59,7 +59,7 @@ describe("planGlobal()", () => {
     expect(nodesOf(cluster.view)).toEqual(["n1", "n2"]);
   });
 
-  test("stops its task on a drained node and runs a new one when it is back; leaves that of a down one", () => {
+  test("stops its task on a drained node, starts a new one when the node is active, and keeps a down node's task", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });
     let nowMs = runToQuiet(cluster, { planners });
     const [kept] = cluster.view.tasksByNode("n1");
@@ -86,7 +86,7 @@ describe("planGlobal()", () => {
     expect(cluster.view.tasksByNode("n1").map((task) => task.id)).toEqual([kept?.id ?? ""]);
   });
 
-  test("leaves a paused node's task and makes no new one there", () => {
+  test("keeps a paused node's task and creates no new one there", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });
     let nowMs = runToQuiet(cluster, { planners });
     setAvailability(cluster, "n1", "pause", nowMs);
@@ -100,7 +100,7 @@ describe("planGlobal()", () => {
     expect(images).toEqual(["busybox:2", "busybox:2", "busybox:2"]);
   });
 
-  test("forgets the tasks of a removed node and serves a new one", () => {
+  test("deletes the tasks of a removed node and starts one on a new node", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("agent")] });
     const nowMs = runToQuiet(cluster, { planners });
     cluster.apply(
@@ -133,7 +133,7 @@ describe("planGlobal()", () => {
     expect(cluster.view.service("agent")?.updateStatus?.state).toBe("completed");
   });
 
-  test("a finished task is not made again when the policy forbids it", () => {
+  test("does not replace a finished task when the restart policy forbids it", () => {
     const service = aService("agent", { restart: { Condition: "on-failure" } });
     const cluster = aState({ nodes: threeNodes(), services: [service] });
     runToQuiet(cluster, { planners, agent: anAgent(() => "complete") });

@@ -38,7 +38,7 @@ const NODES = ["n1", "n2", "n3"];
 const threeNodes = () => NODES.map((id) => aNode({ id }));
 const JOB = { total: 5, max: 2 };
 
-/** Containers end by themselves, in the round after they started. */
+/** An agent whose containers exit in the round after they start. */
 const finishing = (end: (task: Task) => TaskState = () => "complete"): AgentModel =>
   anAgent((task) => (task.status.state === "running" ? end(task) : undefined));
 const agent = finishing();
@@ -57,7 +57,7 @@ function completedSlots(view: ClusterView, id = "job"): string[] {
 }
 const inState = (view: ClusterView, state: TaskState) =>
   tasksOf(view).filter((task) => task.status.state === state);
-/** Slots in which a task is wanted that has not ended. */
+/** Returns the slots that have a desired task that has not ended. */
 function activeSlots(view: ClusterView, id = "job"): Set<string> {
   const active = tasksOf(view, id).filter((t) => isWanted(t) && !isTaskDead(t.status.state));
   return new Set(active.map(slotKeyOf));
@@ -84,7 +84,7 @@ describe("planJobs() for replicated jobs", () => {
     const tasks = tasksOf(cluster.view);
     expect(completedSlots(cluster.view)).toEqual(["1", "2", "3", "4", "5"]);
     expect(tasks.every((t) => t.desiredState === "complete" && t.jobIteration === 0)).toBe(true);
-    // Users count from 0.
+    // Task names number a job's slots from 0.
     const names = tasks.map((task) => taskName(task).slice(0, 5)).sort();
     expect(names).toEqual(["job.0", "job.1", "job.2", "job.3", "job.4"]);
   });
@@ -96,7 +96,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(activeSlots(cluster.view).size).toBe(4);
   });
 
-  test("replaces failed tasks after the delay, whatever `any` says of completed ones", () => {
+  test("replaces failed tasks after the delay, but not completed ones, even with condition any", () => {
     const Delay = 3_000_000_000;
     const cluster = aState({ nodes: threeNodes(), services: [job({ Condition: "any", Delay })] });
     const failed = new Set<number>();
@@ -113,14 +113,14 @@ describe("planJobs() for replicated jobs", () => {
     expect(inState(cluster.view, "failed").length).toBe(5);
   });
 
-  test("leaves a slot stopped after MaxAttempts and goes on with the others", () => {
+  test("leaves a slot stopped after MaxAttempts and continues with the others", () => {
     const restart = { MaxAttempts: 2, Delay: 0 };
     const cluster = aState({ nodes: threeNodes(), services: [job(restart)] });
     const badSlot = finishing((task) => (task.slot === 2 ? "failed" : "complete"));
     let nowMs = runToQuiet(cluster, { planners, agent: badSlot });
     const seen = () => [completedSlots(cluster.view), inState(cluster.view, "failed").length];
     expect(seen()).toEqual([["1", "3", "4", "5"], 3]);
-    // Nor when its node comes and goes.
+    // Draining and reactivating the nodes does not restart the slot either.
     for (const id of NODES) setAvailability(cluster, id, "drain", nowMs);
     nowMs = runToQuiet(cluster, { planners, agent: badSlot, nowMs });
     for (const id of NODES) setAvailability(cluster, id, "active", nowMs);
@@ -137,7 +137,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(tasksOf(cluster.view).length).toBe(5);
   });
 
-  test("runs what was on a dead or drained node elsewhere", () => {
+  test("reschedules tasks from a down or drained node", () => {
     const cluster = aState({ nodes: threeNodes(), services: [job()] });
     let nowMs = runToQuiet(cluster, { planners, agent: neverEnding });
     const nodes = tasksOf(cluster.view).map((task) => task.nodeId ?? "");
@@ -153,7 +153,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(completedSlots(cluster.view)).toEqual(["1", "2", "3", "4", "5"]);
   });
 
-  test("takes the completion of a task that was thought lost and ends its replacement", () => {
+  test("accepts the completion of a task that was presumed lost and stops its replacement", () => {
     const cluster = aState({
       nodes: threeNodes(),
       services: [job(undefined, { job: { total: 1, max: 1 } })],
@@ -192,11 +192,11 @@ describe("planJobs() for replicated jobs", () => {
     expect(completedSlots(cluster.view)).toEqual(["1", "2", "3", "4", "5"]);
   });
 
-  test("runs again after an update, within its limit while the run before still stops", () => {
+  test("runs again after an update, within its limit while the previous run is stopping", () => {
     const cluster = aState({ nodes: threeNodes(), services: [job()] });
     const startMs = runToQuiet(cluster, { planners, agent: neverEnding });
     const first = idsOf(cluster.view);
-    // Fewer completions: the second slot of the run before has no place in the next one.
+    // With fewer completions, the second slot of the previous run is not part of the next one.
     const once = { ReplicatedJob: { MaxConcurrent: 2, TotalCompletions: 1 } };
     for (const [change, slots] of [
       [(spec: ServiceSpec) => setImage(spec, "busybox:2"), ["1", "2", "3", "4", "5"]],
@@ -212,7 +212,7 @@ describe("planJobs() for replicated jobs", () => {
     }
   });
 
-  test("counts what still stops of the run before in MaxConcurrent, for a minute at most", () => {
+  test("counts stopping tasks of the previous run toward MaxConcurrent for at most a minute", () => {
     const cluster = aState({ nodes: threeNodes(), services: [job()] });
     let startMs = runToQuiet(cluster, { planners, agent: neverEnding });
     for (const [stopMs, mostAlive] of [
@@ -231,7 +231,7 @@ describe("planJobs() for replicated jobs", () => {
     }
   });
 
-  test("a lower MaxConcurrent holds from the first task of the next run on", () => {
+  test("a lower MaxConcurrent applies from the first task of the next run", () => {
     const cluster = aState({
       nodes: threeNodes(),
       services: [job(undefined, { job: { total: 5, max: 5 } })],
@@ -247,7 +247,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(completedSlots(cluster.view)).toEqual(["1", "2", "3", "4", "5"]);
   });
 
-  test("ends all but one of the tasks that a plan proposed twice made", () => {
+  test("stops the duplicate tasks of a plan that was proposed twice", () => {
     const cluster = aState({ nodes: threeNodes(), services: [job()] });
     for (const seed of [101, 102]) {
       const plan = planJobs({
@@ -262,7 +262,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(completedSlots(cluster.view)).toEqual(["1", "2", "3", "4", "5"]);
   });
 
-  test("keeps completions whatever the history limit, and forgets failures beyond it", () => {
+  test("keeps completed tasks regardless of the history limit, and prunes failures beyond it", () => {
     const service = job({ Delay: 0 });
     const done = aTask(service, {
       id: "done",
@@ -302,7 +302,7 @@ describe("planJobs() for replicated jobs", () => {
     expect(tasksOf(cluster.view).length).toBe(5);
   });
 
-  test("is stopped and forgotten when its service is removed", () => {
+  test("stops and deletes the tasks when the service is removed", () => {
     const cluster = aState({ nodes: threeNodes(), services: [job()] });
     const nowMs = runToQuiet(cluster, { planners, agent: neverEnding });
     cluster.apply([{ type: "remove", table: "service", id: "job" }], nowMs);
@@ -312,7 +312,7 @@ describe("planJobs() for replicated jobs", () => {
 });
 
 describe("planJobs() for global jobs", () => {
-  test("completes once on each fitting node, also on those that join or fit later", () => {
+  test("completes once on each eligible node, including nodes that join or become eligible later", () => {
     const placement = { Constraints: ["node.labels.disk == ssd"] };
     const labels = { disk: "ssd" };
     const cluster = aState({
@@ -331,7 +331,7 @@ describe("planJobs() for global jobs", () => {
     setAvailability(cluster, "n3", "active", nowMs);
     nowMs = runToQuiet(cluster, { planners, agent, nowMs });
     expect(completedSlots(cluster.view)).toEqual(["n1", "n3", "n4"]);
-    // What is done stays done.
+    // A completed node does not run the job again.
     for (const id of ["n1", "n3", "n4"]) setAvailability(cluster, id, "drain", nowMs);
     setNodeState(cluster, "n4", "down", nowMs);
     nowMs = runToQuiet(cluster, { planners, agent, nowMs });
@@ -345,7 +345,7 @@ describe("planJobs() for global jobs", () => {
     expect(tasksOf(cluster.view).every((task) => task.jobIteration === 1)).toBe(true);
   });
 
-  test("holds MaxAttempts on each node", () => {
+  test("applies MaxAttempts per node", () => {
     const cluster = aState({
       nodes: threeNodes(),
       services: [globalJob({ restart: { MaxAttempts: 1, Delay: 1_000_000_000 } })],
@@ -398,7 +398,7 @@ function play(cluster: TestCluster, event: ClusterEvent, nowMs: number): void {
   }
 }
 
-test("planJobs() keeps to its limits in random histories, loses no completion, and completes", () => {
+test("planJobs() respects its limits in random histories, loses no completion, and finishes", () => {
   const scenario = fc.record({
     seed: fc.integer({ min: 1, max: 1_000_000 }),
     total: fc.integer({ min: 1, max: 7 }),
@@ -422,7 +422,7 @@ test("planJobs() keeps to its limits in random histories, loses no completion, a
         const Orchestration = { TaskHistoryRetentionLimit: historyLimit };
         set(cluster, "cluster", "cluster", { spec: { ...spec, Orchestration } }, 1);
       }
-      // Which tasks fail, and how long each runs, is in its id.
+      // The task ID determines whether a task fails and how long it runs.
       const startedAtMs = new Map<string, number>();
       const random = anAgent((task, nowMs) => {
         if (task.status.state !== "running") return undefined;
@@ -447,7 +447,7 @@ test("planJobs() keeps to its limits in random histories, loses no completion, a
           done.set(run, known);
           expect(new Set(slots)).toEqual(known);
           if (id === "job") expect(known.size).toBeLessThanOrEqual(total);
-          // A planner of a round ago may have begun beside a completion that it had not seen.
+          // A planner working on the previous round's state may have started a task before it saw a completion.
           const wanted = tasksOf(view, id).filter(
             (t) => isWanted(t) && !isTaskDead(t.status.state),
           );

@@ -34,7 +34,7 @@ const HOST_PORT = {
 } as const;
 type Wish = NonNullable<Parameters<typeof aService>[1]>;
 
-/** The image `busybox:2` takes two minutes to come, and a container two seconds to stop. */
+/** An agent that takes two minutes to pull `busybox:2` and two seconds to stop a container. */
 function pulling(after: AgentModel = stoppingIn(2_000)): AgentModel {
   const sinceMs = new Map<string, number>();
   return (task, nowMs) => {
@@ -52,7 +52,7 @@ function pulling(after: AgentModel = stoppingIn(2_000)): AgentModel {
   };
 }
 
-/** The image `busybox:2` cannot be had. */
+/** An agent that fails to pull `busybox:2`. */
 const rejecting: AgentModel = (task, atMs) =>
   task.spec.ContainerSpec.Image === "busybox:2" && !isTaskDead(task.status.state)
     ? { state: "rejected", atMs, message: "preparing", err: "No such image: busybox:2" }
@@ -69,7 +69,7 @@ function running(wish: Wish = { replicas: 3 }, level?: number) {
   return { cluster, nowMs };
 }
 
-/** Plays on, and gives how long the service had fewer tasks than wanted. */
+/** Runs the cluster and returns how long the service had fewer running tasks than desired. */
 function play(
   cluster: TestCluster,
   nowMs: number,
@@ -101,25 +101,25 @@ const imagesOf = (view: ClusterView) =>
 const [OLD, NEW] = [Array(3).fill("busybox:1"), Array(3).fill("busybox:2")];
 const stateOf = ({ view }: TestCluster) => view.service("web")?.updateStatus?.state;
 
-describe("an update by stop-first to an image that takes minutes to come", () => {
+describe("a stop-first update to an image that takes minutes to pull", () => {
   test.each<[string, Wish]>([
     ["replicated", { replicas: 3 }],
     ["one replica a node", { replicas: 3, placement: { MaxReplicas: 1 } }],
     ["global", {}],
-  ])("%s: each task serves until its successor is prepared", (_what, wish) => {
+  ])("%s: each task serves until its replacement is prepared", (_what, wish) => {
     const { cluster, nowMs } = running(wish);
     const { shortMs, fewest } = play(cluster, nowMs);
     expect(imagesOf(cluster.view)).toEqual(NEW);
     expect(stateOf(cluster)).toBe("completed");
     expect(fewest).toBe(2);
-    // Some seconds for each of the three.
+    // A few seconds for each of the three tasks.
     expect(shortMs).toBeLessThan(30_000);
   });
 
   test.each<[string, Wish]>([
     ["a host port", { replicas: 3, ports: [HOST_PORT] }],
     ["most of each node reserved", { replicas: 3, reserve: { memoryBytes: 5 * 2 ** 30 } }],
-  ])("%s: the old one stops first, as there is no room for both", (_what, wish) => {
+  ])("%s: the old task stops first, because both do not fit", (_what, wish) => {
     const { cluster, nowMs } = running(wish);
     const { shortMs, fewest } = play(cluster, nowMs);
     expect(imagesOf(cluster.view)).toEqual(NEW);
@@ -127,21 +127,21 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(shortMs).toBeGreaterThan(3 * PULL_MS);
   });
 
-  test("an image that cannot be had stops nothing", () => {
+  test("a failed pull stops no task", () => {
     const { cluster, nowMs } = running();
     const { fewest } = play(cluster, nowMs, { agent: rejecting, forMs: 60_000 });
     expect(fewest).toBe(3);
     expect(imagesOf(cluster.view)).toEqual(OLD);
     expect(stateOf(cluster)).toBe("paused");
-    // It has come by now: what the update has begun is brought to its end.
+    // The image is available now, so the slot that the update had started on is finished.
     play(cluster, nowMs + 61_000);
     expect(imagesOf(cluster.view)).toEqual(["busybox:1", "busybox:1", "busybox:2"]);
   });
 
-  test("whoever goes back meanwhile finds all tasks as they were", () => {
+  test("reverting the image during the pull leaves all tasks untouched", () => {
     const { cluster, nowMs } = running();
     const before = runningTasks(cluster.view, "web").map(({ id }) => id);
-    // Quiet is not reached while the image comes.
+    // The cluster never settles while a pull is in progress.
     const agent = pulling();
     const stuck: AgentModel = (task, atMs) =>
       task.status.state === "preparing" ? undefined : agent(task, atMs);
@@ -151,7 +151,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(runningTasks(cluster.view, "web").map(({ id }) => id)).toEqual(before);
   });
 
-  test("a task that dies meanwhile is followed by what is being prepared", () => {
+  test("a task that dies during the pull is replaced by the task being prepared", () => {
     const { cluster, nowMs } = running({ replicas: 1 });
     const agent = pulling();
     const dying: AgentModel = (task, atMs) =>
@@ -165,7 +165,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(cluster.view.tasksByService("web").length).toBe(2);
   });
 
-  test("an agent that restarts meanwhile is no reason to stop its tasks first", () => {
+  test("an agent restart during the update does not stop its tasks early", () => {
     const { cluster, nowMs } = running({ replicas: 1 });
     const [{ nodeId = "" } = {}] = runningTasks(cluster.view, "web");
     setNodeState(cluster, nodeId, "unknown", nowMs);
@@ -177,7 +177,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(shortMs).toBeLessThan(10_000);
   });
 
-  test("shoal.pull=always: the same tag may be another image", () => {
+  test("shoal.pull=always: the same tag may refer to a new image", () => {
     const { cluster, nowMs } = running({ replicas: 1 });
     const laterMs = runToQuiet(cluster, { planners, nowMs });
     const again = (spec: ServiceSpec) => {
@@ -190,7 +190,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(shortMs).toBeLessThan(10_000);
   });
 
-  test("nothing is stopped where the place of another task is what lacks", () => {
+  test("a task is not stopped if that would not free enough capacity", () => {
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
       services: [aService("web", { replicas: 2 })],
@@ -206,7 +206,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(stateOf(cluster)).toBe("paused");
   });
 
-  test("no node gets more replicas than it may, whichever image comes first", () => {
+  test("no node exceeds MaxReplicas, whichever pull finishes first", () => {
     const nodes = ["n1", "n2", "n3", "n4"].map((id) => aNode({ id }));
     const wish = { replicas: 3, placement: { MaxReplicas: 1 }, update: { Parallelism: 0 } };
     const cluster = aState({ nodes, services: [aService("web", wish)] });
@@ -214,7 +214,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     const nowMs = runToQuiet(cluster, { planners });
     setAvailability(cluster, "n1", "active", nowMs);
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs);
-    // Only the node that was free has a poor line.
+    // Only the node that was free has a slow link.
     const [poor, quick] = [pulling(), stoppingIn(2_000)];
     let mostOnNode = 0;
     runToQuiet(cluster, {
@@ -231,7 +231,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(mostOnNode).toBe(1);
   });
 
-  test("a slot whose policy allows no further try is left alone, however short the history is", () => {
+  test("a slot with no restart attempts left stays unchanged, even with a short task history", () => {
     const spec = defaultClusterSpec();
     const cluster = aState({
       cluster: aCluster({
@@ -262,7 +262,7 @@ describe("an update by stop-first to an image that takes minutes to come", () =>
     expect(tried.size).toBe(3);
   });
 
-  test("managers of the first release know nothing of it: each task stops first", () => {
+  test("at the feature level of 0.1.0, each task stops before the pull", () => {
     const { cluster, nowMs } = running({ replicas: 3 }, FIRST_LEVEL);
     const { shortMs } = play(cluster, nowMs);
     expect(imagesOf(cluster.view)).toEqual(NEW);

@@ -7,7 +7,7 @@ import {
 } from "../../../core/orchestrator/progress-deadline.ts";
 import { aServiceSpec } from "../../fixtures/cluster.ts";
 
-test("parseProgressDeadline() reads Go durations, and words for no bound", () => {
+test("parseProgressDeadline() parses Go durations and the keywords for no deadline", () => {
   const cases: [string, number | undefined][] = [
     ["90s", 90_000],
     ["1h30m", 5_400_000],
@@ -26,7 +26,7 @@ test("parseProgressDeadline() reads Go durations, and words for no bound", () =>
   for (const [text, ms] of cases) expect(parseProgressDeadline(text)).toBe(ms as number);
 });
 
-test("progressDeadlineMs() is the label's, else 10 minutes, and what the spec's start and stop may take", () => {
+test("progressDeadlineMs() is the label's value, or 10 minutes plus the spec's start and stop periods", () => {
   const spec = aServiceSpec("web");
   expect(progressDeadlineMs(spec)).toBe(600_000);
   spec.TaskTemplate.ContainerSpec.Healthcheck = { StartPeriod: 60e9 };
@@ -41,13 +41,13 @@ test("progressDeadlineMs() is the label's, else 10 minutes, and what the spec's 
   expect(progressDeadlineMs(spec)).toBe(1_560_000);
 });
 
-test("progressDeadlineProblem() names the label and what to write", () => {
+test("progressDeadlineProblem() names the label and the invalid value", () => {
   expect(progressDeadlineProblem({ Labels: { a: "b" } })).toBeUndefined();
   const wrong = { Labels: { "shoal.update.progress-deadline": "soon" } };
   expect(progressDeadlineProblem(wrong)).toContain('progress-deadline: "soon" is not a duration');
 });
 
-test("showDuration() writes as Go does", () => {
+test("showDuration() formats like Go", () => {
   expect([600_000, 90_000, 5_400_000, 3_661_000, 250].map(showDuration)).toEqual([
     "10m",
     "1m30s",

@@ -49,7 +49,7 @@ describe("planReaping()", () => {
       const task = dead(id, age, { specVersion });
       return { ...task, status: { ...task.status, atMs: START_MS - endedAge } };
     };
-    // The oldest task outlived two failed start-first successors.
+    // The oldest task outlived two failed start-first replacements.
     const tasks = [ended("old", 40, 1, 1), ended("a", 30, 25, 2), ended("b", 20, 15, 2)];
     const next = { ...live, specVersion: 2 };
     expect(removedIds([...tasks, next], 3)).toEqual(["a"]);
@@ -57,11 +57,11 @@ describe("planReaping()", () => {
     expect(removedIds([...tasks, next], 3, START_MS, limited)).toEqual(["old"]);
   });
 
-  test("keeps the newest task of a slot in which nothing is wanted", () => {
+  test("keeps the newest task of a slot that has no desired task", () => {
     expect(removedIds(history, 0)).toEqual(["a", "b", "c"]);
   });
 
-  test("keeps what the restart policy and a running update need", () => {
+  test("keeps the tasks that the restart policy and a running update need", () => {
     const limited = aService("web", { replicas: 1, restart: { MaxAttempts: 3 } });
     expect(removedIds([...history, live], 0, START_MS, limited)).toEqual(["a"]);
     const updateStatus = { state: "updating" as const, startedAtMs: START_MS, message: "" };
@@ -69,7 +69,7 @@ describe("planReaping()", () => {
     expect(removedIds([...history, live], 0, START_MS, updating)).toEqual(["a", "b"]);
   });
 
-  test("removes what is to be removed once it has stopped or when it never began", () => {
+  test("deletes a task marked for removal once it has stopped, or if it never started", () => {
     const gone = { desiredState: "remove" } as const;
     const tasks = [
       dead("dead", 1, gone),
@@ -81,7 +81,7 @@ describe("planReaping()", () => {
     expect(removedIds(tasks, 5)).toEqual(["dead", "lost", "pending"]);
   });
 
-  test("orphans tasks of removed nodes at once, and of down nodes after a day if others serve", () => {
+  test("orphans tasks of removed nodes immediately, and those of down nodes after a day if they were replaced", () => {
     const tasks = [
       aTask(service, { id: "lost", slot: 1, nodeId: "n9" }),
       aTask(service, { id: "away", slot: 2, nodeId: "n2" }),

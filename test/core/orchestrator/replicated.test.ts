@@ -49,7 +49,7 @@ describe("planReplicated()", () => {
     expect(slotsOfRunning(cluster.view, "web")).toEqual([1, 2, 3]);
   });
 
-  test("makes no more tasks than a service may have, whatever an older version took", () => {
+  test("limits the tasks of a service, even if an older version accepted more replicas", () => {
     const web = aService("web", { replicas: 1e12 });
     const tasks = Array.from({ length: TASKS_OF_SERVICE_MAX - 10 }, (_, at) =>
       aTask(web, { slot: at + 1, nodeId: "n1" }),
@@ -59,7 +59,7 @@ describe("planReplicated()", () => {
     expect(actions).toHaveLength(10);
   });
 
-  test("makes tasks of a large service a few thousand at a time, and lets others have theirs", () => {
+  test("creates the tasks of a large service a few thousand at a time, without starving other services", () => {
     const services = ["a", "b", "c"].map((id) => aService(id, { replicas: 90_000 }));
     const { view } = aState({
       nodes: threeNodes(),
@@ -76,7 +76,7 @@ describe("planReplicated()", () => {
     expect(actions.length).toBeLessThan(10_000);
   });
 
-  test("tells new tasks the cluster's log driver where their service names none", () => {
+  test("gives new tasks the cluster's default log driver if their service sets none", () => {
     const services = [aService("web", { replicas: 1 }), aService("own", { replicas: 1 })];
     const own = { Name: "journald" };
     Object.assign(services[1]?.spec.TaskTemplate ?? {}, { LogDriver: own });
@@ -89,7 +89,7 @@ describe("planReplicated()", () => {
     expect([logOf("web"), logOf("own")]).toEqual([[log], [own]]);
   });
 
-  test("scales 3 to 10 to 2 to 0 and leaves nothing over", () => {
+  test("scales from 3 to 10 to 2 to 0 and leaves no tasks behind", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("web", { replicas: 3 })] });
     let nowMs = runToQuiet(cluster, { planners });
     updateSpec(cluster, "web", (spec) => scaleTo(spec, 10), nowMs);
@@ -108,7 +108,7 @@ describe("planReplicated()", () => {
     expect(cluster.view.tasks()).toEqual([]);
   });
 
-  test("removes slots that do not run before those on the most crowded node", () => {
+  test("removes slots that are not running before those on the most crowded node", () => {
     const service = aService("web", { replicas: 2 });
     const cluster = aState({
       nodes: threeNodes(),
@@ -129,7 +129,7 @@ describe("planReplicated()", () => {
     expect(removed).toEqual(["web-2", "web-4"]);
   });
 
-  test("scaled to zero never creates", () => {
+  test("creates no tasks when scaled to zero", () => {
     const service = aService("web", { replicas: 0 });
     const cluster = aState({
       nodes: [aNode({ id: "n1", state: "down" })],
@@ -152,7 +152,7 @@ describe("planReplicated()", () => {
     expect(actions[0]).toMatchObject({ object: { desiredState: "running" } });
   });
 
-  test("runs the wanted count while a node is down and after it is back", () => {
+  test("runs the desired count while a node is down and after it returns", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("web", { replicas: 3 })] });
     let nowMs = runToQuiet(cluster, { planners });
     const before = runningTasks(cluster.view, "web").map((task) => task.id);
@@ -165,7 +165,7 @@ describe("planReplicated()", () => {
     expect(runningTasks(cluster.view, "web").map((task) => task.id)).toEqual(before);
   });
 
-  test("orphans the tasks of a node that is down for a day, and forgets them with the service", () => {
+  test("orphans the tasks of a node that is down for a day, and deletes them with the service", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("web", { replicas: 3 })] });
     let nowMs = runToQuiet(cluster, { planners });
     setNodeState(cluster, "n2", "down", nowMs);
@@ -213,7 +213,7 @@ describe("planReplicated()", () => {
     expect(runningTasks(cluster.view, "web").length).toBe(1);
   });
 
-  test("stops and forgets the tasks of a removed service", () => {
+  test("stops and deletes the tasks of a removed service", () => {
     const cluster = aState({ nodes: threeNodes(), services: [aService("web", { replicas: 3 })] });
     const nowMs = runToQuiet(cluster, { planners });
     cluster.apply([{ type: "remove", table: "service", id: "web" }], nowMs);

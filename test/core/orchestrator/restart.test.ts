@@ -22,7 +22,7 @@ import {
 const SECOND = 1e9;
 const planners = PLANNERS;
 
-/** How many tasks one slot saw within `forMs` when each ends so as it would run. */
+/** Returns how many tasks one slot gets within `forMs` if each ends in the state `end` as soon as it starts. */
 function attempts(restart: RestartPolicy, end: TaskState, forMs: number, historyLimit = 5): number {
   const cluster = aState({
     cluster: aCluster({
@@ -71,7 +71,7 @@ describe("planSlotRestart()", () => {
     expect(attempts({ ...restart, Window: 60 * SECOND }, "failed", 100_000)).toBe(3);
   });
 
-  test("a restarted task is held until its time and prepared meanwhile", () => {
+  test("a replacement task is prepared during the restart delay and started after it", () => {
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
       services: [aService("web", { replicas: 1 })],
@@ -86,7 +86,7 @@ describe("planSlotRestart()", () => {
     expect(held?.startAfterMs).toBeGreaterThanOrEqual(START_MS + 5_000);
   });
 
-  test("a new task knows on which ports those before it listened, also those before one that died young", () => {
+  test("a new task inherits the listening ports seen in earlier tasks, even if the last one died early", () => {
     const cluster = aState({
       nodes: [aNode({ id: "n1" })],
       services: [aService("web", { replicas: 1 })],
@@ -147,7 +147,7 @@ describe("planSlotRestart()", () => {
         for (const task of view.tasks()) seen.add(task.id);
       },
     });
-    // At the start, and then each 5 s.
+    // One task at the start, then one every 5 s.
     expect(seen.size).toBe(13);
   });
 
@@ -169,8 +169,8 @@ describe("planSlotRestart()", () => {
   });
 });
 
-describe("a new task says which host its slot has left, and why", () => {
-  /** Of the task that is made after `change` in the place of one on `host`. */
+describe("a new task records which host its slot left, and why", () => {
+  /** Applies `change` to the task's node and returns the reason recorded on the replacement task. */
   const reasonAfter = (change: (cluster: TestCluster, nodeId: string, nowMs: number) => void) => {
     const cluster = aState({
       nodes: ["n1", "n2"].map((id) => aNode({ id, labels: { zone: "a" } })),
@@ -190,7 +190,7 @@ describe("a new task says which host its slot has left, and why", () => {
     return next?.movedFrom?.why.replace(nodeId, "HOST");
   };
 
-  test("that is down, drained, removed, or lacks a label now", () => {
+  test("when the host is down, drained, removed or no longer has a required label", () => {
     expect(reasonAfter((cluster, id, nowMs) => setNodeState(cluster, id, "down", nowMs))).toBe(
       "host-HOST is down",
     );
@@ -207,7 +207,7 @@ describe("a new task says which host its slot has left, and why", () => {
     expect(reasonAfter(unlabel)).toBe("host-HOST: assigned node no longer meets constraints");
   });
 
-  test("and nothing where the task ended, or its service was changed", () => {
+  test("but not when the task exited or its service was updated", () => {
     const fail = (cluster: TestCluster, id: string, nowMs: number) => {
       const [task] = cluster.view.tasks();
       const status = { state: "failed", atMs: nowMs, message: "exit 1" } as const;
@@ -220,7 +220,7 @@ describe("a new task says which host its slot has left, and why", () => {
   });
 });
 
-test("a task that has ended well is the last one, whatever the clock says", () => {
+test("a task that completed is not replaced under on-failure, even if the clock went back", () => {
   for (const backMs of [0, 20_000, 3_600_000]) {
     const service = aService("web", {
       replicas: 1,
@@ -244,20 +244,20 @@ describe("mayRestart()", () => {
   const dead = (id: string, atMs: number, specVersion = 1) =>
     aTask(service, { id, state: "failed", atMs, specVersion });
 
-  test("counts deaths of the same spec version only", () => {
+  test("counts only failures of the same spec version", () => {
     const last = dead("c", 3_000, 2);
     const history = [dead("a", 1_000), dead("b", 2_000), last];
     expect(mayRestart({ MaxAttempts: 1 }, last, history)).toBe(true);
     expect(mayRestart({ MaxAttempts: 1 }, dead("c", 3_000), history)).toBe(false);
   });
 
-  test("deaths that a clock ahead has written are not within the window", () => {
+  test("does not count failures with a timestamp far in the future as within the window", () => {
     const policy = { MaxAttempts: 1, Window: 60e9 };
     expect(mayRestart(policy, dead("c", 3_000), [dead("a", 3_600_000)])).toBe(true);
     expect(mayRestart(policy, dead("c", 3_000), [dead("a", 4_000)])).toBe(false);
   });
 
-  test("a task stopped on a manager's wish may be made again unless the condition is none", () => {
+  test("a task that a manager shut down may be replaced unless the condition is none", () => {
     const stopped = aTask(service, { state: "shutdown" });
     expect(mayRestart({ Condition: "on-failure" }, stopped, [stopped])).toBe(true);
     expect(mayRestart({ Condition: "none" }, stopped, [stopped])).toBe(false);

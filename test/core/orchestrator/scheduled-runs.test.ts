@@ -19,7 +19,7 @@ const HOUR_MS = 3_600_000;
 /** START_MS is 22:13:20 UTC. */
 const FIRST_MS = Date.parse("2023-11-14T23:00:00Z");
 
-/** A job at each full hour. `end`: how its tasks end, the round after they run; never, if absent. */
+/** Creates an hourly job. Its tasks end in the state `end` one round after they start, or keep running with "never". */
 function hourly(wish: ServiceWish = {}, end: TaskState | "never" = "complete") {
   const labels = { "shoal.schedule": "@hourly", ...wish.labels };
   const cluster = aState({
@@ -45,8 +45,8 @@ const states = ({ cluster }: ReturnType<typeof hourly>) =>
     .map(({ jobIteration, status }) => `${jobIteration} ${status.state}`)
     .sort();
 
-describe("a job that runs at times", () => {
-  test("is not run by being made, and then at each time, to its end", () => {
+describe("a cron job", () => {
+  test("does not run when created, and then runs to completion at each scheduled time", () => {
     const job = hourly();
     expect(nextRunAtMs(job.cluster.view, job.service(), START_MS)).toBe(FIRST_MS);
     let nowMs = job.until(FIRST_MS - 1, START_MS);
@@ -59,13 +59,13 @@ describe("a job that runs at times", () => {
     expect(states(job)).toEqual(["3 complete", "3 complete"]);
   });
 
-  test("runs on each node, if it is a global one", () => {
+  test("runs on each node if it is a global job", () => {
     const job = hourly({ job: "global" });
     job.until(FIRST_MS + 60_000, START_MS);
     expect(states(job)).toEqual(["1 complete", "1 complete"]);
   });
 
-  test("runs on, at its next time, when the clock was a day ahead for a moment", () => {
+  test("runs at its next time after the clock briefly jumped a day ahead", () => {
     const job = hourly();
     const aheadMs = START_MS + 24 * HOUR_MS;
     job.until(aheadMs + 120_000, aheadMs);
@@ -77,7 +77,7 @@ describe("a job that runs at times", () => {
     expect(states(job)).toEqual(["2 complete", "2 complete"]);
   });
 
-  test("is made up for once when nobody led the cluster at its times", () => {
+  test("catches up once for times missed while the cluster had no leader", () => {
     const job = hourly();
     const backMs = FIRST_MS + 5 * HOUR_MS + 1_234;
     job.until(backMs + 60_000, backMs);
@@ -86,7 +86,7 @@ describe("a job that runs at times", () => {
     expect(nextMs).toBe(FIRST_MS + 6 * HOUR_MS);
   });
 
-  test("is left to its nodes while no manager reaches them, and nobody else can run it", () => {
+  test("is left to its nodes while they are unreachable and no other node can run it", () => {
     const job = hourly();
     const firstMs = job.until(FIRST_MS + 60_000, START_MS);
     const setNodes = (state: "down" | "ready", atMs: number) => {
@@ -97,7 +97,7 @@ describe("a job that runs at times", () => {
     setNodes("down", firstMs);
     const downMs = job.until(FIRST_MS + HOUR_MS + 60_000, firstMs);
     expect(job.run()?.iteration).toBe(1);
-    // They have run it, and say so before they are ready again.
+    // The nodes ran the job offline and report that before they become ready.
     const status = { state: "complete" as const, atMs: downMs, message: "finished" };
     for (const { id } of job.cluster.view.tasksByService("job")) {
       set(job.cluster, "task", id, { status }, downMs);
@@ -107,16 +107,16 @@ describe("a job that runs at times", () => {
     expect(job.run()?.iteration).toBe(1);
     job.until(FIRST_MS + 2 * HOUR_MS + 60_000, backMs);
     expect(job.run()?.iteration).toBe(2);
-    // One that can run it elsewhere does so.
+    // If another node can run the job, it does.
     set(job.cluster, "node", "n1", { status: { state: "down", message: "", addr: "" } }, backMs);
     job.until(FIRST_MS + 3 * HOUR_MS + 60_000, FIRST_MS + 2 * HOUR_MS + 60_000);
     expect(job.run()?.iteration).toBe(3);
   });
 
-  test("is made up for when the end of the run before was heard of late", () => {
+  test("catches up when the end of the previous run is reported late", () => {
     const job = hourly({ job: { total: 1, max: 1 }, restart: { Condition: "none" } }, "never");
     const nowMs = job.until(FIRST_MS + 60_000, START_MS);
-    // It has ended now; nobody leads until the next time is over.
+    // The run ends now, but there is no leader until after the next scheduled time.
     const lateMs = FIRST_MS + 1.5 * HOUR_MS;
     for (const task of job.cluster.view.tasksByService("job")) {
       const status = { ...task.status, state: "complete" as const, atMs: nowMs };
@@ -127,7 +127,7 @@ describe("a job that runs at times", () => {
     expect(job.run()?.iteration).toBe(2);
   });
 
-  test("is left out while a run goes on, and comes again after it", () => {
+  test("skips times while a run is in progress, and resumes afterwards", () => {
     const job = hourly({}, "never");
     job.until(FIRST_MS + 60_000, START_MS);
     for (const hour of [1, 2, 3]) {
@@ -143,14 +143,14 @@ describe("a job that runs at times", () => {
     expect(job.run()).toEqual({ iteration: 2, lastExecutionAtMs: FIRST_MS + 4 * HOUR_MS });
   });
 
-  test("ends a run for the next one, where that is asked", () => {
+  test("stops a run for the next one with overlap=replace", () => {
     const job = hourly({ labels: { "shoal.schedule.overlap": "replace" } }, "never");
     job.until(FIRST_MS + HOUR_MS + 120_000, START_MS);
     expect(job.run()).toEqual({ iteration: 2, lastExecutionAtMs: FIRST_MS + HOUR_MS });
     expect(states(job)).toEqual(["2 running"]);
   });
 
-  test("runs again after a run that has failed for good", () => {
+  test("runs again after a run has failed permanently", () => {
     const job = hourly({ restart: { Condition: "none" } }, "failed");
     const nowMs = job.until(FIRST_MS + 60_000, START_MS);
     expect(states(job)).toEqual(["1 failed", "1 failed"]);
@@ -159,10 +159,10 @@ describe("a job that runs at times", () => {
     expect(states(job)).toEqual(["2 complete", "2 complete"]);
   });
 
-  test("has another spec from the next run on", () => {
+  test("uses an updated spec from the next run", () => {
     const job = hourly();
     const nowMs = job.until(FIRST_MS + 60_000, START_MS);
-    // As the API does it: an update is no run.
+    // Like the API, change the spec without starting a run.
     const spec = setImage(structuredClone(job.service().spec), "busybox:2");
     set(job.cluster, "service", "job", { spec }, nowMs);
     job.until(FIRST_MS + HOUR_MS - 1, nowMs);
@@ -172,7 +172,7 @@ describe("a job that runs at times", () => {
     expect(images).toEqual(["busybox:2", "busybox:2"]);
   });
 
-  test("of a service that waits for another one waits in each run", () => {
+  test("with a dependency waits for it in each run", () => {
     const job = hourly({ labels: { "shoal.depends-on": "db:healthy" } });
     const nowMs = job.until(FIRST_MS + HOUR_MS + 60_000, START_MS);
     expect(states(job)).toEqual(["1 pending"]);

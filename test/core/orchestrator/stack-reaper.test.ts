@@ -56,7 +56,7 @@ const stack = (networks: string[], secrets: string[][] = [[]]) => {
   return create("stack", { ...draft, revisions });
 };
 
-test("keeps what the newest revision wants, and secrets that any kept one names", () => {
+test("keeps the objects of the newest revision, and secrets that any retained revision uses", () => {
   const { removed } = cluster(
     network("a"),
     network("bb"),
@@ -66,11 +66,11 @@ test("keeps what the newest revision wants, and secrets that any kept one names"
     secret("x3"),
     stack(["a"], [["x1"], ["x2"]]),
   );
-  // Without the label it is somebody else's.
+  // An object without the stack label does not belong to the stack.
   expect(removed()).toEqual(["bb", "x3"]);
 });
 
-test("takes all of a removed stack, each thing once nothing uses it, and asks apply for nothing else", () => {
+test("removes each object of a removed stack once it is unused, and proposes nothing else", () => {
   const spec = taskSpec({ Secrets: [{ SecretID: "x1" }] }, { Networks: [{ Target: "a" }] });
   const { rows, plan, removed } = cluster(
     network("a"),
@@ -89,7 +89,7 @@ test("takes all of a removed stack, each thing once nothing uses it, and asks ap
   );
   expect(removed()).toEqual(["x2"]);
   applyOrThrow(rows, ...plan());
-  // The task is on it, of the version before.
+  // A task of the previous spec is still attached to the network.
   applyOrThrow(rows, {
     type: "update",
     table: "service",
@@ -97,7 +97,7 @@ test("takes all of a removed stack, each thing once nothing uses it, and asks ap
     set: { spec: serviceDraft("s1").spec },
   });
   expect(removed()).toEqual(["x1"]);
-  // Which a rollback would need.
+  // A rollback would need the objects of the previous spec.
   const previousSpec = serviceDraft("s1", { TaskTemplate: spec }).spec;
   const set = (fields: object) =>
     applyOrThrow(rows, { type: "update", table: "service", id: "s1", set: fields });

@@ -1,4 +1,4 @@
-/** Updates while everything else happens, too: by one seed each, played against the real planners. */
+/** Runs updates against the real planners while random events happen, one scenario per seed. */
 import { expect, test } from "bun:test";
 import { PLANNERS as planners } from "../../../core/leader/planners.ts";
 import { replicasOf } from "../../../core/objects/service.ts";
@@ -22,12 +22,12 @@ import {
 } from "../../fixtures/cluster.ts";
 
 const NODES = ["n1", "n2", "n3", "n4"];
-/** The last ones: a host came back with a task that the update had left behind, and kept it. */
+/** The last four are regression seeds in which a node returns with a task that the update had skipped. */
 const SEEDS = [...Array.from({ length: 100 }, (_, index) => index + 1), 110, 942, 1528, 2902];
 const STEPS = 8;
 const ROUND_MS = 1_000;
 
-/** Each node needs so long for each image once. */
+/** An agent that takes `pullMs` for the first pull of each image on each node. */
 function pullingFor(pullMs: number, after: AgentModel): AgentModel {
   const beganMs = new Map<string, number>();
   return (task, nowMs) => {
@@ -43,7 +43,7 @@ function pullingFor(pullMs: number, after: AgentModel): AgentModel {
   };
 }
 
-test.each(SEEDS)("an update ends well, whatever happens meanwhile (seed %i)", (seed) => {
+test.each(SEEDS)("an update completes despite random events (seed %i)", (seed) => {
   const random = seededRandom(seed);
   const pick = <T>(values: readonly [T, ...T[]]): T =>
     values[Math.floor(random.next() * values.length)] ?? values[0];
@@ -62,7 +62,7 @@ test.each(SEEDS)("an update ends well, whatever happens meanwhile (seed %i)", (s
     ],
   });
   const agent = pullingFor(pick([1_000, 30_000, 100_000]), stoppingIn(pick([1_000, 8_000])));
-  /** Of nodes that were not heard nobody knows what runs there. */
+  /** False once a node was unreachable, because its running tasks are then unknown. */
   let isAllHeard = true;
   const happened: string[] = [];
   const play = (nowMs: number, untilMs: number, model: AgentModel) =>

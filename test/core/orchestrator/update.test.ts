@@ -24,7 +24,7 @@ import {
 const SECOND = 1e9;
 const planners = PLANNERS;
 
-/** Six running replicas of busybox:1 on three nodes. */
+/** Starts six replicas of busybox:1 on three nodes. */
 function running(update: UpdateConfig, rollback?: UpdateConfig) {
   const service = aService("web", { replicas: 6, update, ...(rollback ? { rollback } : {}) });
   const cluster = aState({
@@ -35,7 +35,7 @@ function running(update: UpdateConfig, rollback?: UpdateConfig) {
   return { cluster, nowMs };
 }
 
-/** Every task of this image ends so, as soon as it would run. */
+/** An agent on which every task of this image ends in `state` as soon as it starts. */
 function failing(image: string, state: TaskState = "failed") {
   return anAgent((task) => (task.spec.ContainerSpec.Image === image ? state : undefined));
 }
@@ -54,7 +54,7 @@ function updateTo(cluster: TestCluster, image: string, nowMs: number): void {
 }
 
 describe("planUpdate()", () => {
-  test("stop-first with parallelism 2 has at most 2 slots down and no slot twice", () => {
+  test("stop-first with parallelism 2 has at most 2 slots down and never two tasks in a slot", () => {
     const { cluster, nowMs } = running({ Parallelism: 2, Delay: 10 * SECOND });
     updateTo(cluster, "busybox:2", nowMs);
     let fewest = 6;
@@ -77,7 +77,7 @@ describe("planUpdate()", () => {
       message: "update completed",
       startedAtMs: nowMs,
     });
-    // Three pairs with the delay between, and delay + 1 s of watching after the last.
+    // Three pairs with the delay between them, then monitoring for the delay plus 1 s.
     expect(end - nowMs).toBeGreaterThanOrEqual(31_000);
     expect(end - nowMs).toBeLessThan(33_000);
   });
@@ -106,37 +106,40 @@ describe("planUpdate()", () => {
       ["most of each node reserved", { replicas: 3, reserve: { memoryBytes: 5 * 2 ** 30 } }],
       ["a host port", { replicas: 3, ports: [{ Protocol: "tcp", ...HOST_PORT }] }],
       ["a host port of a global service", { ports: [{ Protocol: "tcp", ...HOST_PORT }] }],
-    ])("%s: the old one stops first, one at a time, and the update says so", (_what, wish) => {
-      const update: UpdateConfig = { Parallelism: 0, Order: "start-first" };
-      const cluster = aState({
-        nodes: [aNode({ id: "n1" }), aNode({ id: "n2" }), aNode({ id: "n3" })],
-        services: [aService("web", { ...wish, update })],
-      });
-      const nowMs = runToQuiet(cluster, { planners });
-      expect(images(cluster.view)).toEqual({ "busybox:1": 3 });
-      updateTo(cluster, "busybox:2", nowMs);
-      const messages = new Set<string>();
-      let fewest = 3;
-      runToQuiet(cluster, {
-        planners,
-        nowMs,
-        agent: stoppingIn(2_000),
-        roundMs: 100,
-        untilMs: nowMs + 120_000,
-        onRound: (view) => {
-          fewest = Math.min(fewest, runningTasks(view, "web").length);
-          messages.add(view.service("web")?.updateStatus?.message ?? "");
-        },
-      });
-      expect(images(cluster.view)).toEqual({ "busybox:2": 3 });
-      expect(fewest).toBe(2);
-      expect([...messages].join("\n")).toMatch(
-        /update in progress: (slot|node) \w+ is updated stop-first, because no node can hold both its old and new task: no suitable node/,
-      );
-      expect(cluster.view.service("web")?.updateStatus?.message).toBe("update completed");
-    });
+    ])(
+      "%s: the old task stops first, one slot at a time, and the update status says so",
+      (_what, wish) => {
+        const update: UpdateConfig = { Parallelism: 0, Order: "start-first" };
+        const cluster = aState({
+          nodes: [aNode({ id: "n1" }), aNode({ id: "n2" }), aNode({ id: "n3" })],
+          services: [aService("web", { ...wish, update })],
+        });
+        const nowMs = runToQuiet(cluster, { planners });
+        expect(images(cluster.view)).toEqual({ "busybox:1": 3 });
+        updateTo(cluster, "busybox:2", nowMs);
+        const messages = new Set<string>();
+        let fewest = 3;
+        runToQuiet(cluster, {
+          planners,
+          nowMs,
+          agent: stoppingIn(2_000),
+          roundMs: 100,
+          untilMs: nowMs + 120_000,
+          onRound: (view) => {
+            fewest = Math.min(fewest, runningTasks(view, "web").length);
+            messages.add(view.service("web")?.updateStatus?.message ?? "");
+          },
+        });
+        expect(images(cluster.view)).toEqual({ "busybox:2": 3 });
+        expect(fewest).toBe(2);
+        expect([...messages].join("\n")).toMatch(
+          /update in progress: (slot|node) \w+ is updated stop-first, because no node can hold both its old and new task: no suitable node/,
+        );
+        expect(cluster.view.service("web")?.updateStatus?.message).toBe("update completed");
+      },
+    );
 
-    test("nothing is stopped for a spec that no node takes anyway", () => {
+    test("no task is stopped for a spec that fits on no node anyway", () => {
       const { cluster, nowMs } = running({ Parallelism: 0, Order: "start-first" });
       const change = (spec: ServiceSpec) => {
         spec.TaskTemplate.Placement = { Constraints: ["node.labels.none == 1"], MaxReplicas: 2 };
@@ -148,7 +151,7 @@ describe("planUpdate()", () => {
     });
   });
 
-  test("a container is given the stop grace that its service asks for", () => {
+  test("waits for the service's stop grace period", () => {
     const service = aService("web", { replicas: 1 });
     service.spec.TaskTemplate.ContainerSpec.StopGracePeriod = 110 * SECOND;
     const cluster = aState({ nodes: [aNode({ id: "n1" })], services: [service] });
@@ -159,7 +162,7 @@ describe("planUpdate()", () => {
       nowMs,
       agent: stoppingIn(109_000),
       roundMs: 1_000,
-      // Two would write to one volume.
+      // Two live tasks would write to the same volume.
       onRound: (view) => expect(liveTasks(view, "web").length).toBeLessThanOrEqual(1),
     });
     expect(images(cluster.view)).toEqual({ "busybox:2": 1 });
@@ -180,7 +183,7 @@ describe("planUpdate()", () => {
     expect(images(cluster.view)).toEqual({ "busybox:2": 6 });
   });
 
-  test("is completed only after the monitor time", () => {
+  test("completes only after the monitor period", () => {
     const { cluster, nowMs } = running({ Parallelism: 0, Monitor: 20 * SECOND });
     updateTo(cluster, "busybox:2", nowMs);
     const midMs = runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 19_000 });
@@ -189,7 +192,7 @@ describe("planUpdate()", () => {
     expect(cluster.view.service("web")?.updateStatus?.state).toBe("completed");
   });
 
-  test("a broken image stops at its first slot also when the next leader's clock is behind", () => {
+  test("a broken image stops the update at its first slot, even if the next leader's clock is behind", () => {
     const { cluster, nowMs } = running({ Parallelism: 1, Delay: 2 * SECOND });
     updateTo(cluster, "busybox:bad", nowMs);
     const changeMs = runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 2_500 });
@@ -210,7 +213,7 @@ describe("planUpdate()", () => {
     expect(images(cluster.view)["busybox:1"]).toBeGreaterThanOrEqual(before - 1);
   });
 
-  test("an update that goes on is not given up when the clock is set back", () => {
+  test("an update in progress does not fail when the clock is set back", () => {
     const { cluster, nowMs } = running({ Parallelism: 1, Delay: 2 * SECOND });
     updateTo(cluster, "busybox:2", nowMs);
     const changeMs = runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 2_500 });
@@ -238,7 +241,7 @@ describe("planUpdate()", () => {
     });
   }
 
-  test("says by which error it was given up, though the task may be forgotten", () => {
+  test("records the error that failed the update, since the task may be pruned", () => {
     const { cluster, nowMs } = running({ Parallelism: 1, FailureAction: "pause" });
     updateTo(cluster, "busybox:bad", nowMs);
     const plain = failing("busybox:bad", "failed");
@@ -253,7 +256,7 @@ describe("planUpdate()", () => {
   });
 
   test.each(["port", "secret"])(
-    "pauses where it cannot go back, since its %s is not to be had any more",
+    "pauses instead of rolling back when the previous spec's %s is no longer available",
     (kind) => {
       const { cluster, nowMs } = running({ Parallelism: 1, FailureAction: "rollback" });
       const Secrets = [{ SecretID: "old", SecretName: "old" }];
@@ -276,7 +279,7 @@ describe("planUpdate()", () => {
         },
         usedMs,
       );
-      // The allocator gives the port up first.
+      // Let the allocator release the port first.
       const agent = failing("busybox:bad", "failed");
       const waiting = (task: Task, atMs: number) =>
         atMs < usedMs + 1_000 ? undefined : agent(task, atMs);
@@ -305,7 +308,7 @@ describe("planUpdate()", () => {
     },
   );
 
-  test("a paused update goes on with the next spec", () => {
+  test("a paused update resumes with the next spec", () => {
     const { cluster, nowMs } = running({ Parallelism: 1 });
     updateTo(cluster, "busybox:bad", nowMs);
     const agent = failing("busybox:bad");
@@ -316,7 +319,7 @@ describe("planUpdate()", () => {
     expect(cluster.view.service("web")?.updateStatus?.state).toBe("completed");
   });
 
-  test("rolls back when a new task dies within the monitor time", () => {
+  test("rolls back when a new task fails within the monitor period", () => {
     const { cluster, nowMs } = running({
       Parallelism: 2,
       FailureAction: "rollback",
@@ -341,7 +344,7 @@ describe("planUpdate()", () => {
     expect(images(cluster.view)).toEqual({ "busybox:1": 6 });
   });
 
-  test("does not count a death after the monitor time", () => {
+  test("does not count a failure after the monitor period", () => {
     const { cluster, nowMs } = running({
       Parallelism: 1,
       Delay: 20 * SECOND,
@@ -380,7 +383,7 @@ describe("planUpdate()", () => {
     expect(images(cluster.view)).toEqual({ "busybox:2": 6 });
   });
 
-  test("action continue goes on although every new task fails", () => {
+  test("failure action continue proceeds even though every new task fails", () => {
     const { cluster, nowMs } = running({ Parallelism: 2, FailureAction: "continue" });
     updateTo(cluster, "busybox:bad", nowMs);
     runToQuiet(cluster, {
@@ -414,7 +417,7 @@ describe("planUpdate()", () => {
   test("a failing rollback pauses", () => {
     const { cluster, nowMs } = running({ FailureAction: "rollback" });
     updateTo(cluster, "busybox:bad", nowMs);
-    // The old image has become bad as well: its new tasks die.
+    // The old image is now broken too: its new tasks fail.
     const agent = anAgent((task, atMs) =>
       task.createdAtMs > nowMs || task.spec.ContainerSpec.Image === "busybox:bad"
         ? atMs >= nowMs
@@ -427,7 +430,7 @@ describe("planUpdate()", () => {
     expect(images(cluster.view)).toEqual({ "busybox:1": 5 });
   });
 
-  test("a rollback by hand uses the rollback settings", () => {
+  test("a manual rollback uses the rollback config", () => {
     const { cluster, nowMs } = running({ Parallelism: 1 }, { Parallelism: 0 });
     updateTo(cluster, "busybox:2", nowMs);
     const midMs = runToQuiet(cluster, { planners, nowMs });
@@ -483,7 +486,7 @@ describe("planUpdate()", () => {
     expect(cluster.view.service("web")?.updateStatus).toBeUndefined();
   });
 
-  test("a placement that a node no longer fits moves only its tasks", () => {
+  test("a placement change moves only the tasks whose node no longer matches", () => {
     const { cluster, nowMs } = running({ Parallelism: 1 });
     const ids = new Set(cluster.view.tasks().map((task) => task.id));
     updateSpec(
@@ -520,7 +523,7 @@ describe("planUpdate()", () => {
 
   describe("progress deadline", () => {
     const LABELS = { "shoal.update.progress-deadline": "1m" };
-    /** To an image that comes, on a node that does not. */
+    /** Updates to a working image with a constraint that no node satisfies. */
     function updateToNowhere(cluster: TestCluster, nowMs: number, labels = LABELS) {
       updateSpec(
         cluster,
@@ -534,7 +537,7 @@ describe("planUpdate()", () => {
     }
     const statusOf = (cluster: TestCluster) => cluster.view.service("web")?.updateStatus;
 
-    test("pauses an update whose new task no node takes, and says which and why", () => {
+    test("pauses an update whose new task cannot be scheduled, and reports the task and the reason", () => {
       const { cluster, nowMs } = running({ Parallelism: 2 });
       updateToNowhere(cluster, nowMs);
       runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 59_000 });
@@ -544,7 +547,7 @@ describe("planUpdate()", () => {
       expect(statusOf(cluster)?.message).toMatch(
         /^update paused due to no progress for 1m: task \w+ is pending: no suitable node \(scheduling constraints not satisfied on 3 nodes\)$/,
       );
-      // Nothing is stopped for it, also long after.
+      // No old task is stopped, even much later.
       runToQuiet(cluster, { planners, nowMs: nowMs + 3_600_000 });
       expect(images(cluster.view)).toEqual({ "busybox:1": 6 });
     });
@@ -565,7 +568,7 @@ describe("planUpdate()", () => {
       expect(images(cluster.view)).toEqual({ "busybox:1": 6 });
     });
 
-    test("pauses a rollback that makes none", () => {
+    test("pauses a rollback that makes no progress", () => {
       const { cluster, nowMs } = running({ Parallelism: 1 });
       updateToNowhere(cluster, nowMs);
       const startedAtMs = nowMs;
@@ -586,7 +589,7 @@ describe("planUpdate()", () => {
         (spec) => ({ ...setImage(spec, "busybox:2"), Labels: LABELS }),
         nowMs,
       );
-      // Each new task takes 50 s to become healthy: 10 minutes in all.
+      // Each new task takes 50 s to become healthy, so the update takes 10 minutes.
       const agent = anAgent();
       const slow: typeof agent = (task, atMs) => {
         const next = agent(task, atMs);
@@ -602,7 +605,7 @@ describe("planUpdate()", () => {
       expect(images(cluster.view)).toEqual({ "busybox:2": 6 });
     });
 
-    test("does not hold against an update that its node is away from a leader that just began", () => {
+    test("does not fail an update whose node has not yet connected to a new leader", () => {
       const { cluster, nowMs } = running({ Parallelism: 1 });
       updateSpec(
         cluster,
@@ -626,7 +629,7 @@ describe("planUpdate()", () => {
       expect(statusOf(cluster)?.state).toBe("completed");
     });
 
-    test("pauses a start-first update to a host port that another service has", () => {
+    test("pauses a start-first update to a host port that another service uses", () => {
       const portsOf = (PublishedPort: number) => [
         { TargetPort: 80, PublishedPort, PublishMode: "host" as const },
       ];
@@ -652,7 +655,7 @@ describe("planUpdate()", () => {
       expect(images(cluster.view)).toEqual({ "busybox:1": 2 });
     });
 
-    test("none: waits for ever", () => {
+    test("none: waits forever", () => {
       const { cluster, nowMs } = running({ Parallelism: 1 });
       updateToNowhere(cluster, nowMs, { "shoal.update.progress-deadline": "none" });
       runToQuiet(cluster, { planners, nowMs, untilMs: nowMs + 86_400_000 });
@@ -661,7 +664,7 @@ describe("planUpdate()", () => {
     });
   });
 
-  test("goes on under a new leader that plans from the state alone", () => {
+  test("continues under a new leader that plans from the stored state alone", () => {
     const { cluster, nowMs } = running({ Parallelism: 1, Delay: 1 * SECOND });
     updateTo(cluster, "busybox:2", nowMs);
     let atMs = nowMs;
@@ -673,7 +676,7 @@ describe("planUpdate()", () => {
   });
 });
 
-test("planUpdate(): a task that comes back with its node before its successor ran holds up nothing", () => {
+test("planUpdate(): a task that returns with its node before its replacement started does not block the update", () => {
   const cluster = aState({
     nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
     services: [aService("web", { replicas: 2, update: { Parallelism: 0 } })],
@@ -683,7 +686,7 @@ test("planUpdate(): a task that comes back with its node before its successor ra
   updateTo(cluster, "busybox:2", nowMs);
   nowMs = runToQuiet(cluster, { planners, nowMs });
   expect(images(cluster.view)).toEqual({ "busybox:2": 2 });
-  // What comes next has no node yet, and what n1 has is wanted again.
+  // The new tasks have no node yet, and the task on n1 matches the spec again.
   updateTo(cluster, "busybox:1", nowMs);
   runToQuiet(cluster, { planners: [planReplicated], nowMs, untilMs: nowMs + 1 });
   setNodeState(cluster, "n1", "ready", nowMs + 1_000);
@@ -692,7 +695,7 @@ test("planUpdate(): a task that comes back with its node before its successor ra
   expect(images(cluster.view)).toEqual({ "busybox:1": 2 });
 });
 
-test("planUpdate(): start-first: what another change of the service cuts off is brought to its end", () => {
+test("planUpdate(): a start-first replacement interrupted by another service change is finished", () => {
   const port = {
     Protocol: "tcp",
     TargetPort: 80,
@@ -706,7 +709,7 @@ test("planUpdate(): start-first: what another change of the service cuts off is 
   });
   const nowMs = runToQuiet(cluster, { planners });
   updateTo(cluster, "busybox:2", nowMs);
-  // The first of them gives way, and takes its time.
+  // The first old task is stopped to free the port, and is slow to exit.
   runToQuiet(cluster, { planners, nowMs, agent: () => undefined, untilMs: nowMs + 10 });
   updateSpec(cluster, "web", (spec) => ({ ...spec, Labels: { a: "b" } }), nowMs + 10);
   runToQuiet(cluster, { planners, nowMs: nowMs + 10 });
@@ -714,7 +717,7 @@ test("planUpdate(): start-first: what another change of the service cuts off is 
   expect(cluster.view.service("web")?.updateStatus?.state).toBe("completed");
 });
 
-test("an update whose tasks fail again and again ends, however long its delay", () => {
+test("an update whose tasks keep failing finishes, however long its delay", () => {
   const update = { FailureAction: "continue", Delay: 60e9 } as const;
   const services = [aService("web", { replicas: 2, update })];
   const cluster = aState({ nodes: [aNode({ id: "n1" })], services });

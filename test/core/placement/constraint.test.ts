@@ -4,7 +4,7 @@ import { matchesConstraints, parseConstraints } from "../../../core/placement/co
 import { aNode } from "../../fixtures/cluster.ts";
 
 describe("parseConstraints()", () => {
-  test("reads keys, operators and values around blanks", () => {
+  test("parses keys, operators and values surrounded by whitespace", () => {
     expect(parseConstraints([" node.labels.zone ==  a 1 ", "node.role!=manager"])).toEqual([
       { key: "node.labels.zone", operator: "==", value: "a 1" },
       { key: "node.role", operator: "!=", value: "manager" },
@@ -66,7 +66,7 @@ describe("matchesConstraints()", () => {
     test(`${text}: ${isMatch}`, () => expect(matchesConstraints([text], node)).toBe(isMatch));
   }
 
-  test("all must hold", () => {
+  test("all constraints must match", () => {
     expect(matchesConstraints(["node.id == n1", "node.role == worker"], node)).toBe(false);
     expect(matchesConstraints([], node)).toBe(true);
   });

@@ -26,7 +26,7 @@ import {
 const DAY_MS = 86_400_000;
 const NODES = ["n1", "n2", "n3"];
 
-/** A service `web` that runs on three nodes, and its tasks. */
+/** Starts a service `web` on three nodes and returns the cluster and its tasks. */
 function running(wish: ServiceWish = { replicas: 3 }) {
   const cluster = aState({
     nodes: NODES.map((id) => aNode({ id })),
@@ -40,7 +40,7 @@ const goOn = (cluster: TestCluster, nowMs: number, options: Partial<RunOptions> 
   runToQuiet(cluster, { planners: PLANNERS, nowMs, ...options });
 const on = (tasks: readonly Task[], nodeId: string) =>
   tasks.filter((task) => task.nodeId === nodeId);
-/** No task of these has ended, nor is one to. */
+/** Returns true if none of these tasks has ended or been told to stop. */
 function areUntouched(cluster: TestCluster, tasks: readonly Task[]): boolean {
   return tasks.every(({ id }) => {
     const task = cluster.view.task(id);
@@ -49,14 +49,14 @@ function areUntouched(cluster: TestCluster, tasks: readonly Task[]): boolean {
 }
 
 describe("isAway()", () => {
-  test("tasks that stay with their host are waited for, however long it is down", () => {
+  test("tasks with when-silent=stay are not replaced, however long their node is down", () => {
     const labels = { "shoal.when-silent": "stay" };
     const { cluster, nowMs, before } = running({ replicas: 3, labels });
     setNodeState(cluster, "n2", "down", nowMs);
     const laterMs = goOn(cluster, nowMs, { untilMs: nowMs + 3 * DAY_MS });
     expect(cluster.view.tasksByService("web")).toHaveLength(3);
     expect(areUntouched(cluster, before)).toBe(true);
-    // An order is one all the same, and needs no answer of the host.
+    // An explicit drain still applies, and needs no response from the node.
     setAvailability(cluster, "n2", "drain", laterMs);
     const drainedMs = goOn(cluster, laterMs);
     expect(on(runningTasks(cluster.view, "web"), "n2")).toEqual([]);
@@ -66,7 +66,7 @@ describe("isAway()", () => {
     expect(liveTasks(cluster.view, "web")).toHaveLength(3);
   });
 
-  test("what its host stops when it hears no manager is made elsewhere only after that", () => {
+  test("a task with when-silent=stop is replaced only after its node must have stopped it", () => {
     const labels = { "shoal.when-silent": "stop:1m" };
     const { cluster, nowMs } = running({ replicas: 3, labels });
     setNodeState(cluster, "n2", "down", nowMs);
@@ -78,7 +78,7 @@ describe("isAway()", () => {
   });
 
   for (const awayMs of [5_000, 3_600_000, 3 * DAY_MS]) {
-    test(`a service keeps what it has on nodes that return after ${awayMs / 1_000} s`, () => {
+    test(`a service keeps its tasks on nodes that return after ${awayMs / 1_000} s`, () => {
       const { cluster, nowMs, before } = running({ replicas: 6, restart: { Condition: "none" } });
       for (const id of ["n2", "n3"]) setNodeState(cluster, id, "down", nowMs);
       goOn(cluster, nowMs, { untilMs: nowMs + awayMs });
@@ -88,7 +88,7 @@ describe("isAway()", () => {
     });
   }
 
-  test("its successors run elsewhere meanwhile, and go when it is back", () => {
+  test("replacements run elsewhere meanwhile and are stopped when the node returns", () => {
     const { cluster, nowMs, before } = running({ replicas: 6 });
     for (const id of ["n2", "n3"]) setNodeState(cluster, id, "down", nowMs);
     const backMs = goOn(cluster, nowMs, { untilMs: nowMs + 3_600_000 });
@@ -101,7 +101,7 @@ describe("isAway()", () => {
     expect(idsOf(runningTasks(cluster.view, "web"))).toEqual(idsOf(before));
   });
 
-  test("one that died meanwhile leaves the place to its successor", () => {
+  test("the replacement stays if the disconnected task died meanwhile", () => {
     const { cluster, nowMs, before } = running();
     setNodeState(cluster, "n2", "down", nowMs);
     const backMs = goOn(cluster, nowMs);
@@ -114,14 +114,14 @@ describe("isAway()", () => {
     expect(idsOf(runningTasks(cluster.view, "web"))).toEqual(after);
   });
 
-  test("a successor that fails for good is not made again, whatever the clocks say", () => {
+  test("a replacement that used up its restart attempts is not recreated, despite clock skew", () => {
     const { cluster, nowMs, before } = running({
       replicas: 1,
       restart: { MaxAttempts: 2, Delay: 0 },
     });
     const [lost] = before;
     setNodeState(cluster, lost?.nodeId ?? "", "down", nowMs);
-    // The next leader's clock is an hour behind: the lost task seems to be the newest.
+    // The next leader's clock is an hour behind, so the disconnected task appears to be the newest.
     const failing = anAgent(() => "failed");
     goOn(cluster, nowMs - 3_600_000, { agent: failing });
     const failed = cluster.view.tasks().filter((task) => task.status.state === "failed");
@@ -129,7 +129,7 @@ describe("isAway()", () => {
     expect(areUntouched(cluster, before)).toBe(true);
   });
 
-  test("is no reason to wait for, nor to update: a service is updated without it, and then it follows", () => {
+  test("an update does not wait for a disconnected task, which is updated after it returns", () => {
     const { cluster, nowMs, before } = running();
     setNodeState(cluster, "n2", "down", nowMs);
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs);
@@ -143,7 +143,7 @@ describe("isAway()", () => {
     expect(areUntouched(cluster, on(before, "n2"))).toBe(false);
   });
 
-  test("an old task that returns serves until a new one can, slot by slot", () => {
+  test("outdated tasks that return keep serving until they are replaced, slot by slot", () => {
     const here = { Constraints: ["node.id == n2"] };
     const { cluster, nowMs } = running({ replicas: 3, placement: here });
     setNodeState(cluster, "n2", "down", nowMs);
@@ -163,7 +163,7 @@ describe("isAway()", () => {
     expect(images).toEqual(["busybox:2", "busybox:2", "busybox:2"]);
   });
 
-  test("a user's orders reach it: fewer replicas, a drain, the end of its service", () => {
+  test("scaling down, draining and removing the service apply to a disconnected task", () => {
     for (const order of ["scale", "drain", "remove"] as const) {
       const { cluster, nowMs, before } = running();
       setNodeState(cluster, "n2", "down", nowMs);
@@ -176,7 +176,7 @@ describe("isAway()", () => {
     }
   });
 
-  test("a node that has left has nothing that could return", () => {
+  test("tasks of a node that left the cluster are not expected to return", () => {
     const { cluster, nowMs, before } = running();
     const { status } = cluster.view.node("n2") as NodeObject;
     const left = { ...status, state: "down" as const, message: NODE_LEFT_MESSAGE };
@@ -185,7 +185,7 @@ describe("isAway()", () => {
     expect(areUntouched(cluster, on(before, "n2"))).toBe(false);
   });
 
-  test("a scheduled job whose run was lost with its node runs again at its time", () => {
+  test("a cron job whose run was lost with its node runs again at its next time", () => {
     const labels = { "shoal.schedule": "* * * * *" };
     const cluster = aState({
       nodes: NODES.map((id) => aNode({ id })),

@@ -4,7 +4,7 @@ import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { applyOrThrow, create, serviceDraft, taskDraft } from "../store/objects.ts";
 
-test("a task's end holds whatever was reported of it, every other change only as it was seen", () => {
+test("stopping a task ignores concurrent status reports, while other changes require the planned version", () => {
   const view = createMemoryRows();
   applyOrThrow(view, create("service", serviceDraft("s1")), create("task", taskDraft("t1", "s1")));
   const task = view.task("t1");

@@ -35,7 +35,7 @@ const clusterOf = (wishes: Wishes) =>
     ),
   });
 
-/** Tasks of the services do as told from outside: become healthy, complete, fail. */
+/** An agent whose tasks hang, complete or fail according to `fates`, which the test can change. */
 function play(fates: Record<string, TaskState | "hangs"> = {}) {
   const fateOf = ({ serviceName, status }: Task): TaskState | undefined => {
     const fate = fates[serviceName];
@@ -59,7 +59,7 @@ const imagesOf = ({ view }: TestCluster, id: string) =>
 const statusOf = ({ view }: TestCluster, id: string) => view.service(id)?.updateStatus;
 
 describe("a first start", () => {
-  test("waits until what it needs is healthy, and says so", () => {
+  test("waits until its dependency is healthy, and reports that", () => {
     const cluster = clusterOf({
       db: { replicas: 2 },
       web: { replicas: 2, labels: after("db:healthy") },
@@ -76,7 +76,7 @@ describe("a first start", () => {
     expect(service && waitOf(cluster.view, service)).toBeUndefined();
   });
 
-  test("goes on once it is started, healthy or not, where that is what is asked", () => {
+  test("with the condition started, proceeds once the dependency has started, healthy or not", () => {
     const cluster = clusterOf({ db: {}, web: { labels: after("db") } });
     const { agent } = play({ db: "hangs" });
     runToQuiet(cluster, { planners, agent });
@@ -84,7 +84,7 @@ describe("a first start", () => {
     expect(runningTasks(cluster.view, "web")).toHaveLength(1);
   });
 
-  test("waits for a service that is not there", () => {
+  test("waits for a service that does not exist", () => {
     const cluster = clusterOf({ web: { labels: after("db") } });
     const nowMs = runToQuiet(cluster, { planners });
     expect(errOf(cluster, "web")).toBe("waits for db, which does not exist: create it");
@@ -94,7 +94,7 @@ describe("a first start", () => {
     expect(runningTasks(cluster.view, "web")).toHaveLength(1);
   });
 
-  test("goes along a chain with a job in it, also for a global service", () => {
+  test("follows a dependency chain that includes a job, also for a global service", () => {
     const cluster = clusterOf({
       db: {},
       migrate: { job: JOB, labels: after("db:healthy") },
@@ -117,7 +117,7 @@ describe("a first start", () => {
     expect(runningTasks(cluster.view, "proxy")).toHaveLength(2);
   });
 
-  test("says that a job has failed for good, and goes on when it is run again", () => {
+  test("reports a job that failed permanently, and proceeds when the job is run again", () => {
     const cluster = clusterOf({
       migrate: { job: JOB, restart: NEVER },
       web: { labels: after("migrate:completed") },
@@ -134,7 +134,7 @@ describe("a first start", () => {
   });
 });
 
-test("what has started is replaced and scaled whatever became of what it needs", () => {
+test("a service that has started is restarted and scaled regardless of its dependencies", () => {
   const cluster = clusterOf({ db: {}, web: { replicas: 2, labels: after("db:healthy") } });
   let nowMs = runToQuiet(cluster, { planners });
   cluster.apply([{ type: "remove", table: "service", id: "db" }], nowMs);
@@ -150,7 +150,7 @@ test("what has started is replaced and scaled whatever became of what it needs",
 });
 
 test.each([0, 1, 5])(
-  "that is so with a history of %d tasks, and without a node for a while",
+  "a started service ignores its dependencies with a task history of %d, even after it had no node for a while",
   (limit) => {
     const cluster = clusterOf({ db: {}, web: { labels: after("db:healthy") } });
     const spec = cluster.view.cluster()?.spec;
@@ -183,7 +183,7 @@ test.each([
   expect(errOf(cluster, "web")).toBe(why);
 });
 
-test("a global service is not being updated for what it left on a paused node", () => {
+test("an outdated task on a paused node does not make a global service count as updating", () => {
   const cluster = clusterOf({});
   const object = aService("db", {});
   cluster.apply([{ type: "create", table: "service", object }], 0);
@@ -203,7 +203,7 @@ describe("an update", () => {
     migrate: { job: JOB, restart: NEVER },
     web: { replicas: 2, labels: after("migrate:completed"), update },
   });
-  /** Both get a new image in one change, as a stack does it. */
+  /** Gives both services a new image in one change, as a stack deploy does. */
   const deploy = (cluster: TestCluster, nowMs: number) => {
     for (const id of ["migrate", "web"]) {
       updateSpec(cluster, id, (spec) => setImage(spec, "busybox:2"), nowMs);
@@ -227,7 +227,7 @@ describe("an update", () => {
       state: "updating",
       message: "update waits for migrate to complete",
     });
-    // However long that takes: the progress deadline has not begun.
+    // The wait has no limit, because the progress deadline has not started.
     const longMs = runToQuiet(cluster, { planners, agent, nowMs: heldMs + 3_600_000 });
     expect(statusOf(cluster, "web")?.state).toBe("updating");
     fates["migrate"] = "complete";
@@ -240,26 +240,29 @@ describe("an update", () => {
     ["pause", "paused", "busybox:1"],
     ["continue", "paused", "busybox:1"],
     ["rollback", "rollback_completed", "busybox:1"],
-  ] as const)("whose job fails for good is given up: %s", (FailureAction, state, image) => {
-    const { cluster, fates, agent, nowMs } = started({ FailureAction });
-    fates["migrate"] = "failed";
-    deploy(cluster, nowMs);
-    const tasks = runningTasks(cluster.view, "web").map(({ id }) => id);
-    runToQuiet(cluster, { planners, agent, nowMs });
-    expect(imagesOf(cluster, "web")).toEqual([image, image]);
-    // Nothing was stopped for it.
-    expect(runningTasks(cluster.view, "web").map(({ id }) => id)).toEqual(tasks);
-    const status = statusOf(cluster, "web");
-    expect(["paused", "rollback_completed", "rollback_started", undefined]).toContain(
-      status?.state,
-    );
-    if (state === "paused") {
-      expect(status?.message).toContain("update paused because it waits for migrate to complete");
-    } else expect(cluster.view.service("web")?.spec.TaskTemplate.ContainerSpec.Image).toBe(image);
-  });
+  ] as const)(
+    "whose job fails permanently takes the failure action %s",
+    (FailureAction, state, image) => {
+      const { cluster, fates, agent, nowMs } = started({ FailureAction });
+      fates["migrate"] = "failed";
+      deploy(cluster, nowMs);
+      const tasks = runningTasks(cluster.view, "web").map(({ id }) => id);
+      runToQuiet(cluster, { planners, agent, nowMs });
+      expect(imagesOf(cluster, "web")).toEqual([image, image]);
+      // No old task was stopped.
+      expect(runningTasks(cluster.view, "web").map(({ id }) => id)).toEqual(tasks);
+      const status = statusOf(cluster, "web");
+      expect(["paused", "rollback_completed", "rollback_started", undefined]).toContain(
+        status?.state,
+      );
+      if (state === "paused") {
+        expect(status?.message).toContain("update paused because it waits for migrate to complete");
+      } else expect(cluster.view.service("web")?.spec.TaskTemplate.ContainerSpec.Image).toBe(image);
+    },
+  );
 
   test.each(["complete", "failed"] as const)(
-    "goes on to wait when its old tasks die meanwhile, until the job is %s",
+    "keeps waiting when its old tasks die meanwhile, until the job is %s",
     (end) => {
       const { cluster, fates, agent, nowMs } = started({ FailureAction: "rollback" });
       fates["migrate"] = "hangs";
@@ -289,7 +292,7 @@ describe("an update", () => {
     },
   );
 
-  test("waits while what it needs is being updated, but not for one that was given up", () => {
+  test("waits while its dependency is updating, but not once that update has failed", () => {
     const cluster = clusterOf({
       db: { replicas: 2 },
       web: { labels: after("db:healthy") },
@@ -312,7 +315,7 @@ describe("an update", () => {
     expect(imagesOf(cluster, "web")).toEqual(["busybox:2"]);
   });
 
-  test("of what waits for its first start takes the place of it at once", () => {
+  test("of a service that still waits for its first start replaces the waiting task immediately", () => {
     const cluster = clusterOf({ web: { labels: after("db") } });
     const nowMs = runToQuiet(cluster, { planners });
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs);

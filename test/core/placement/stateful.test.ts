@@ -36,7 +36,7 @@ const LABELS = { "shoal.stateful": "true" };
 const HOUR_MS = 3_600_000;
 const network = aNetwork("net", { subnet: "10.0.1.0/26", gateway: "10.0.1.1" });
 
-/** A stateful service `db` on three nodes, running. */
+/** Starts a stateful service `db` on three nodes. */
 function started(wish: ServiceWish = {}, nodes = ["n1", "n2", "n3"]) {
   const service = aService("db", { replicas: 3, networks: ["net"], labels: LABELS, ...wish });
   const cluster = aState({
@@ -47,7 +47,7 @@ function started(wish: ServiceWish = {}, nodes = ["n1", "n2", "n3"]) {
   return { cluster, nowMs: runToQuiet(cluster, { planners }) };
 }
 
-/** `<slot>: <node> <address>` of the tasks that run and are wanted. */
+/** Returns `<node> <address>` of each slot's running task. */
 function places(view: ClusterView): Record<number, string> {
   const found: Record<number, string> = {};
   for (const task of runningTasks(view, "db")) {
@@ -73,7 +73,7 @@ function kill(cluster: TestCluster, slot: number, nowMs: number): void {
 const scale = (cluster: TestCluster, replicas: number, nowMs: number) =>
   updateSpec(cluster, "db", (spec) => scaleTo(spec, replicas), nowMs);
 
-test("a service that becomes stateful has its homes where it serves, whatever was tried elsewhere", () => {
+test("a service that becomes stateful is pinned to the nodes where it serves, not where tasks were attempted", () => {
   const service = aService("db", { replicas: 1, labels: LABELS });
   const { view } = aState({
     nodes: [aNode({ id: "n1" }), aNode({ id: "n2" })],
@@ -87,7 +87,7 @@ test("a service that becomes stateful has its homes where it serves, whatever wa
 });
 
 describe("a slot of a stateful service", () => {
-  test("keeps node and address when its task dies, and over updates", () => {
+  test("keeps its node and address when its task dies, and across updates", () => {
     const { cluster, nowMs } = started();
     const before = places(cluster.view);
     expect(Object.keys(before)).toEqual(["1", "2", "3"]);
@@ -100,14 +100,14 @@ describe("a slot of a stateful service", () => {
     expect(cluster.view.service("db")?.updateStatus?.state).toBe("completed");
   });
 
-  test("keeps both while it is scaled away, and history is reaped", () => {
+  test("keeps its node and address while it is scaled down and its history is pruned", () => {
     const { cluster, nowMs } = started();
     const before = places(cluster.view);
     scale(cluster, 1, nowMs);
     let at = runToQuiet(cluster, { planners, nowMs });
     expect(places(cluster.view)).toEqual({ 1: before[1] ?? "" });
     expect(cluster.view.tasks().length).toBe(1);
-    // Others fill the nodes and take addresses meanwhile.
+    // Another service fills the nodes and takes addresses meanwhile.
     const other = aService("other", { replicas: 7, networks: ["net"] });
     cluster.apply([{ type: "create", table: "service", object: other }], at);
     at = runToQuiet(cluster, { planners, nowMs: at });
@@ -130,7 +130,7 @@ describe("a slot of a stateful service", () => {
     expect(runningTasks(cluster.view, "db").length).toBe(3);
   });
 
-  test("gets another home once its node was down for replace-after", () => {
+  test("moves to another node after its node was down for replace-after", () => {
     const labels = { ...LABELS, "shoal.stateful.replace-after": "1h" };
     const { cluster, nowMs } = started({ labels });
     const { id, nodeId = "" } = taskIn(cluster.view, 2);
@@ -146,7 +146,7 @@ describe("a slot of a stateful service", () => {
     expect(cluster.view.service("db")?.slots?.[2]?.nodeId).toBe(moved.nodeId ?? "");
   });
 
-  test("gets another home when its node is removed", () => {
+  test("moves to another node when its node is removed", () => {
     const { cluster, nowMs } = started();
     const { nodeId = "" } = taskIn(cluster.view, 3);
     setNodeState(cluster, nodeId, "down", nowMs);
@@ -160,25 +160,28 @@ describe("a slot of a stateful service", () => {
   test.each([
     ["drain", "is drained: activate it"],
     ["pause", "is paused: activate it"],
-  ] as const)("waits at its home, which is on %s, and says so", (availability, text) => {
-    const { cluster, nowMs } = started();
-    const before = places(cluster.view);
-    const { nodeId = "" } = taskIn(cluster.view, 2);
-    setAvailability(cluster, nodeId, availability, nowMs);
-    if (availability === "pause") kill(cluster, 2, nowMs);
-    const at = runToQuiet(cluster, { planners, nowMs });
-    const { status } = taskIn(cluster.view, 2);
-    expect([status.state, status.err]).toEqual([
-      "pending",
-      `slot 2 is pinned to node host-${nodeId}, which ${text}, or move the slot to another node (shoal slots move db 2 --node NODE)`,
-    ]);
-    expect(Object.keys(places(cluster.view))).toEqual(["1", "3"]);
-    setAvailability(cluster, nodeId, "active", at);
-    runToQuiet(cluster, { planners, nowMs: at });
-    expect(places(cluster.view)).toEqual(before);
-  });
+  ] as const)(
+    "waits for its pinned node while the availability is %s, and reports that",
+    (availability, text) => {
+      const { cluster, nowMs } = started();
+      const before = places(cluster.view);
+      const { nodeId = "" } = taskIn(cluster.view, 2);
+      setAvailability(cluster, nodeId, availability, nowMs);
+      if (availability === "pause") kill(cluster, 2, nowMs);
+      const at = runToQuiet(cluster, { planners, nowMs });
+      const { status } = taskIn(cluster.view, 2);
+      expect([status.state, status.err]).toEqual([
+        "pending",
+        `slot 2 is pinned to node host-${nodeId}, which ${text}, or move the slot to another node (shoal slots move db 2 --node NODE)`,
+      ]);
+      expect(Object.keys(places(cluster.view))).toEqual(["1", "3"]);
+      setAvailability(cluster, nodeId, "active", at);
+      runToQuiet(cluster, { planners, nowMs: at });
+      expect(places(cluster.view)).toEqual(before);
+    },
+  );
 
-  test("says that its home has no room, and when it died on a node that is down", () => {
+  test("reports when its pinned node is down or lacks capacity", () => {
     const { cluster, nowMs } = started();
     const { nodeId = "" } = taskIn(cluster.view, 2);
     kill(cluster, 2, nowMs);
@@ -205,7 +208,7 @@ describe("a slot of a stateful service", () => {
     );
   });
 
-  test("starts only when the one before it has stopped, without a limit", () => {
+  test("starts a task only after the previous one has stopped, with no timeout", () => {
     const { cluster, nowMs } = started({ networks: [] });
     updateSpec(cluster, "db", (spec) => setImage(spec, "busybox:2"), nowMs);
     let most = 0;
@@ -228,7 +231,7 @@ describe("a slot of a stateful service", () => {
   });
 
   test.each([[[]], [["net"]]])(
-    "does not start beside its predecessor on a home that went down meanwhile, networks %j",
+    "does not start alongside its predecessor on a pinned node that went down meanwhile, networks %j",
     (networks) => {
       const { cluster, nowMs } = started({ networks });
       const { nodeId = "", id } = taskIn(cluster.view, 3);
@@ -258,7 +261,7 @@ describe("a slot of a stateful service", () => {
     },
   );
 
-  test("moves when it is given another home, with its address", () => {
+  test("moves with its address when it is pinned to another node", () => {
     const { cluster, nowMs } = started({}, ["n1", "n2", "n3", "n4"]);
     const address = taskIn(cluster.view, 2).networks?.[0]?.address;
     const free = ["n1", "n2", "n3", "n4"].find((id) => cluster.view.tasksByNode(id).length === 0);
@@ -276,7 +279,7 @@ describe("a slot of a stateful service", () => {
       },
     });
     expect([places(cluster.view)[2], most]).toEqual([`${free} ${address}`, 1]);
-    // Off a node that is down it goes at once.
+    // A slot moves off a down node immediately.
     setNodeState(cluster, free, "down", at);
     const now = cluster.view.service("db");
     if (now) set(cluster, "service", "db", { slots: moveSlot(now, 2, undefined) }, at);
@@ -302,7 +305,7 @@ describe("the order of slots", () => {
     expect(runningTasks(cluster.view, "db").length).toBe(3);
   });
 
-  test("scaled up again, slots that ran before start at once", () => {
+  test("after scaling up again, slots that ran before start immediately", () => {
     const { cluster, nowMs } = started();
     scale(cluster, 0, nowMs);
     const at = runToQuiet(cluster, { planners, nowMs });
@@ -313,7 +316,7 @@ describe("the order of slots", () => {
     expect(length).toBe(3);
   });
 
-  test("scaling down removes the highest slots, whichever serve", () => {
+  test("scaling down removes the highest slots, regardless of which ones are serving", () => {
     const { cluster, nowMs } = started({ restart: { Condition: "none" } });
     kill(cluster, 1, nowMs);
     scale(cluster, 1, nowMs);
@@ -336,7 +339,7 @@ describe("the order of slots", () => {
   });
 });
 
-test("a service that is stateful no longer forgets its homes; one that becomes it takes those it has", () => {
+test("a service is pinned to its current nodes when it becomes stateful, and unpinned when it stops being stateful", () => {
   const { cluster, nowMs } = started({ labels: {} });
   expect(cluster.view.service("db")?.slots).toBeUndefined();
   const relabel = (Labels: Record<string, string>) =>
@@ -352,7 +355,7 @@ test("a service that is stateful no longer forgets its homes; one that becomes i
 
 describe("addresses of networks that the service has left", () => {
   const old = aNetwork("old", { subnet: "10.0.2.0/26", gateway: "10.0.2.1" });
-  /** On both networks, slot 3 scaled away. */
+  /** Starts the service on both networks, then scales it down so that slot 3 is empty. */
   function scaledDown() {
     const cluster = aState({
       nodes: ["n1", "n2", "n3"].map((id) => aNode({ id })),
@@ -378,7 +381,7 @@ describe("addresses of networks that the service has left", () => {
   const networksIn = ({ view }: TestCluster, slot: number) =>
     Object.keys(view.service("db")?.slots?.[slot]?.addresses ?? {}).sort();
 
-  test("are released once no task has them, also of slots without a task", () => {
+  test("are released once no task uses them, including those of empty slots", () => {
     const { cluster, nowMs } = scaledDown();
     expect(networksIn(cluster, 3)).toEqual(["net", "old"]);
     leave(cluster, "busybox:2", nowMs);
@@ -386,7 +389,7 @@ describe("addresses of networks that the service has left", () => {
     expect([1, 2, 3].map((slot) => networksIn(cluster, slot))).toEqual([["net"], ["net"], ["net"]]);
   });
 
-  test("are there again when the update that left them is rolled back", () => {
+  test("are restored when the update that left the networks is rolled back", () => {
     const { cluster, nowMs } = scaledDown();
     const before = cluster.view.service("db")?.slots;
     leave(cluster, "busybox:bad", nowMs);
@@ -407,7 +410,7 @@ describe("addresses of networks that the service has left", () => {
   });
 });
 
-describe("an update that takes the label away", () => {
+describe("an update that removes the stateful label", () => {
   const unlabel = (
     cluster: TestCluster,
     image: string,
@@ -424,7 +427,7 @@ describe("an update that takes the label away", () => {
       nowMs,
     );
 
-  test("and fails has its homes and addresses again after the rollback, and nobody has them meanwhile", () => {
+  test("and fails keeps the nodes and addresses reserved, and gets them back after the rollback", () => {
     const { cluster, nowMs } = started({}, ["n1", "n2", "n3", "n4"]);
     const before = places(cluster.view);
     const slots = cluster.view.service("db")?.slots;
@@ -440,7 +443,7 @@ describe("an update that takes the label away", () => {
     expect(cluster.view.service("db")?.slots).toEqual(slots ?? {});
   });
 
-  test("and is paused keeps them for a rollback by hand", () => {
+  test("and is paused keeps the nodes and addresses for a manual rollback", () => {
     const { cluster, nowMs } = started({}, ["n1", "n2", "n3", "n4"]);
     const before = places(cluster.view);
     const spec = cluster.view.service("db")?.spec ?? expect.unreachable();
@@ -457,7 +460,7 @@ describe("an update that takes the label away", () => {
     expect(places(cluster.view)).toEqual(before);
   });
 
-  test("forgets the homes when it has ended well", () => {
+  test("unpins the slots when it completes", () => {
     const { cluster, nowMs } = started();
     unlabel(cluster, "busybox:2", nowMs);
     const states = new Set<string>();
@@ -475,7 +478,7 @@ describe("an update that takes the label away", () => {
   });
 });
 
-test("wantedSlots() are those that the planner keeps and makes", () => {
+test("wantedSlots() returns the slots that the planner keeps or creates", () => {
   const db = aService("db", { replicas: 3, labels: LABELS });
   const inSlots = (...slots: number[]) => slots.map((one) => aTask(db, { slot: one }));
   const numbers = (tasks: Task[]) => [...wantedSlots(db, tasks)].sort((a, b) => a - b);
@@ -506,14 +509,14 @@ const eventArbitrary = fc.oneof(
 );
 type SlotEvent = typeof eventArbitrary extends fc.Arbitrary<infer T> ? T : never;
 
-/** What must hold at every moment, whatever came before. */
+/** Checks the invariants that must hold after every round. */
 function watcher() {
   const released = new Set<string>();
-  /** Left behind on nodes that were down, by a user who gave up their home: they run until it is back. */
+  /** Tasks left on down nodes when a user moved their slot. They run until the node returns. */
   const abandoned = new Set<string>();
   const known = new Map<string, Task>();
   let slots: NonNullable<ReturnType<ClusterView["service"]>>["slots"];
-  /** A user's change of the slots, between two rounds. */
+  /** Records a change that a user made to the slots between two rounds. */
   const look = (view: ClusterView) => {
     slots = view.service("db")?.slots;
   };
@@ -532,7 +535,7 @@ function watcher() {
       const address = task.networks?.[0]?.address;
       const remembered = memory?.addresses?.["net"];
       if (address !== undefined && !before?.networks && remembered !== undefined) {
-        // A slot that left a down node leaves the address there too.
+        // A slot that moved off a down node gets a new address, since the old task still holds its own.
         const isHeld = [...known.values()].some(
           (other) =>
             other.id !== task.id &&
@@ -558,7 +561,7 @@ function watcher() {
   return { look, onRound };
 }
 
-test("random histories: one task a slot, at its home, with its address, and all run in the end", () => {
+test("random histories: each slot has one task, on its pinned node, with its address, and all run in the end", () => {
   fc.assert(
     fc.property(
       fc.record({
@@ -614,7 +617,7 @@ test("random histories: one task a slot, at its home, with its address, and all 
 });
 
 const CPUS = 4;
-test("random histories on nodes that others fill: room is never given twice, and no slot loses its own", () => {
+test("random histories on full nodes: capacity is never overcommitted, and no slot loses its reservation", () => {
   const events = eventArbitrary.filter(({ type }) => type !== "scale" && type !== "remove-node");
   fc.assert(
     fc.property(
@@ -644,13 +647,14 @@ test("random histories on nodes that others fill: room is never given twice, and
           }
         };
         const agent = stoppingIn(stopMs);
-        // As the leader does; between death and placement are rounds then.
+        // Run the planners on the same state, as the leader does, so that rounds pass between a failure and the next
+        // placement.
         const options = { planners, agent, isTogether: true, roundMs: 100, onRound };
         let nowMs = runToQuiet(cluster, options);
         updateSpec(cluster, "other", (spec) => scaleTo(spec, 20), nowMs);
         nowMs = runToQuiet(cluster, { ...options, nowMs });
         for (const event of all) {
-          // As the API does.
+          // Apply the same check as the API.
           const service = cluster.view.service("db") ?? expect.unreachable();
           const isRefused =
             event.type === "move" &&
@@ -703,7 +707,7 @@ function play(cluster: TestCluster, event: SlotEvent, nowMs: number): void {
       return set(cluster, "service", "db", { slots }, nowMs);
     }
     case "forget": {
-      // As the API does.
+      // Apply the same check as the API.
       const service = view.service("db") ?? expect.unreachable();
       const tasks = view.tasksByService("db");
       const isWantedSlot = wantedSlots(service, tasks).has(event.slot);

@@ -7,16 +7,16 @@ describe("isSameSpec()", () => {
     [{ a: 1, b: [1, 2] }, { b: [1, 2], a: 1 }, true],
     [{ a: 1 }, { a: 2 }, false],
     [{ list: [1, 2] }, { list: [2, 1] }, false],
-    // What Go clients write for fields that were not given.
+    // Go clients send zero values for fields that were not set.
     [{}, { ForceUpdate: 0, Resources: {}, Env: [], Name: "", TTY: false, Labels: null }, true],
     [{ Resources: { Limits: {} } }, {}, true],
     [{ ForceUpdate: 1 }, {}, false],
-    // What is in a map is there, also when it is empty.
+    // A map entry counts even if its value is empty.
     [{ Labels: { a: "" } }, {}, false],
     [{ Labels: { a: "" } }, { Labels: { b: "" } }, false],
     [{ Labels: {}, Tmpfs: { "/run": "" } }, { Tmpfs: { "/run": "" } }, true],
     [{ Options: [["noexec"]] }, { Options: [["exec"]] }, false],
-    // Fields whose zero is a choice.
+    // For these fields, the zero value differs from unset.
     [{ Delay: 0 }, {}, false],
     [{ Init: false }, {}, false],
     [{ a: [1] }, { a: { 0: 1 } }, false],
@@ -59,7 +59,7 @@ describe("isTaskDirty()", () => {
     ).toBe(false);
   });
 
-  test("is false where a mount's consistency alone has gone", () => {
+  test("is false when only a mount's consistency was removed", () => {
     const mount = { Type: "bind", Source: "/a", Target: "/b" } as const;
     const after = structuredClone({ ...before, specVersion: 2 });
     after.spec.TaskTemplate.ContainerSpec.Mounts = [mount];
@@ -68,7 +68,7 @@ describe("isTaskDirty()", () => {
     expect(isTaskDirty(view, after, old)).toBe(false);
   });
 
-  test("is true for other credentials while the image is not there yet, or could not be had", () => {
+  test("is true for new credentials while the image is not pulled yet, or the pull failed", () => {
     const after = structuredClone({ ...before, specVersion: 2 });
     after.spec.TaskTemplate.ContainerSpec.PullOptions = { RegistryAuth: "x" };
     const states = ["pending", "preparing", "ready", "starting", "running", "rejected"] as const;

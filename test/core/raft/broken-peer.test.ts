@@ -1,4 +1,4 @@
-/** A manager with broken memory, or of a hostile hand, may say anything: it must not end the others. */
+/** Tests that arbitrary messages from a faulty or malicious manager cannot crash the other members. */
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { decodeFrame, encodeFrame } from "../../../core/raft/codec.ts";
@@ -8,7 +8,7 @@ import type { Entry, Message } from "../../../core/raft/messages.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createDisk } from "../../sim/disk.ts";
 
-/** Small, so that they meet what the receiver has. */
+/** Keep numbers small, so that they often match the receiver's terms and indexes. */
 const number = fc.nat(7);
 const isYes = fc.boolean();
 const members = (ids: string) =>
@@ -84,7 +84,7 @@ const step = fc.oneof(
   { weight: 1, arbitrary: fc.constantFrom("tick", "propose", "add", "read") },
 );
 
-/** Member `a` of three, on a disk, with a state machine that takes everything. */
+/** Starts member `a` of three, with a simulated disk and a state machine that accepts every entry. */
 function member() {
   const disk = createDisk();
   disk.persist({
@@ -111,7 +111,7 @@ function member() {
   );
 }
 
-test("whatever a member says, this one goes on", () => {
+test("a member survives any sequence of messages from a peer", () => {
   const roles = new Set<string>();
   fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
@@ -139,7 +139,7 @@ test("whatever a member says, this one goes on", () => {
   expect(roles.size).toBeGreaterThan(2);
 });
 
-test("a configuration that names a member twice is none", () => {
+test("a configuration that lists a member twice is rejected", () => {
   const twice = new TextEncoder().encode('[["b","b:1",false,1],["b","b:2",false,1]]');
   const frame = encodeFrame([
     {

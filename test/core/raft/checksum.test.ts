@@ -3,7 +3,7 @@ import { crc32 as zlibCrc32 } from "node:zlib";
 import fc from "fast-check";
 import { crc32, useNativeCrc32 } from "../../../core/raft/checksum.ts";
 
-test("crc32() gives zlib's value, in one piece and in two", () => {
+test("crc32() matches zlib, in one call and in two", () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(200), (bytes, cut) => {
       const at = Math.min(cut, bytes.length);
@@ -14,7 +14,7 @@ test("crc32() gives zlib's value, in one piece and in two", () => {
   );
 });
 
-test("useNativeCrc32() takes only an implementation of the same sum", () => {
+test("useNativeCrc32() accepts only an implementation of the same checksum", () => {
   expect(() => useNativeCrc32(() => 1)).toThrow("The runtime's CRC-32 differs from zlib's");
   const bytes = Uint8Array.of(3, 1, 4, 1, 5);
   const expected = crc32(bytes, 9);

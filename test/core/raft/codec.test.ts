@@ -95,7 +95,7 @@ describe("frames", () => {
     );
   });
 
-  test("cut short, keep the messages before the cut and never throw", () => {
+  test("when truncated, keep the messages before the cut and never throw", () => {
     fc.assert(
       fc.property(message, message, fc.nat(), (first, second, at) => {
         const whole = encodeFrame([first, second]);
@@ -107,7 +107,7 @@ describe("frames", () => {
     );
   });
 
-  test("of rubbish decode to nothing", () => {
+  test("of random bytes decode to nothing", () => {
     fc.assert(
       fc.property(bytes, (rubbish) => {
         expect(decodeFrame(rubbish).messages).toEqual([]);

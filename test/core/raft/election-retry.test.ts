@@ -1,4 +1,4 @@
-/** An election without a winner (two candidates share the votes) is repeated soon. */
+/** Tests that an election with a split vote is retried soon. */
 import { expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { createRaft, type Raft, step, takeReady } from "../../../core/raft/raft.ts";
@@ -6,7 +6,7 @@ import { seededRandom } from "../../../core/random.ts";
 
 const ELECTION_TICKS = 10;
 
-/** `a` of three, as a candidate whose votes do not come. */
+/** Returns member `a` of three as a candidate that receives no votes. */
 function candidate(seed: number): Raft {
   const members = ["a", "b", "c"].map((nodeId) => ({
     nodeId,
@@ -53,9 +53,9 @@ function ticksToRetry(raft: Raft): number {
   return Number.POSITIVE_INFINITY;
 }
 
-test("a candidate without enough votes asks again within an election timeout, by a pre-vote", () => {
+test("a candidate without enough votes retries with a pre-vote within an election timeout", () => {
   const took = Array.from({ length: 200 }, (_, seed) => ticksToRetry(candidate(seed)));
-  // Time for an answer; and not all at the same time.
+  // The delay leaves time for responses and is randomized.
   expect(Math.min(...took)).toBe(ELECTION_TICKS / 5);
   expect(Math.max(...took)).toBe(ELECTION_TICKS / 5 + ELECTION_TICKS - 1);
 });

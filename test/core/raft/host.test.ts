@@ -1,4 +1,4 @@
-/** The order of duties and the bounds of the loop; whole clusters are simulated in test/sim. */
+/** Tests the order of the host loop's steps and its limits. test/sim simulates whole clusters. */
 import { describe, expect, test } from "bun:test";
 import { encodeFrame } from "../../../core/raft/codec.ts";
 import {
@@ -75,7 +75,7 @@ function proposal(requestId: number) {
   return { type: "proposal", requestId, data: new Uint8Array([requestId]) } as const;
 }
 
-/** A leader with `count` proposals applied, and one turn more. */
+/** Returns a leader that has applied `count` proposals and then run one more iteration. */
 function busyLeader(count: number): Recorded & { disk: Disk } {
   const disk = founded();
   const recorded = start(disk, { snapshotEntries: 5 });
@@ -89,7 +89,7 @@ function busyLeader(count: number): Recorded & { disk: Disk } {
 }
 
 describe("runTurn()", () => {
-  test("persists, applies, then tells the leadership; one turn's proposals share an fsync", () => {
+  test("persists, applies, then reports leadership; the proposals of one iteration share an fsync", () => {
     const { host, duties } = start(founded());
     pushInput(host, { type: "tick" });
     runTurn(host);
@@ -106,7 +106,7 @@ describe("runTurn()", () => {
     ]);
   });
 
-  test("takes a snapshot when it is time, stages a piece per turn, then cuts the log", () => {
+  test("takes a snapshot when due, stages one chunk per iteration, then compacts the log", () => {
     const { host, duties, disk } = busyLeader(6);
     expect(duties.at(-1)).toBe("take-snapshot");
     const data = new Uint8Array([1, 2, 3, 4, 5, 6, 7, 8, 9]);
@@ -116,12 +116,12 @@ describe("runTurn()", () => {
       runTurn(host);
       turns++;
     }
-    expect(turns).toBe(5); // taken in, three pieces, put in force
+    expect(turns).toBe(5); // receive, three chunks, commit
     const stored = disk.read();
     expect(stored.snapshot).toMatchObject({ index: 8, pieceCount: 3, sizeBytes: 9 });
     expect([stored.base.index, stored.entries.map((entry) => entry.index)]).toEqual([6, [7, 8]]);
 
-    // A state machine that lost its file is given it back, and the rest of the log.
+    // A state machine that lost its file is restored from the snapshot and the rest of the log.
     const again = start(disk, { appliedIndex: 0 });
     expect(again.duties).toEqual(["restore 8"]);
     expect(again.restored).toEqual([data]);
@@ -139,7 +139,7 @@ describe("runTurn()", () => {
 });
 
 describe("pushInput()", () => {
-  test("refuses requests and drops frames beyond its bound, but keeps ticks", () => {
+  test("refuses requests and drops frames when the queue is full, but keeps ticks", () => {
     const { host, answers } = start(founded());
     for (let i = 0; i < INPUTS_MAX; i++) pushInput(host, { type: "peer-unreachable", nodeId: "b" });
     pushInput(host, proposal(1));

@@ -1,4 +1,4 @@
-/** A broken connection to the leader shortens the wait for an election, and only that. */
+/** Tests that a broken connection to the leader shortens the election timeout and has no other effect. */
 import { describe, expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import type { OutgoingMessage } from "../../../core/raft/messages.ts";
@@ -15,7 +15,7 @@ const HEARTBEAT = {
   removedAtIndex: 0,
 } as const;
 
-/** `a` of three, hearing the leader `b`. */
+/** Returns member `a` of three as a follower of `b`. */
 function follower(seed = 1): Raft {
   const members = ["a", "b", "c"].map((nodeId) => ({
     nodeId,
@@ -70,7 +70,7 @@ function answerToPreVote(raft: Raft): boolean | undefined {
 }
 
 describe("a follower that lost its connection to the leader", () => {
-  test("asks for votes after a few heartbeats without word", () => {
+  test("starts an election after a few missed heartbeats", () => {
     const took = Array.from({ length: 200 }, (_, seed) => {
       const raft = follower(seed);
       step(raft, { type: "peer-unreachable", nodeId: "b" });
@@ -80,21 +80,21 @@ describe("a follower that lost its connection to the leader", () => {
     expect(Math.max(...took)).toBe(6);
   });
 
-  test("waits a whole election timeout again when the leader is heard after all", () => {
+  test("waits a full election timeout again once it receives a message from the leader", () => {
     const raft = follower();
     step(raft, { type: "peer-unreachable", nodeId: "b" });
     hear(raft);
     expect(ticksToCampaign(raft)).toBeGreaterThanOrEqual(ELECTION_TICKS);
   });
 
-  test("helps another to replace the leader, which one that hears it does not", () => {
+  test("grants pre-votes, unlike a follower that still receives heartbeats", () => {
     const raft = follower();
     step(raft, { type: "tick" });
     step(raft, { type: "tick" });
     expect(answerToPreVote(raft)).toBe(false);
     step(raft, { type: "peer-unreachable", nodeId: "b" });
     expect(answerToPreVote(raft)).toBe(true);
-    // Its answers do not reach the leader, but it hears it.
+    // The follower cannot reach the leader, but still receives its heartbeats.
     hear(raft);
     for (let i = 0; i < 2 * ELECTION_TICKS; i++) {
       step(raft, { type: "peer-unreachable", nodeId: "b" });
@@ -104,7 +104,7 @@ describe("a follower that lost its connection to the leader", () => {
     }
   });
 
-  test("does not mind that another peer is unreachable", () => {
+  test("is unaffected when another peer is unreachable", () => {
     const raft = follower();
     step(raft, { type: "peer-unreachable", nodeId: "c" });
     expect(ticksToCampaign(raft)).toBeGreaterThanOrEqual(ELECTION_TICKS);

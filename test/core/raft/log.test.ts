@@ -18,7 +18,7 @@ import {
 } from "../../../core/raft/log.ts";
 import { EMPTY_CONFIGURATION, type Entry, NO_BYTES } from "../../../core/raft/messages.ts";
 
-/** A log with an entry of each of these terms, beginning at index 1. */
+/** Returns a log with one entry for each of these terms, starting at index 1. */
 function logOf(...terms: number[]): RaftLog {
   const log = openLog({
     base: { index: 0, term: 0, configuration: EMPTY_CONFIGURATION },
@@ -54,7 +54,7 @@ describe("tryAppend()", () => {
     expect(termsOf(log)).toEqual([1, 1]);
   });
 
-  test("replaces what conflicts, and only that", () => {
+  test("replaces only the conflicting entries", () => {
     const log = logOf(1, 1, 2, 2);
     log.persistedIndex = 4;
     log.unstableFrom = 5;
@@ -64,13 +64,13 @@ describe("tryAppend()", () => {
     expect([log.persistedIndex, log.unstableFrom]).toEqual([2, 3]);
   });
 
-  test("keeps later entries when a repeated, shorter message agrees", () => {
+  test("keeps later entries when a repeated, shorter append matches", () => {
     const log = logOf(1, 1, 1);
     expect(tryAppend(log, { index: 0, term: 0 }, entriesOf(1, [1]))).toEqual({ matchedIndex: 1 });
     expect(termsOf(log)).toEqual([1, 1, 1]);
   });
 
-  test("never undoes what is committed", () => {
+  test("never removes committed entries", () => {
     const log = logOf(1, 1);
     log.commitIndex = 2;
     expect(() => tryAppend(log, { index: 1, term: 1 }, entriesOf(2, [2]))).toThrow(
@@ -78,7 +78,7 @@ describe("tryAppend()", () => {
     );
   });
 
-  test("makes the log equal to the leader's up to the match, whatever it was", () => {
+  test("makes any log equal to the leader's up to the match index", () => {
     const ascending = fc
       .array(fc.integer({ min: 1, max: 4 }), { maxLength: 8 })
       .map((terms) => terms.toSorted((a, b) => a - b));
@@ -87,7 +87,7 @@ describe("tryAppend()", () => {
         const log = logOf(...own);
         const from = Math.min(start, leader.length);
         const previous = { index: from, term: leader[from - 1] ?? 0 };
-        // Equal terms at an index mean equal logs before it: skip pairs that no run can give.
+        // Equal terms at an index imply equal logs before it, so skip pairs that Raft cannot produce.
         let common = 0;
         while (common < own.length && own[common] === leader[common]) common++;
         fc.pre(!own.some((term, i) => i > common && term === leader[i]));
@@ -102,7 +102,7 @@ describe("tryAppend()", () => {
 });
 
 describe("configurations in the log", () => {
-  test("are in force from their entry on, and go with it", () => {
+  test("take effect at their entry and are reverted when it is truncated", () => {
     const log = logOf(1);
     appendEntries(log, [configurationEntry(2, 1, "a")]);
     appendEntries(log, [configurationEntry(3, 1, "a", "b")]);
@@ -130,7 +130,7 @@ describe("configurations in the log", () => {
 });
 
 describe("reading the log", () => {
-  test("sliceEntries() stays within the size, but gives one entry at least", () => {
+  test("sliceEntries() stays within the size limit but returns at least one entry", () => {
     const log = logOf(1, 1, 1);
     const all = { from: 1, to: 3 };
     expect(sliceEntries(log, { ...all, sizeBytesMax: 1_000 })).toHaveLength(3);
@@ -161,7 +161,7 @@ describe("reading the log", () => {
     const base = { index: 0, term: 0, configuration: EMPTY_CONFIGURATION };
     const stored = { base, entries: entriesOf(1, [1]), commitIndex: 0 };
     expect(() => openLog({ ...stored, appliedIndex: 2 })).toThrow(/beyond/);
-    // What was applied was committed.
+    // An applied entry must have been committed.
     expect(openLog({ ...stored, appliedIndex: 1 }).commitIndex).toBe(1);
   });
 });

@@ -8,7 +8,7 @@ import {
 import type { Configuration } from "../../../core/raft/messages.ts";
 import type { MembershipChange } from "../../../core/threads/protocol.ts";
 
-/** "a b (c)": two voters and a learner. */
+/** Parses a configuration. "a b (c)" means two voters and a learner. */
 function members(text: string): Configuration {
   return configurationOf(
     text.split(" ").map((word, i) => {
@@ -34,7 +34,7 @@ function plan(
 }
 
 describe("planMembership()", () => {
-  test("lets a node learn first, and vote when it has caught up", () => {
+  test("adds a node as a learner and promotes it once it has caught up", () => {
     expect(plan("a", { type: "add-learner", nodeId: "b", addr: "b:1" })).toBe("a (b)");
     expect(plan("a (b)", { type: "promote", nodeId: "b" })).toBe("a b");
   });
@@ -46,7 +46,7 @@ describe("planMembership()", () => {
     expect(result).toMatchObject({ configuration: { members: [{}, { addedAtIndex: 42 }] } });
   });
 
-  test("refuses to promote what is unknown, unreached, far behind, or not joined yet", () => {
+  test("refuses to promote a node that is unknown, unreachable, far behind or not joined yet", () => {
     const change = { type: "promote", nodeId: "b" } as const;
     expect(plan("a", change)).toMatch(/not a member/);
     expect(plan("a (b)", change, { matchIndex: () => undefined })).toMatch(/not reachable/);
@@ -56,19 +56,19 @@ describe("planMembership()", () => {
     );
   });
 
-  test("takes a repeated request as done", () => {
+  test("treats a repeated request as done", () => {
     expect(plan("a b", { type: "promote", nodeId: "b" })).toBe("unchanged");
     expect(plan("a b", { type: "remove", nodeId: "c" })).toBe("unchanged");
     expect(plan("a (b)", { type: "add-learner", nodeId: "b", addr: "b:1" })).toBe("unchanged");
     expect(plan("a b", { type: "set-addr", nodeId: "b", addr: "b:1" })).toBe("unchanged");
   });
 
-  test("keeps a quorum that can be reached", () => {
+  test("refuses a removal that would leave no reachable quorum", () => {
     const onlyAandB = { isActive: (id: string) => id === "a" || id === "b" };
     expect(plan("a b c", { type: "remove", nodeId: "c" }, onlyAandB)).toBe("a b");
     expect(plan("a b c", { type: "remove", nodeId: "b" }, onlyAandB)).toMatch(/only 1 of the 2/);
     expect(plan("a", { type: "remove", nodeId: "a" })).toMatch(/last manager/);
-    // A learner counts for nothing.
+    // A learner does not count toward the quorum.
     expect(plan("a b (c)", { type: "remove", nodeId: "c" }, { isActive: () => false })).toBe("a b");
   });
 
@@ -82,14 +82,14 @@ describe("planMembership()", () => {
     expect(plan("a", change)).toMatch(/not a member/);
   });
 
-  test("bounds the number of members", () => {
+  test("limits the number of members", () => {
     const many = Array.from({ length: MEMBERS_MAX }, (_, i) => `m${i}`).join(" ");
     expect(plan(many, { type: "add-learner", nodeId: "x", addr: "x:1" })).toMatch(
       /already has the maximum/,
     );
   });
 
-  test("changes one voter at a time, so that old and new majorities meet", () => {
+  test("changes one voter at a time, so that old and new majorities overlap", () => {
     const changes: MembershipChange[] = [
       { type: "add-learner", nodeId: "d", addr: "d:1" },
       { type: "promote", nodeId: "c" },

@@ -30,7 +30,7 @@ describe("progress", () => {
     expect([progress.nextIndex, canAppend(progress)]).toEqual([3, true]);
   });
 
-  test("takes no news from a rejection that is old, and never retreats behind the match", () => {
+  test("ignores a stale rejection and never moves back past the match index", () => {
     const probing = newProgress(5, 0, 1);
     expect(retreat(probing, 9, 0)).toBe(false);
     const progress = replicating(4);
@@ -40,7 +40,7 @@ describe("progress", () => {
     expect([progress.state, progress.nextIndex, progress.matchIndex]).toEqual(["probe", 5, 4]);
   });
 
-  test("has a window of appends and of bytes", () => {
+  test("limits the appends and bytes in flight", () => {
     const progress = replicating(1);
     for (let i = 0; i < INFLIGHT_APPENDS_MAX; i++) {
       expect(canAppend(progress)).toBe(true);
@@ -55,7 +55,7 @@ describe("progress", () => {
     expect([progress.inflights.length, progress.inflightBytes]).toEqual([0, 0]);
   });
 
-  test("appends nothing while a snapshot is on its way", () => {
+  test("sends no appends while a snapshot is in flight", () => {
     const progress = newProgress(1, 0, 1);
     becomeSnapshot(progress, { index: 7, pieceCount: 3 }, 11);
     expect(canAppend(progress)).toBe(false);

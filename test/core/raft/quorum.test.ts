@@ -44,7 +44,7 @@ describe("quorumValue()", () => {
 });
 
 describe("voteResult()", () => {
-  test("agrees with trying out every way in which the missing votes may fall", () => {
+  test("agrees with enumerating every outcome of the missing votes", () => {
     const vote = fc.constantFrom(true, false, undefined);
     fc.assert(
       fc.property(fc.array(vote, { minLength: 1, maxLength: 7 }), (cast) => {
@@ -62,7 +62,7 @@ describe("voteResult()", () => {
     );
   });
 
-  test("does not count those who are no voters, and nobody wins without voters", () => {
+  test("ignores votes from non-voters, and is never won without voters", () => {
     const votes = new Map([
       ["n0", true],
       ["stranger", true],

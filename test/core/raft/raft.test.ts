@@ -1,4 +1,4 @@
-/** Rules of the paper and the thesis, one member at a time; whole clusters are simulated in test/sim. */
+/** Tests the rules of the Raft paper and thesis on a single member. test/sim simulates whole clusters. */
 import { describe, expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { lastIndex } from "../../../core/raft/log.ts";
@@ -18,7 +18,10 @@ import { seededRandom } from "../../../core/random.ts";
 
 const ELECTION_TICKS = 10;
 
-/** A member `a` of `voters` ("a b (c)": c learns), with an entry of each of `terms` behind the first. */
+/**
+ * Creates member `a` of `voters`, where "a b (c)" makes c a learner. Its log has the initial entry plus one for each of
+ * `terms`.
+ */
 function member(
   voters: string,
   state: {
@@ -66,7 +69,7 @@ function member(
 
 type Done = { sent: { to: string; message: Message }[]; answers: RaftAnswer[]; readies: Ready[] };
 
-/** All duties, as the host does them. */
+/** Processes all pending `Ready` batches, as the host does. */
 function carryOut(raft: Raft): Done {
   const done: Done = { sent: [], answers: [], readies: [] };
   for (let ready = takeReady(raft); ready; ready = takeReady(raft)) {
@@ -95,7 +98,7 @@ function ticks(raft: Raft, count: number): Done {
 
 const of = <T extends Message["type"]>(done: Done, type: T) =>
   done.sent.flatMap(
-    ({ message }) => (message.type === type ? [message as Extract<Message, { type: T }>] : []), // compared just before
+    ({ message }) => (message.type === type ? [message as Extract<Message, { type: T }>] : []), // the type was just checked
   );
 
 /** `a` wins an election with the votes of `supporters`. */
@@ -148,7 +151,7 @@ describe("elections", () => {
     expect(raft.role).toBe("leader");
   });
 
-  test("a vote is durable before it is told", () => {
+  test("a vote is persisted before it is sent", () => {
     const raft = member("a b c");
     step(raft, {
       type: "message",
@@ -172,7 +175,7 @@ describe("elections", () => {
     expect(of(ask("b"), "vote-response")[0]?.isGranted).toBe(true);
   });
 
-  test("a vote is remembered over a restart", () => {
+  test("a vote survives a restart", () => {
     const raft = member("a b c", { term: 5, votedFor: "b" });
     const ask = (from: string) =>
       hear(raft, from, { type: "vote", term: 5, lastIndex: 9, lastTerm: 4, isForced: false });
@@ -196,7 +199,7 @@ describe("elections", () => {
     expect(ask(3, 2)).toBe(true);
   });
 
-  test("who hears a leader helps nobody against it, unless the leader asked for it", () => {
+  test("a follower with a live leader ignores vote requests, except during a leadership transfer", () => {
     const raft = member("a b c");
     hear(raft, "b", heartbeat(1));
     const ask = (isForced: boolean) =>
@@ -208,7 +211,7 @@ describe("elections", () => {
     expect(of(ask(true), "vote-response")[0]?.isGranted).toBe(true);
   });
 
-  test("a late tick concludes nothing from silence, the next one may", () => {
+  test("a late tick does not start an election, but the next one may", () => {
     const raft = member("a b c");
     hear(raft, "b", heartbeat(1));
     ticks(raft, ELECTION_TICKS - 1);
@@ -217,7 +220,7 @@ describe("elections", () => {
     expect(of(ticks(raft, 1), "pre-vote")).toHaveLength(2);
   });
 
-  test("the only voter leads at its first tick; its learner hears nothing before that is durable", () => {
+  test("a sole voter leads at its first tick, and sends its learner nothing before that is persisted", () => {
     const raft = member("a (b)");
     step(raft, { type: "tick" });
     expect(raft.role).toBe("leader");
@@ -229,7 +232,7 @@ describe("elections", () => {
     expect(raft.log.commitIndex).toBe(2);
   });
 
-  test("a leader that no majority answers steps down", () => {
+  test("a leader steps down when no majority responds", () => {
     const raft = member("a b c");
     elect(raft, "b");
     ticks(raft, ELECTION_TICKS);
@@ -253,7 +256,7 @@ describe("commitment", () => {
     expect(raft.log.commitIndex).toBe(3);
   });
 
-  test("the leader's appends may leave before its own disk is done, its own vote counts after", () => {
+  test("the leader may send appends before its own fsync, but counts itself only afterwards", () => {
     const raft = member("a b c");
     elect(raft, "b");
     accept(raft, "b", 2);
@@ -270,7 +273,7 @@ describe("commitment", () => {
     expect(done.answers).toEqual([{ type: "committed", requestId: 1, index: 3 }]);
   });
 
-  test("a follower answers for entries after they are durable", () => {
+  test("a follower acknowledges entries only after they are persisted", () => {
     const raft = member("a b c");
     step(raft, {
       type: "message",
@@ -289,12 +292,12 @@ describe("commitment", () => {
     expect(ready?.persist?.entries.map((entry) => entry.index)).toEqual([2]);
     expect(ready?.messagesBefore).toEqual([]);
     expect(ready?.messagesAfter[0]?.message).toMatchObject({ type: "append-response", index: 2 });
-    // Commits no more than what it knows to match, applies nothing before it is durable.
+    // The follower commits only entries known to match, and applies nothing before it is persisted.
     expect(raft.log.commitIndex).toBe(2);
     expect(ready?.committed).toEqual([]);
   });
 
-  test("a follower commits no more than what it knows to match, however long its log is", () => {
+  test("a follower commits only entries known to match, however long its log is", () => {
     const raft = member("a b c", { terms: [1, 1] });
     hear(raft, "b", {
       type: "append",
@@ -308,7 +311,7 @@ describe("commitment", () => {
     expect([raft.log.commitIndex, raft.log.entries.length]).toEqual([2, 3]);
   });
 
-  test("a member that is added again starts from nothing: late answers do not count", () => {
+  test("a member that is added again starts with no progress, and stale responses are ignored", () => {
     const raft = member("a b c");
     elect(raft, "b");
     accept(raft, "b", 2);
@@ -328,9 +331,9 @@ describe("commitment", () => {
     expect(raft.progress.get("c")?.matchIndex).toBe(4);
   });
 
-  // It may have begun anew with an empty log while the leader still tells it of its removal. Taking that for
-  // its membership, it was given a snapshot in which it had been the only voter, and led (found by a seed).
-  test("a removed member is told that it has not joined, whatever its log will hold", () => {
+  // The member may have restarted with an empty log while the leader still replicates its removal. If it considered
+  // itself joined, it could receive a snapshot in which it was the only voter and elect itself.
+  test("a removed member is told that it has not joined, whatever its log contains", () => {
     const raft = member("a b c");
     elect(raft, "b");
     accept(raft, "b", 2);
@@ -348,8 +351,8 @@ describe("commitment", () => {
   });
 });
 
-describe("disturbance", () => {
-  test("a stranger's answers and higher terms change nothing at the leader", () => {
+describe("disruption", () => {
+  test("responses and higher terms from a non-member do not affect the leader", () => {
     const raft = member("a b c");
     elect(raft, "b");
     const strange: Message[] = [
@@ -364,7 +367,7 @@ describe("disturbance", () => {
     expect([raft.role, raft.term]).toEqual(["leader", 2]);
   });
 
-  test("a node that has not reached its own addition neither votes nor campaigns", () => {
+  test("a node whose log does not yet contain its own addition neither votes nor campaigns", () => {
     const raft = member("a b", { joinedIndex: 5 });
     give(raft, named(1, "b"));
     const vote = { type: "vote", term: 9, lastIndex: 99, lastTerm: 8, isForced: true } as const;
@@ -372,12 +375,12 @@ describe("disturbance", () => {
     expect(of(ticks(raft, 5 * ELECTION_TICKS), "pre-vote")).toEqual([]);
     hear(raft, "b", { type: "timeout-now", term: 9 });
     expect(raft.role).toBe("follower");
-    // Another leader's word replaces the first one's, until it is reached.
+    // A new leader's join index replaces the previous one as long as the log has not reached it.
     hear(raft, "b", heartbeat(9, { epoch: 1 }));
     expect(of(ticks(raft, 3 * ELECTION_TICKS), "pre-vote").length).toBeGreaterThan(0);
   });
 
-  /** What a leader of term 9 says, with an entry that follows the first one. */
+  /** Messages from a leader of term 9, with an entry that follows the initial one. */
   const leading: Message[] = [
     {
       type: "append",
@@ -407,7 +410,7 @@ describe("disturbance", () => {
     { type: "timeout-now", term: 9 },
   ];
 
-  test("who is no member has no say, and is named for it", () => {
+  test("messages from a non-member are ignored, and the sender is reported", () => {
     for (const message of leading) {
       const raft = member("a b");
       const done = hear(raft, "c", message);
@@ -423,7 +426,7 @@ describe("disturbance", () => {
     }
   });
 
-  test("a manager that was named is heard while the own log is behind, and no longer", () => {
+  test("a manager listed by the session is accepted only while the local log is behind", () => {
     for (const message of leading.slice(0, 2)) {
       const raft = member("a b", { terms: [1, 1] });
       give(raft, named(4, "b", "c"));
@@ -437,7 +440,7 @@ describe("disturbance", () => {
     expect([raft.term, raft.leaderId]).toEqual([1, "b"]);
   });
 
-  test("who has not joined hears those alone who were named, whatever its log says", () => {
+  test("a node that has not joined accepts only the managers listed by its session, whatever its log says", () => {
     const raft = member("a b c", { joinedIndex: 5 });
     give(raft, named(1, "c"));
     expect(hear(raft, "b", heartbeat(9)).sent).toEqual([]);
@@ -446,7 +449,7 @@ describe("disturbance", () => {
     expect([raft.term, raft.leaderId]).toEqual([2, "c"]);
   });
 
-  test("a leader that removes itself is heard until that is committed, and its last word after", () => {
+  test("a leader that removes itself is accepted until that commits, and so is its final message", () => {
     const raft = member("a b c", { term: 2 });
     const rest = ["a", "c"].map((nodeId) => {
       return { nodeId, addr: `${nodeId}:1`, isLearner: false, addedAtIndex: 1 };
@@ -477,7 +480,7 @@ describe("disturbance", () => {
       "the term decreases from 1 to 0 at entry 3",
     ],
     ["of a term that is still to come", [3, 8], "an entry of term 8 in term 3"],
-  ])("entries %s are refused, and their sender named", (_, terms, fault) => {
+  ])("entries %s are refused, and their sender is reported", (_, terms, fault) => {
     const raft = member("a b c", { terms: [1] });
     const entries = terms.map((term, at): Entry => {
       return { index: at + 3, term, type: "normal", data: NO_BYTES };
@@ -488,7 +491,7 @@ describe("disturbance", () => {
     expect([raft.term, lastIndex(raft.log)]).toEqual([1, 2]);
   });
 
-  test("a snapshot of another size than it should have, or damaged, is not put in force", () => {
+  test("a snapshot that is damaged or has the wrong size is not installed", () => {
     const raft = member("a b c", { options: { snapshotFault: () => "it is damaged" } });
     const { configuration } = raft;
     const faults = [3, 0].map((sizeBytes) => {
@@ -506,7 +509,7 @@ describe("disturbance", () => {
     expect(lastIndex(raft.log)).toBe(1);
   });
 
-  test("a node without a configuration stays silent", () => {
+  test("a node without a configuration sends nothing", () => {
     const raft = createRaft(
       { nodeId: "a", electionTicks: 10, heartbeatTicks: 1, random: seededRandom(1) },
       {
@@ -529,7 +532,7 @@ describe("membership", () => {
     change: { type: "remove", nodeId: "c" },
   };
 
-  test("changes only after an entry of the own term, and one at a time", () => {
+  test("changes only after an entry of the leader's term is committed, and one at a time", () => {
     const raft = member("a b c");
     elect(raft, "b");
     expect(give(raft, removeC).answers[0]).toMatchObject({ refusal: { code: "busy" } });
@@ -541,7 +544,7 @@ describe("membership", () => {
     expect(second.answers[0]).toMatchObject({ refusal: { code: "busy" } });
     const done = accept(raft, "b", 3);
     expect(done.answers).toEqual([{ type: "committed", requestId: 7, index: 3 }]);
-    // The removed one is told, and then forgotten.
+    // The leader notifies the removed member and then stops tracking it.
     expect(done.sent.some(({ to }) => to === "c") || raft.progress.has("c")).toBe(true);
     hear(raft, "c", {
       type: "heartbeat-response",
@@ -553,7 +556,7 @@ describe("membership", () => {
     expect(raft.progress.has("c")).toBe(false);
   });
 
-  test("a voter whose removal is not committed still campaigns, for others may need it", () => {
+  test("a voter whose removal is not committed still campaigns, because others may need it", () => {
     const raft = member("a b", { term: 2 });
     const members = [{ nodeId: "b", addr: "b:1", isLearner: false, addedAtIndex: 1 }];
     const data = encodeConfiguration(configurationOf(members));
@@ -572,7 +575,7 @@ describe("membership", () => {
     expect(of(ticks(raft, 3 * ELECTION_TICKS), "pre-vote")).toEqual([]);
   });
 
-  test("a configuration goes with its entry when another leader replaces that", () => {
+  test("a configuration is reverted when another leader overwrites its entry", () => {
     const raft = member("a b c", { term: 2 });
     const members = [{ nodeId: "b", addr: "b:1", isLearner: false, addedAtIndex: 1 }];
     const data = encodeConfiguration(configurationOf(members));
@@ -618,7 +621,7 @@ describe("reads", () => {
       readId,
     });
 
-  test("wait for an entry of the own term, then for a majority after they began", () => {
+  test("wait for an entry of the leader's term, then for a majority to confirm after the read started", () => {
     const raft = member("a b c");
     elect(raft, "b");
     expect(of(give(raft, { type: "read-index", requestId: 1 }), "heartbeat")).toEqual([]);
@@ -630,7 +633,7 @@ describe("reads", () => {
     expect(done.answers).toEqual([{ type: "read-ready", requestId: 1, index: 2 }]);
   });
 
-  test("of a follower go to the leader, again when unanswered, and end without one", () => {
+  test("on a follower are forwarded to the leader, retried when unanswered, and fail without a leader", () => {
     const raft = member("a b c");
     hear(raft, "b", heartbeat(1));
     const asked = of(give(raft, { type: "read-index", requestId: 1 }), "read-index");
@@ -651,7 +654,7 @@ describe("proposals", () => {
   const propose = (raft: Raft, sizeBytes: number, requestId = 1) =>
     give(raft, { type: "proposal", requestId, data: new Uint8Array(sizeBytes) }).answers[0];
 
-  test("are refused by a follower, when too big, and when too many wait", () => {
+  test("are refused by a follower, when too large, and when too many are uncommitted", () => {
     const options = { proposalBytesMax: 100, uncommittedBytesMax: 150 };
     const raft = member("a b c", { options });
     expect(propose(raft, 1)).toMatchObject({ refusal: { code: "not-leader" } });
@@ -674,7 +677,7 @@ describe("proposals", () => {
     expect(lastIndex(raft.log)).toBe(last + 1);
   });
 
-  test("that another leader replaced are said to be dropped, those unknown to be unknown", () => {
+  test("are reported as dropped if another leader overwrote them, otherwise as unknown", () => {
     const raft = member("a b c");
     elect(raft, "b");
     propose(raft, 1, 1);
@@ -696,7 +699,7 @@ describe("proposals", () => {
 });
 
 describe("leadership transfer", () => {
-  test("waits until the target has everything, takes no proposals meanwhile, ends with its election", () => {
+  test("waits for the target to catch up, refuses proposals meanwhile, and ends with the target's election", () => {
     const raft = member("a b c");
     elect(raft, "b");
     accept(raft, "b", 2);
@@ -710,7 +713,7 @@ describe("leadership transfer", () => {
     expect(done.answers).toEqual([{ type: "done", requestId: 1 }]);
   });
 
-  test("is given up after an election timeout", () => {
+  test("is aborted after an election timeout", () => {
     const raft = member("a b c");
     elect(raft, "b");
     give(raft, { type: "transfer", requestId: 1, to: "c" });

@@ -16,7 +16,7 @@ const own = (requestId: number, startedTick = 0) => ({ requestId, startedTick })
 const other = (readId: number) => ({ from: "b", readId, startedTick: 0 });
 
 describe("reads of a leader", () => {
-  test("share a round, and a confirmation is good for all rounds before it", () => {
+  test("share a round, and a confirmation also covers all earlier rounds", () => {
     const state = newReadState(seededRandom(1));
     queueRead(state, own(1));
     queueRead(state, other(9));
@@ -44,7 +44,7 @@ describe("reads of a follower", () => {
     expect(takeForward(state, first?.readId ?? 0)).toEqual([]);
   });
 
-  test("have ids that another life of the node does not use", () => {
+  test("use different IDs after a restart", () => {
     const ids = [1, 2].map((seed) => {
       const state = newReadState(seededRandom(seed));
       queueRead(state, own(1));
@@ -55,7 +55,7 @@ describe("reads of a follower", () => {
 });
 
 describe("waiting reads", () => {
-  test("begin anew under a new leader; those of others are dropped", () => {
+  test("restart under a new leader, and forwarded reads are dropped", () => {
     const state = newReadState(seededRandom(1));
     queueRead(state, own(1));
     queueRead(state, other(9));
@@ -66,7 +66,7 @@ describe("waiting reads", () => {
     expect([state.rounds.length, state.count]).toEqual([0, 2]);
   });
 
-  test("end at their time, wherever they wait", () => {
+  test("time out in any queue", () => {
     const state = newReadState(seededRandom(1));
     queueRead(state, own(1, 1));
     openRound(state, 5);

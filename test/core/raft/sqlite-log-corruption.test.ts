@@ -27,7 +27,7 @@ function tempDir(): string {
   return dir;
 }
 
-/** Behind what is used there is room for a frame that was never written. */
+/** Large enough that the WAL has room for an unwritten frame after the used ones. */
 const WAL_BYTES = 256 * 1024;
 const open = (dir: string, acceptLoss = false) =>
   openSqliteLog({ dir, nodeId: "a", acceptLoss, walBytes: WAL_BYTES });
@@ -40,7 +40,7 @@ function batchOf(index: number): PersistBatch {
   return { hardState, isLogCleared: false, entries };
 }
 
-/** The files as a killed process leaves them, with `witnessOf` batches known to the witness. */
+/** Returns the files that a killed process leaves behind. The durability marker records `witnessOf` batches. */
 function killed(count: number, witnessOf = count): string {
   const [dir, left] = [tempDir(), tempDir()];
   const log = open(dir);
@@ -56,7 +56,7 @@ function killed(count: number, witnessOf = count): string {
   return left;
 }
 
-/** Byte `offset` of the last transaction's first frame, or of an earlier one's. */
+/** Flips a bit at `offset` in the WAL frame that is `frameFromEnd` frames before the end. */
 function flip(dir: string, frameFromEnd: number, offset = 100): void {
   const bytes = readFileSync(walOf(dir));
   const at = 32 + (frameCount(bytes) - frameFromEnd) * FRAME_BYTES + offset;
@@ -64,7 +64,7 @@ function flip(dir: string, frameFromEnd: number, offset = 100): void {
   writeFileSync(walOf(dir), bytes);
 }
 
-/** The log is longer than what is in it. */
+/** Counts the used frames. The WAL is preallocated, so its size does not tell. */
 function frameCount(wal: Buffer): number {
   let count = 0;
   while (wal.readUInt32BE(32 + count * FRAME_BYTES) !== 0) count++;
@@ -88,13 +88,13 @@ function isRefusedAsDamaged(dir: string): boolean {
 }
 
 describe("sqlite-log after a kill", () => {
-  test("has everything", () => {
+  test("loses nothing", () => {
     const dir = killed(5);
     expect(inspectWal(walOf(dir))).toMatchObject({ hasTornTail: false });
     expect(lastIndex(open(dir))).toBe(5);
   });
 
-  test("takes a batch that was never synced back, when the witness does not know it", () => {
+  test("discards an unsynced batch that the durability marker does not record", () => {
     const dir = killed(5, 4);
     flip(dir, 1);
     expect(inspectWal(walOf(dir))).toMatchObject({ hasTornTail: true });
@@ -103,7 +103,7 @@ describe("sqlite-log after a kill", () => {
     expect(inspectWal(walOf(dir))?.hasTornTail ?? false).toBe(false);
   });
 
-  test("refuses when a batch has gone that the witness knows, and says how many", () => {
+  test("refuses to open when batches recorded by the durability marker are missing, and reports how many", () => {
     const dir = killed(5);
     flip(dir, 1);
     expect(() => open(dir)).toThrow(/last 1 write batches are missing/);
@@ -111,21 +111,21 @@ describe("sqlite-log after a kill", () => {
     const log = open(dir, true);
     expect(log.lost).toMatch(/last 1 write batches/);
     expect(lastIndex(log)).toBe(4);
-    // Accepted once; from then on it is as any other.
+    // Once the loss is accepted, the log opens normally.
     expect(lastIndex(open(dir))).toBe(4);
   });
 
   test.each([
     ["the write-ahead log", "raft.db-wal"],
     ["the file", "raft.db"],
-  ])("refuses when %s has gone", (_, name) => {
+  ])("refuses to open when %s is missing", (_, name) => {
     const dir = killed(3);
     rmSync(join(dir, name));
     if (name === "raft.db") rmSync(walOf(dir));
     expect(isRefusedAsDamaged(dir)).toBe(true);
   });
 
-  test("refuses rot before later transactions even without a witness", () => {
+  test("detects corruption followed by later transactions, even without a durability marker", () => {
     for (const frameFromEnd of [3, 5, 8]) {
       const dir = killed(6);
       rmSync(join(dir, "witness"));
@@ -135,14 +135,14 @@ describe("sqlite-log after a kill", () => {
     }
   });
 
-  test("refuses a rotten header of the write-ahead log", () => {
+  test("detects a corrupt WAL header", () => {
     const dir = killed(3);
     rmSync(join(dir, "witness"));
     flip(dir, frameCount(readFileSync(walOf(dir))), -32 + 18);
     expect(() => open(dir)).toThrow(/header of its WAL/);
   });
 
-  test("never serves less than what was answered for, whatever bit of the tail is flipped", () => {
+  test("never silently loses acknowledged entries, whichever bit of the tail is flipped", () => {
     const random = seededRandom(11);
     const dir = killed(8);
     const good = readFileSync(walOf(dir));
@@ -159,7 +159,7 @@ describe("sqlite-log after a kill", () => {
 });
 
 describe("sqlite-log while it runs", () => {
-  test("refuses a piece that has rotted, and the next start refuses the log", () => {
+  test("refuses to read a corrupt snapshot chunk, and then refuses to open on the next start", () => {
     const dir = tempDir();
     const log = open(dir);
     const base = { index: 5, term: 1, configuration: EMPTY_CONFIGURATION };
@@ -176,7 +176,7 @@ describe("sqlite-log while it runs", () => {
     const bytes = readFileSync(file);
     bytes[bytes.indexOf(Buffer.from(data.subarray(8_000, 8_040)))]! ^= 1;
     const again = open(dir);
-    // Below SQLite, which has none of its pages in memory yet.
+    // Corrupt the file directly. SQLite has not cached any of its pages yet.
     writeFileSync(file, bytes);
     expect(() => again.readSnapshotPiece(5, 0)).toThrow(/does not match its checksum/);
     again.close();

@@ -29,11 +29,11 @@ function tempDir(): string {
 
 const open = (dir: string, nodeId = "a") => openSqliteLog({ dir, nodeId, walBytes: 0 });
 const KEY = new Uint8Array(32).fill(7);
-/** As a manager of today, which seals. */
+/** Opens the log with encryption at rest, as a manager does. */
 const openSealed = (dir: string, key = KEY) =>
   openSqliteLog({ dir, nodeId: "a", walBytes: 0, sealer: createRowSealer(key) });
 
-/** Changes the file as a bad disk would. */
+/** Modifies the file to simulate disk corruption. */
 function tamper(dir: string, sql: string): void {
   const db = new Database(join(dir, "raft.db"), { strict: true });
   db.run(sql);
@@ -49,7 +49,7 @@ function batchOf(entries: Entry[], commitIndex = 0): PersistBatch {
   return { hardState, isLogCleared: false, entries };
 }
 
-/** Appends, conflicts, compactions and snapshots in any order that a run could give. */
+/** Generates appends, conflicts, compactions and snapshots in any order that Raft could produce. */
 function randomBatches(random: Random, count: number): PersistBatch[] {
   const upTo = (max: number) => Math.floor(random.next() * (max + 1));
   let [base, last, term, snapshotIndex] = [0, 0, 1, 0];
@@ -89,7 +89,7 @@ function randomBatches(random: Random, count: number): PersistBatch[] {
 }
 
 describe("sqlite-log", () => {
-  test("holds after every batch what the simulator's disk holds", () => {
+  test("matches the simulator's disk after every batch", () => {
     for (let seed = 1; seed <= 8; seed++) {
       const dir = tempDir();
       const disk = createDisk();
@@ -101,7 +101,7 @@ describe("sqlite-log", () => {
         log.close();
         log = reopen(dir);
         const expected = disk.read();
-        // The base is kept as a base only, not as the snapshot that it came with.
+        // Only the base's own fields are stored, not those of the snapshot that it came from.
         const { index, term, configuration } = expected.base;
         expect(log.stored).toEqual({ ...expected, base: { index, term, configuration } });
         for (let piece = 0; piece < (expected.snapshot?.pieceCount ?? 0); piece++) {
@@ -127,7 +127,7 @@ describe("sqlite-log", () => {
         .map((path) => readFileSync(path, "latin1"))
         .join("");
 
-    test("neither entries nor snapshots are on the disk in clear", () => {
+    test("neither entries nor snapshots are stored in plaintext", () => {
       const dir = tempDir();
       let log = openSealed(dir);
       log.persist(batchOf([entry(1), entry(2)], 2));
@@ -140,7 +140,7 @@ describe("sqlite-log", () => {
       log.close();
     });
 
-    test("another key, or none, is refused in words, also where a loss would be accepted", () => {
+    test("a wrong or missing key is refused with a clear error, even when data loss is accepted", () => {
       const dir = tempDir();
       const log = openSealed(dir);
       log.persist(batchOf([entry(1)], 1));
@@ -164,7 +164,7 @@ describe("sqlite-log", () => {
       openSealed(dir).close();
     });
 
-    test("what an older version has written in clear is read, until it is compacted away", () => {
+    test("plaintext written by an older version stays readable until it is compacted", () => {
       const dir = tempDir();
       let log = open(dir);
       log.persist(batchOf([entry(1)], 1));
@@ -188,7 +188,7 @@ describe("sqlite-log", () => {
     });
   });
 
-  test("puts staged pieces in force with their batch only", () => {
+  test("staged snapshot chunks take effect only with their batch", () => {
     const dir = tempDir();
     let log = open(dir);
     log.persist(batchOf([entry(1), entry(2)], 2));
@@ -213,7 +213,7 @@ describe("sqlite-log", () => {
     log.close();
   });
 
-  test("refuses a damaged entry behind the known commit index, and cuts it off for one who has no others", () => {
+  test("refuses a damaged entry after the known commit index, but truncates it on a sole manager", () => {
     const dir = tempDir();
     let log = open(dir);
     log.persist(
@@ -250,7 +250,7 @@ describe("sqlite-log", () => {
     expect(() => open(dir)).toThrow(/let it join again/);
   });
 
-  test("refuses a damaged or missing snapshot piece", () => {
+  test("refuses a damaged or missing snapshot chunk", () => {
     const dir = tempDir();
     let log = open(dir);
     const base = { index: 5, term: 1, configuration: EMPTY_CONFIGURATION };
@@ -264,7 +264,7 @@ describe("sqlite-log", () => {
     expect(() => open(dir)).toThrow(/1 of 2 snapshot chunks/);
   });
 
-  test("refuses another node's file, another format, and a second user", () => {
+  test("refuses another node's file, another format, and a second process", () => {
     const dir = tempDir();
     const log = openSqliteLog({ dir, nodeId: "a", begin: () => bootstrapBatch("a", "a:1") });
     expect(() => open(dir)).toThrow(/another process/);
@@ -276,7 +276,7 @@ describe("sqlite-log", () => {
     expect(() => open(dir)).toThrow(/not a shoal Raft log/);
   });
 
-  test("begins a cluster, and begins it again by force with everything it had", () => {
+  test("bootstraps a cluster, and keeps all entries when forced to start a new one", () => {
     const dir = tempDir();
     let log = openSqliteLog({ dir, nodeId: "a", begin: () => bootstrapBatch("a", "a:1") });
     expect(log.stored.hardState).toEqual({
@@ -302,11 +302,11 @@ describe("sqlite-log", () => {
     log.close();
   });
 
-  test("writes nothing of a batch that fails half way", () => {
+  test("writes nothing from a batch that fails partway", () => {
     const dir = tempDir();
     let log = open(dir);
     log.persist(batchOf([entry(1)], 1));
-    const broken = { ...entry(3), data: "no bytes" as unknown as Uint8Array }; // what STRICT refuses
+    const broken = { ...entry(3), data: "no bytes" as unknown as Uint8Array }; // rejected by the STRICT table
     expect(() => log.persist(batchOf([entry(2), broken], 2))).toThrow();
     log.close();
     log = open(dir);
@@ -315,7 +315,7 @@ describe("sqlite-log", () => {
     log.close();
   });
 
-  test("brings a file of format 1 to its own, once", () => {
+  test("migrates a format 1 file once", () => {
     const dir = tempDir();
     writeFormat1(dir);
     let log = open(dir);
@@ -334,7 +334,7 @@ describe("sqlite-log", () => {
   });
 });
 
-/** As the program of format 1 wrote it. */
+/** Writes a raft.db in format 1. */
 function writeFormat1(dir: string): void {
   const db = new Database(join(dir, "raft.db"), { create: true });
   db.run("PRAGMA journal_mode = WAL");

@@ -1,6 +1,6 @@
 /**
- * Three real consensus threads with real raft.db files in one process; the test is their main thread,
- * their network (a map of connections that can be cut) and their state machines.
+ * Runs three real Raft threads with real raft.db files in one process. The test acts as their main thread, their
+ * network (a map of connections that can be cut) and their state machines.
  */
 import { Database } from "bun:sqlite";
 import { afterEach, describe, expect, test } from "bun:test";
@@ -30,13 +30,13 @@ type Node = {
   status: RaftStatus | undefined;
   isRemoved: boolean;
 };
-/** A state machine that keeps the entries as text, outliving its node's threads as a file would. */
+/** A state machine that stores entries as text. Like a file, it outlives its node's threads. */
 type FakeState = {
   appliedIndex: number;
   log: string[];
   leaderships: string[];
   problems: string[];
-  /** Proposals of this side that consensus has not taken. */
+  /** Proposals from this state machine that Raft did not accept. */
   refused: string[];
   propose?(id: string, data: Uint8Array): void;
 };
@@ -95,7 +95,7 @@ async function start(
     { port: channel.port2, timeoutMs: HANG_MS },
   );
   if (answer.type === "ready") node.status = answer.status;
-  // As its session tells it: without, one with an empty log hears nobody.
+  // The session normally sends this list. Without it, a node with an empty log accepts no peer.
   const managers = { nodeIds: ["a", "b", "c"], asOf: 1 };
   client.notify({ type: "named", managers });
   return node;
@@ -178,7 +178,7 @@ async function startThree(
 }
 
 describe("consensus worker", () => {
-  test("tells the state thread which of its proposals it did not take", async () => {
+  test("tells the state thread which of its proposals were not accepted", async () => {
     const node = await start("a", tempDir(), { bootstrap: { addr: "a:1" } });
     await until("it leads", () => node.status?.isLeader);
     node.state.propose?.("small", new TextEncoder().encode("one"));
@@ -189,7 +189,7 @@ describe("consensus worker", () => {
     expect(node.state.refused[0]).toStartWith("big: Cannot propose: the size of 4194305 bytes");
   });
 
-  test("three threads commit, survive the leader's end, and find their logs again", async () => {
+  test("three threads commit, survive the loss of the leader, and recover their logs", async () => {
     const homes = await startThree();
     const first = await until("a leader is there", leader);
     const texts = Array.from({ length: 50 }, (_, i) => `x${i}`);
@@ -206,7 +206,7 @@ describe("consensus worker", () => {
 
     const again = await start(first.id, homes.get(first.id) ?? "");
     await until("the old leader has caught up", () => again.state.appliedIndex >= index);
-    // Reads pass through the leader from anywhere.
+    // A read on any member goes through the leader.
     const read = await again.client.request({ type: "read-index" }, { timeoutMs: HANG_MS });
     expect(read.type === "read-ready" && read.index >= index).toBe(true);
     for (const node of running.values()) {
@@ -240,7 +240,7 @@ describe("consensus worker", () => {
     expect(index).toBeGreaterThan(0);
   });
 
-  test("a restarted single manager leads again, alone by force if need be", async () => {
+  test("a restarted manager leads again on its own when forced to start a new cluster", async () => {
     const homes = await startThree();
     const first = await until("a leader is there", leader);
     await propose(first, "kept");
@@ -253,7 +253,7 @@ describe("consensus worker", () => {
     await propose(again, "goes on");
   });
 
-  test("an only manager whose log has lost its end goes on from its state, when it may", async () => {
+  test("a sole manager whose log lost its tail continues from its state, if the loss is accepted", async () => {
     const dir = tempDir();
     const node = await start("s", dir, { bootstrap: { addr: "s:1" } });
     await until("s leads", () => node.status?.isLeader);
@@ -277,7 +277,7 @@ describe("consensus worker", () => {
   });
 
   test.skipIf(process.getuid?.() !== 0)(
-    "a leader whose disk is full stands still, says that it does not lead, and follows when there is room",
+    "a leader with a full disk pauses, reports that it is not the leader, and follows once space is free",
     async () => {
       const disk = smallDisk(16 * 1024 * 1024);
       try {
@@ -305,7 +305,7 @@ describe("consensus worker", () => {
         expect(full.state.problems).toEqual([]);
         expect(full.state.log).toEqual(second.state.log);
         expect(later).toBeGreaterThan(index);
-        // Appended by some, so it may have passed; but nobody is left waiting.
+        // Some members appended the proposal, so it may have committed. Either way, the caller gets a response.
         await lost;
       } finally {
         for (const node of running.values()) await node.worker.terminate();
@@ -315,7 +315,7 @@ describe("consensus worker", () => {
     },
   );
 
-  test("a node without a log stays silent, and refuses what belongs to another node", async () => {
+  test("a node without a log sends nothing, and refuses another node's data", async () => {
     const dir = tempDir();
     const node = await start("x", dir);
     const status = await node.client.request({ type: "status" });

@@ -30,7 +30,7 @@ const PORT: Required<Omit<PortConfig, "Name">> = {
   PublishMode: "host",
 };
 
-/** `db`: a slot for each node id, with its home there. */
+/** Returns a stateful service `db` with one slot pinned to each of these nodes. */
 function aDatabase(homes: string[], wish: ServiceWish = {}): Service {
   const replicas = homes.length;
   const service = aService("db", { replicas, reserve: { cpus: 3 }, labels: LABELS, ...wish });
@@ -40,7 +40,7 @@ function aDatabase(homes: string[], wish: ServiceWish = {}): Service {
 const pending = (service: Service, over: Partial<Task> = {}) =>
   aTask(service, { id: `${service.id}-next`, state: "pending", ...over });
 
-/** Where the pending tasks go, by id, or why nowhere. */
+/** Runs the scheduler and returns the node or the error of each pending task, by task ID. */
 function schedule(nodes: NodeObject[], services: Service[], tasks: Task[]): Record<string, string> {
   const cluster = aState({ nodes, services, tasks });
   const input = { view: cluster.view, nowMs: START_MS, random: seededRandom(1) };
@@ -55,22 +55,22 @@ function schedule(nodes: NodeObject[], services: Service[], tasks: Task[]): Reco
   return found;
 }
 
-describe("the room of a slot whose task is not placed", () => {
+describe("the reserved capacity of a slot whose task is not scheduled", () => {
   const web = aService("web", { replicas: 1, reserve: { cpus: 2 } });
   const full = "no suitable node (insufficient resources on 1 node)";
 
-  test("is nobody else's on its home, and the slot's own", () => {
+  test("is available only to that slot on its pinned node", () => {
     const n1 = aNode({ id: "n1" });
-    // Nothing of the slot is there at all; then its next task, made after the other.
+    // First the slot has no task. Then it has a pending task that is newer than the other service's.
     expect(schedule([n1], [aDatabase(["n1"]), web], [pending(web)])).toEqual({ "web-next": full });
     const db = aDatabase(["n1"]);
     const tasks = [pending(web), pending(db, { createdAtMs: START_MS + 1 })];
     expect(schedule([n1], [db, web], tasks)).toEqual({ "web-next": full, "db-next": "n1" });
-    // Elsewhere it is kept from nobody.
+    // Nothing is reserved on other nodes.
     expect(schedule([n1, aNode({ id: "n2" })], [db, web], tasks)["web-next"]).toBe("n2");
   });
 
-  test("is kept from another slot of its service, and from global tasks, which are bound to the node", () => {
+  test("is not available to other slots of the service, or to global tasks bound to the node", () => {
     const db = aDatabase(["n1", "n2"], {
       labels: { ...LABELS, "shoal.stateful.order": "parallel" },
     });
@@ -84,7 +84,7 @@ describe("the room of a slot whose task is not placed", () => {
     });
   });
 
-  test("of a slot that is scaled down, or is stateful no longer, is free", () => {
+  test("is released when the slot is scaled down or the service is no longer stateful", () => {
     const db = aDatabase(["n1"]);
     const scaled = { ...db, spec: { ...db.spec, Mode: { Replicated: { Replicas: 0 } } } };
     const plain = { ...db, spec: { ...db.spec, Labels: {} } };
@@ -94,7 +94,7 @@ describe("the room of a slot whose task is not placed", () => {
     }
   });
 
-  test("counts once while the task before it stops there, with what the next one needs more", () => {
+  test("counts once while the previous task is stopping, plus any extra that the next task needs", () => {
     const old = { ...aDatabase(["n1"], { reserve: { cpus: 2 } }) };
     const stopping = aTask(old, { id: "old", nodeId: "n1", desiredState: "shutdown" });
     const small = aService("small", { replicas: 1, reserve: { cpus: 1 } });
@@ -122,11 +122,11 @@ describe("the room of a slot whose task is not placed", () => {
     expect(schedule([n1], [db, other], [pending(other)])["web-next"]).toBe(full);
   });
 
-  test("that does not fit is kept in part, never from a slot that fits, and not on a node that is too small", () => {
+  test("is partial if it does not fit, never blocks a slot that fits, and is dropped on a node that is too small", () => {
     const n1 = aNode({ id: "n1" });
     const there = aTask(web, { id: "there", nodeId: "n1" });
     const one = aService("one", { replicas: 1, reserve: { cpus: 1 } });
-    // 3 CPUs are wanted and 2 are free: they are the slot's once the rest is.
+    // The slot needs 3 CPUs and 2 are free. Those 2 are reserved until the rest becomes free.
     expect(schedule([n1], [aDatabase(["n1"]), web, one], [there, pending(one)])["one-next"]).toBe(
       full,
     );
@@ -143,7 +143,7 @@ describe("the room of a slot whose task is not placed", () => {
     expect(schedule([n1], [huge, one], [pending(one)])["one-next"]).toBe("n1");
   });
 
-  test("is told by shoal why, and is none of the slot's own reasons", () => {
+  test("is explained by shoal why, but not as a reason against the slot itself", () => {
     const db = aDatabase(["n1"]);
     db.endpoint = { specVersion: 1, mode: "vip", ports: [PORT], virtualIps: [] };
     const tasks = [pending(web, { ports: [PORT] }), pending(db)];
@@ -160,7 +160,7 @@ describe("the room of a slot whose task is not placed", () => {
   });
 });
 
-test("openKeptRoom() gives back what was kept, and keeps it again", () => {
+test("openKeptRoom() releases a reservation and restores it", () => {
   const db = aDatabase(["n1"]);
   const { view } = aState({ nodes: [aNode({ id: "n1" })], services: [db] });
   const info = observeRoom(view, START_MS).get("n1") ?? expect.unreachable();
@@ -174,7 +174,7 @@ test("openKeptRoom() gives back what was kept, and keeps it again", () => {
   expect(free()).toBe(1e9);
 });
 
-test("services that want all room there is never keep a slot from its home", () => {
+test("services that request all capacity never keep a slot off its pinned node", () => {
   const db = aService("db", {
     replicas: 2,
     labels: LABELS,
@@ -184,7 +184,8 @@ test("services that want all room there is never keep a slot from its home", () 
   const greedy = aService("greedy", { replicas: 1, reserve: { cpus: 1 } });
   const nodes = [aNode({ id: "n1" }), aNode({ id: "n2" })];
   const cluster = aState({ nodes, services: [db, greedy] });
-  // As the leader does; between a task's death and the next one's placement are rounds then.
+  // Run the planners on the same state, as the leader does, so that rounds pass between a failure and the next
+  // placement.
   const options = { planners: PLANNERS, isTogether: true };
   let nowMs = runToQuiet(cluster, options);
   updateSpec(cluster, "greedy", (spec) => scaleTo(spec, 20), nowMs);
@@ -198,7 +199,7 @@ test("services that want all room there is never keep a slot from its home", () 
     if (!task?.nodeId) throw new Error(`Slot 1 does not run in round ${round}`);
     const { id, nodeId } = task;
     const status = { state: "failed" as const, atMs: nowMs, message: "" };
-    // Of its own, on a home that goes away meanwhile, and on one that is emptied.
+    // Depending on the round, the task just fails, its node also goes down, or its node is drained.
     if (round === 2) setNodeState(cluster, nodeId, "down", nowMs);
     if (round === 3) setAvailability(cluster, nodeId, "drain", nowMs);
     else cluster.apply([{ type: "task-status", id, nodeId, status }], nowMs);

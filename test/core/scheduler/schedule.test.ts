@@ -32,7 +32,7 @@ function pending(service: Service, count: number, over: Partial<Task> = {}): Tas
   );
 }
 
-/** Node ids in the order of the tasks, or the reason in place of one. */
+/** Runs the scheduler and returns each task's node ID, or its error, in task order. */
 function schedule(nodes: NodeObject[], tasks: Task[], services: Service[]): string[] {
   const cluster = aState({ nodes, services, tasks });
   const input = { view: cluster.view, nowMs: START_MS, random: seededRandom(1) };
@@ -55,7 +55,7 @@ function counts(ids: readonly string[]): Record<string, number> {
 describe("planSchedule()", () => {
   const nodes = () => [aNode({ id: "n1" }), aNode({ id: "n2" }), aNode({ id: "n3" })];
 
-  test("spreads a service evenly and then by all tasks", () => {
+  test("spreads by the service's task count, then by the total task count", () => {
     const web = aService("web", { replicas: 7 });
     const other = aService("other", { replicas: 3 });
     const busy = [1, 2, 3].map((slot) => aTask(other, { slot, nodeId: slot < 3 ? "n1" : "n2" }));
@@ -63,7 +63,7 @@ describe("planSchedule()", () => {
     expect(counts(schedule(nodes(), pending(web, 7), [web]))).toEqual({ n1: 3, n2: 2, n3: 2 });
   });
 
-  test("writes the messages of stock Swarm", () => {
+  test("writes the same messages as Docker Swarm", () => {
     const web = aService("web", { replicas: 1 });
     const global = aService("all");
     const cluster = aState({
@@ -119,7 +119,7 @@ describe("planSchedule()", () => {
     ]);
   });
 
-  test("hands out named generic resources, each to one living task, and amounts of others", () => {
+  test("assigns each named generic resource to one live task, and amounts of discrete ones", () => {
     const web = aService("web", { replicas: 3 });
     const wanted = [
       { DiscreteResourceSpec: { Kind: "gpu", Value: 2 } },
@@ -152,13 +152,13 @@ describe("planSchedule()", () => {
     const input = { view: cluster.view, nowMs: START_MS, random: seededRandom(1) };
     cluster.apply(planSchedule(input).actions, START_MS);
     expect(cluster.view.task("web-0001")?.genericResources).toEqual([gpu("a"), gpu("d"), ssd(1)]);
-    // One name is left, and two are wanted.
+    // One named resource is left, and the task needs two.
     expect(cluster.view.task("web-0002")?.status.err).toBe(
       "no suitable node (insufficient resources on 1 node)",
     );
   });
 
-  test("a slot whose tasks fail on one node moves after five failures, whatever is kept of history", () => {
+  test("a slot whose tasks fail on one node moves after five failures, regardless of the history limit", () => {
     const web = aService("web", { replicas: 1, restart: { Delay: 1e9 } });
     const cluster = aState({
       cluster: aCluster({
@@ -185,7 +185,7 @@ describe("planSchedule()", () => {
     expect(runningTasks(cluster.view, "web")).toHaveLength(1);
   });
 
-  test("puts tasks of an encrypted network on nodes that can encrypt, and counts the others in words", () => {
+  test("places tasks of an encrypted network on nodes that can encrypt, and reports how many cannot", () => {
     const web = aService("web", { replicas: 1 });
     const net = aNetwork("net");
     const networks = [{ ...net, spec: { ...net.spec, Options: { encrypted: "" } } }];
@@ -207,7 +207,7 @@ describe("planSchedule()", () => {
     );
   });
 
-  test("wants the plugins that volumes, logs and networks name, where the node tells its own", () => {
+  test("requires the plugins of volumes, log drivers and networks on nodes that report their plugins", () => {
     const plugins = [
       { Type: "Volume", Name: "local" },
       { Type: "Volume", Name: "nfs:latest" },
@@ -245,7 +245,7 @@ describe("planSchedule()", () => {
     expect(place({ log: "fluentd" }, [])).toBe("n1");
   });
 
-  test("explains each filter in stock Swarm's words", () => {
+  test("explains each filter with Docker Swarm's wording", () => {
     const explain = (wish: Parameters<typeof aService>[1], node: Parameters<typeof aNode>[0]) => {
       const web = aService("web", wish);
       const ports = (web.spec.EndpointSpec?.Ports ?? []).map((port) => ({
@@ -287,7 +287,7 @@ describe("planSchedule()", () => {
     expect(schedule([aNode({ id: "n1" })], pending(web, 1), [web])).toEqual(["n1"]);
   });
 
-  test("says that there is no node at all", () => {
+  test("reports when there is no node at all", () => {
     const web = aService("web", { replicas: 1 });
     expect(schedule([], pending(web, 1), [web])).toEqual(["no suitable node"]);
   });
@@ -327,7 +327,7 @@ describe("planSchedule()", () => {
     expect(counts(schedule(zoned, pending(web, 8), [web]))).toEqual({ n1: 1, n2: 1, n3: 2, n4: 4 });
   });
 
-  test("a full branch gives way to the others, and a branch of missing labels counts as one", () => {
+  test("skips a full branch, and treats nodes without the label as one branch", () => {
     const placement = {
       Preferences: [{ Spread: { SpreadDescriptor: "node.labels.zone" } }],
       MaxReplicas: 2,
@@ -392,7 +392,7 @@ describe("planSchedule()", () => {
         (action) => action.type === "update" && "nodeId" in action.set && action.set.nodeId,
       );
       expect(new Set(used).size).toBe(1_000);
-      // The aim is 1 s.
+      // The target is 1 s.
       expect(tookMs).toBeLessThan(promised(5_000));
     }
   });

@@ -6,7 +6,7 @@ import { FILTERS } from "../../../core/placement/filters.ts";
 import { verdictsOn } from "../../../core/scheduler/why.ts";
 import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../fixtures/cluster.ts";
 
-/** `<host>: <filter> | <text> | <fix>`, a line each, for a pending task of the service. */
+/** Returns one line `<host>: <filter> | <text> | <fix>` per reason, for a pending task of the service. */
 function why(
   service: Service,
   nodes: NodeObject[],
@@ -25,7 +25,7 @@ function why(
 const GIB = 2 ** 30;
 
 describe("verdictsOn()", () => {
-  test("tells of each node that is away or not to be used how to change that", () => {
+  test("suggests a fix for each node that is down or unavailable", () => {
     const nodes = [
       aNode({ id: "n1", state: "down" }),
       aNode({ id: "n2", availability: "drain" }),
@@ -38,7 +38,7 @@ describe("verdictsOn()", () => {
     ]);
   });
 
-  test("tells of a stateful slot's home only, and that it can be moved", () => {
+  test("reports only a stateful slot's pinned node, and that the slot can be moved", () => {
     const db: Service = {
       ...aService("db", { replicas: 1, labels: { "shoal.stateful": "true" } }),
       slots: { 1: { nodeId: "n2" } },
@@ -51,7 +51,7 @@ describe("verdictsOn()", () => {
     expect(why(db, [aNode({ id: "n1" }), aNode({ id: "n2" })])).toEqual(["host-n2: free"]);
   });
 
-  test("tells what is reserved, free and there at all", () => {
+  test("reports the requested, free and total resources", () => {
     const web = aService("web", { reserve: { cpus: 3, memoryBytes: 6 * GIB } });
     const other = aService("other", { reserve: { cpus: 2 } });
     const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", memoryBytes: 4 * GIB })];
@@ -61,7 +61,7 @@ describe("verdictsOn()", () => {
     ]);
   });
 
-  test("tells each constraint that does not hold, and the command that makes it hold", () => {
+  test("reports each unmet constraint and the command that would satisfy it", () => {
     const Constraints = ["node.labels.zone==a", "node.role==manager", "node.labels.old!=yes"];
     const web = aService("web", { placement: { Constraints } });
     const nodes = [
@@ -78,7 +78,7 @@ describe("verdictsOn()", () => {
     expect(why(odd, nodes)[0]).toContain("there is no such attribute | correct node.nonsense");
   });
 
-  test("tells the platform, the port's holder and the limit of replicas", () => {
+  test("reports the platform, the service that uses a host port, and the replica limit", () => {
     const web = aService("web", {
       placement: { MaxReplicas: 1, Platforms: [{ Architecture: "arm64", OS: "linux" }] },
     });
@@ -95,7 +95,7 @@ describe("verdictsOn()", () => {
     ]);
   });
 
-  test("tells why a node cannot carry an encrypted network, and how it could", () => {
+  test("reports why a node cannot use an encrypted network, and how to fix it", () => {
     const net = aNetwork("net");
     const networks = [{ ...net, spec: { ...net.spec, Options: { encrypted: "" } } }];
     const web = aService("web");
@@ -117,12 +117,12 @@ describe("verdictsOn()", () => {
     ]);
   });
 
-  test("looks at the own node only of a task that is bound to it", () => {
+  test("checks only the task's own node if the task is bound to one", () => {
     const nodes = [aNode({ id: "n1" }), aNode({ id: "n2", state: "down" })];
     expect(why(aService("all"), nodes, { over: { nodeId: "n2" } })).toHaveLength(1);
   });
 
-  test("has words of its own for every filter of the scheduler", () => {
+  test("has an explanation for every scheduler filter", () => {
     expect(FILTERS.map((filter) => filter.name)).toEqual([
       "ready",
       "resources",

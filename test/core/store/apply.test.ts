@@ -20,7 +20,7 @@ import {
   taskStatus,
 } from "./objects.ts";
 
-/** A cluster, two nodes, a network, a service using it, and its running task on node n1. */
+/** Builds a cluster with two nodes, a network, a service that uses it, and its running task on node n1. */
 function world() {
   const rows = createMemoryRows();
   applyOrThrow(
@@ -91,17 +91,17 @@ describe("apply()", () => {
     expect(rows.service("s1")).not.toHaveProperty("updateStatus");
   });
 
-  test("lets a network go together with the service whose tasks are on it, as `stack rm` does", () => {
+  test("allows removing a network right after the service whose tasks use it, as `stack rm` does", () => {
     const rows = world();
     applyOrThrow(rows, { type: "remove", table: "service", id: "s1" });
     expect(rows.task("t1")?.desiredState).toBe("running");
     applyOrThrow(rows, { type: "remove", table: "network", id: "net2" });
     expect(rows.network("net2")).toBeUndefined();
-    // The planners' next step is not refused for it.
+    // The planners' next action is still accepted.
     applyOrThrow(rows, update("task", "t1", { desiredState: "remove" }));
   });
 
-  test("lets a network go whose only tasks are wanted no more, and keeps their addresses taken", () => {
+  test("allows removing a network whose tasks are all shutting down, and keeps their addresses claimed", () => {
     const rows = world();
     const { outcome } = applyNext(rows, [
       update("task", "t1", { desiredState: "shutdown" }),
@@ -507,7 +507,7 @@ describe("apply()", () => {
     expect(state(rows)).toBe(before);
   });
 
-  test("lets two services publish one port in host mode, and one change its own", () => {
+  test("lets two services publish the same host-mode port, and lets a service keep its own port in an update", () => {
     const rows = world();
     applyOrThrow(rows, service("s2", 9090, "host"), service("s3", 9090, "host"));
     const spec = rows.service("s1")!.spec;
@@ -540,7 +540,7 @@ describe("apply()", () => {
     expect(rows.task("t1")?.status).toEqual(taskStatus("shutdown", { message: "bye", container }));
   });
 
-  test("keeps why a manager had a task stopped, over the report of its node that it has", () => {
+  test("keeps the manager's reason for stopping a task when the node reports the shutdown", () => {
     const rows = world();
     const err = "assigned node no longer meets constraints";
     const status = taskStatus("running", { err });
@@ -583,7 +583,7 @@ describe("applyEntry()", () => {
     expect(rows.index).toBe(1);
   });
 
-  test("names the proposal with its outcome", () => {
+  test("returns the proposal ID with its outcome", () => {
     const rows = createMemoryRows();
     const data = encodeProposal(proposal([create("node", nodeDraft("n1", 1))], { id: "p7" }));
     expect(applyEntry(rows, { index: 1, data })).toMatchObject({

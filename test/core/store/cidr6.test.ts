@@ -8,7 +8,7 @@ import {
 } from "../../../core/store/cidr6.ts";
 
 describe("IPv6 addresses", () => {
-  test("canonical text is as RFC 5952 has it", () => {
+  test("the canonical text follows RFC 5952", () => {
     for (const [given, canonical] of [
       ["2001:DB8::0001", "2001:db8::1"],
       ["2001:db8:0:0:0:0:2:1", "2001:db8::2:1"],
@@ -28,7 +28,7 @@ describe("IPv6 addresses", () => {
     }
   });
 
-  test("what is no address has no value", () => {
+  test("invalid text parses to undefined", () => {
     for (const text of [
       "",
       "1",
@@ -49,7 +49,7 @@ describe("IPv6 addresses", () => {
     }
   });
 
-  test("text of any value reads back, and is the same as the kernel's", () => {
+  test("any value survives formatting and parsing, and is formatted as the kernel does", () => {
     fc.assert(
       fc.property(fc.bigInt({ min: 0n, max: (1n << 128n) - 1n }), (value) => {
         expect(parseAddress6(formatAddress6(value))).toBe(value);
@@ -68,7 +68,7 @@ describe("IPv6 addresses", () => {
     );
   });
 
-  test("blocks are cut at their prefix and overlap when they share an address", () => {
+  test("blocks are masked to their prefix, and overlap when they share an address", () => {
     expect(parseCidr6("fd00:1::5/64")).toEqual({
       first: parseAddress6("fd00:1::") ?? 0n,
       last: parseAddress6("fd00:1::ffff:ffff:ffff:ffff") ?? 0n,

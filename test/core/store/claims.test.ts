@@ -35,7 +35,7 @@ test.each([
 });
 
 describe("claimsOf()", () => {
-  test("takes a service's name, its ports as wished and as allocated, and its VIPs", () => {
+  test("claims a service's name, its requested and allocated ports, and its VIPs", () => {
     const claims = claimsOf(
       "service",
       service(
@@ -69,7 +69,7 @@ describe("claimsOf()", () => {
     expect(nameClaim("service", "WEB")).toBe("name/service/web");
   });
 
-  test("takes nothing for a dead task", () => {
+  test("claims nothing for a dead task", () => {
     const networks = [{ networkId: "net1", address: "10.0.1.3", aliases: [] }];
     const alive = task("t1", "s1", { networks, status: taskStatus("running") });
     const dead = task("t1", "s1", { networks, status: taskStatus("failed") });
@@ -81,7 +81,7 @@ describe("claimsOf()", () => {
 });
 
 describe("referencesOf()", () => {
-  test("names networks, secrets and configs once each", () => {
+  test("lists each network, secret and config once", () => {
     const spec = taskSpec(
       {
         Secrets: [{ SecretID: "x" }, { SecretID: "x" }, { Other: 1 }],

@@ -35,18 +35,18 @@ describe("cutPlan()", () => {
     expect(proposals.flatMap(({ ids }) => ids)).toEqual(idsIn(secrets(450, 1)));
   });
 
-  test("cuts proposals of more than a megabyte", () => {
+  test("splits proposals larger than a megabyte", () => {
     const { proposals } = cut(secrets(50, 60_000));
     expect(proposals.flatMap(({ ids }) => ids)).toEqual(idsIn(secrets(50, 60_000)));
     for (const { bytes } of proposals) expect(bytes).toBeLessThanOrEqual(1024 * 1024);
   });
 
-  test("leaves what is too much for the next round", () => {
+  test("defers excess actions to the next round", () => {
     expect(cut(secrets(20_000, 1)).proposals).toHaveLength(64);
     expect(cut(secrets(40, 900_000)).proposals.length).toBeLessThan(20);
   });
 
-  test("lets small actions go before big ones, however many those are", () => {
+  test("proposes small actions before large ones, however many large ones there are", () => {
     const small = create("secret", secretDraft("small"));
     const { proposals, oversized } = cut([...secrets(1_000, 3_000_000), small]);
     expect(proposals[0]?.ids).toEqual(["small"]);
@@ -54,14 +54,14 @@ describe("cutPlan()", () => {
     expect(oversized).toEqual([]);
   });
 
-  test("leaves out alone, and names, what no entry can hold", () => {
+  test("omits and reports only the actions that are too large for a log entry", () => {
     const { proposals, oversized } = cut([...secrets(2, 5_000_000), ...secrets(3, 1)]);
     expect(proposals.flatMap(({ ids }) => ids)).toEqual(["x0", "x1", "x2"]);
     expect(oversized.map(({ what }) => what)).toEqual(["secret x0", "secret x1"]);
     expect(oversized[0]?.bytes).toBeGreaterThan(5_000_000);
   });
 
-  test("makes of a task that no entry can hold one that was rejected and says why", () => {
+  test("turns a task that is too large for a log entry into a rejected task with an explanation", () => {
     const spec = taskSpec({ Env: [`A=${"x".repeat(5_000_000)}`] });
     const { proposals } = cut([create("task", taskDraft("t1", "s1", { spec }))]);
     const rows = createMemoryRows();

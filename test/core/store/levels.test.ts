@@ -21,12 +21,12 @@ function rowsOf(...actions: StoreAction[]) {
 }
 
 describe("feature levels", () => {
-  test("a cluster and a manager that name none have the first", () => {
+  test("a cluster or manager without a level is at the first level", () => {
     const rows = rowsOf(manager("m1", 1), manager("m2", 2, 2));
     expect([clusterLevel(rows), commonLevel(rows)]).toEqual([1, 1]);
   });
 
-  test("what needs a higher one is refused with who holds it back, and what to do", () => {
+  test("a feature that needs a higher level is refused, naming the outdated managers and the fix", () => {
     const rows = rowsOf(manager("m1", 1, 2), manager("m2", 2), manager("m3", 3));
     expect(() => requireLevel(rows, 2, "this")).toThrow(
       "Cannot use this yet: it needs feature level 2, the cluster has level 1: install this version of shoal on host-m2, host-m3, or remove managers that are permanently offline; the level then rises automatically",
@@ -35,7 +35,7 @@ describe("feature levels", () => {
     expect(() => requireLevel(rows, 2, "this")).not.toThrow();
   });
 
-  test("workers hold nothing back, one that is about to manage does", () => {
+  test("workers do not hold the level back, but a node being promoted does", () => {
     const rows = rowsOf(manager("m1", 1, OWN_LEVEL), create("node", nodeDraft("w1", 2)));
     expect(commonLevel(rows)).toBe(OWN_LEVEL);
     const spec = { Labels: {}, Role: "manager", Availability: "active" } as const;

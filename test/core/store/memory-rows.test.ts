@@ -12,7 +12,7 @@ describe("MemoryRows", () => {
     expect(rows.tasksByNode("n1")).toEqual([]);
   });
 
-  test("never changes a list that it has handed out", () => {
+  test("never mutates a list that it has returned", () => {
     const rows = createMemoryRows();
     applyOrThrow(rows, create("node", nodeDraft("n1", 1)), create("node", nodeDraft("n2", 2)));
     const before = rows.nodes();
@@ -30,7 +30,7 @@ describe("MemoryRows", () => {
     ]);
   });
 
-  test("moves a task to the node that it is given", () => {
+  test("reindexes a task when it is assigned to a node", () => {
     const rows = createMemoryRows();
     applyOrThrow(
       rows,

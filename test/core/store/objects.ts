@@ -1,4 +1,4 @@
-/** Builders of drafts and proposals that take only what a test is about. */
+/** Builders for drafts and proposals, with defaults for the fields that a test does not care about. */
 import { defaultClusterSpec } from "../../../core/objects/cluster.ts";
 import type { NetworkSpec } from "../../../core/objects/network.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
@@ -20,7 +20,7 @@ import type { RowStore } from "../../../core/store/rows.ts";
 export const AT_MS = 1_700_000_000_000;
 
 export function create<T extends TableName>(table: T, object: Draft<T>): CreateAction {
-  // The table names the draft's type, which TypeScript does not follow through a generic parameter.
+  // The table determines the draft's type, which TypeScript cannot infer through a generic parameter.
   return { type: "create", table, object } as CreateAction;
 }
 
@@ -147,7 +147,7 @@ export const DESCRIPTION: NodeDescription = {
 };
 
 export function proposal(actions: StoreAction[], set: Partial<Proposal> = {}): Proposal {
-  // As it would come out of the log.
+  // Encode and decode the proposal, as the log does.
   return decodeProposal(encodeProposal({ id: "p", atMs: AT_MS, mode: "all", ...set, actions }));
 }
 
@@ -162,7 +162,7 @@ export function applyNext(
   return apply(rows, proposal(actions, set), index);
 }
 
-/** As `applyNext`, for what must succeed. */
+/** Like `applyNext`, but throws if the proposal is refused. */
 export function applyOrThrow(rows: RowStore, ...actions: StoreAction[]): Change[] {
   const { outcome, changes } = applyNext(rows, actions);
   if (outcome.type !== "applied") throw new Error(`${outcome.code}: ${outcome.message}`);

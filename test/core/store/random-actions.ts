@@ -1,4 +1,4 @@
-/** Random proposals over a small world, so that ids, names and addresses collide often. */
+/** Random proposals over a small set of objects, so that IDs, names and addresses often collide. */
 import * as fc from "fast-check";
 import type { TaskState } from "../../../core/objects/task.ts";
 import type { Proposal, StoreAction } from "../../../core/store/action.ts";
@@ -82,7 +82,7 @@ const ifVersion = fc.option(fc.integer({ min: 1, max: 20 }), { nil: undefined, f
 const withVersion = (action: object, version: number | undefined) =>
   ({ ...action, ...(version ? { ifVersion: version } : {}) }) as StoreAction;
 
-// Literal types get lost in fast-check's records; the shapes are those of StoreAction.
+// fast-check's records lose literal types, but the shapes match StoreAction.
 const action = fc.oneof(
   { weight: 1, arbitrary: fc.constant(create("cluster", clusterDraft())) },
   {
@@ -222,7 +222,7 @@ const action = fc.oneof(
   },
 ) as fc.Arbitrary<StoreAction>;
 
-/** So that most later actions find what they name; some of it is removed and created again. */
+/** Initial objects, so that most later actions find their target. Some are removed and created again. */
 const beginning = proposal([
   create("cluster", clusterDraft()),
   create("node", nodeDraft("n1", 1, { managerAddr: "192.0.2.1:2377" })),

@@ -1,7 +1,7 @@
 /**
- * While a cluster is upgraded, managers of the first release and of today apply the same log. The released
- * `apply`, from git, makes the same of it as today's until the cluster's level rises, byte for byte: of what
- * today's managers write, and of anything.
+ * During an upgrade, 0.1.0 managers and current managers apply the same log. Until the cluster's feature level rises,
+ * the released `apply` (loaded from git) must produce byte-for-byte the same results as the current one, both for logs
+ * written by current managers and for random proposals.
  */
 import "reflect-metadata";
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
@@ -20,7 +20,7 @@ import { proposals } from "./random-actions.ts";
 
 const SEED_COUNT = 12;
 const RANDOM_RUNS = 1_000;
-/** Today's programs from the first moment, in a cluster that keeps the first level. */
+/** Runs the current version from the start, in a cluster that stays at the first feature level. */
 const UPGRADING = {
   levelFirst: FIRST_LEVEL,
   levelLast: FIRST_LEVEL + 1,
@@ -28,7 +28,7 @@ const UPGRADING = {
   rollBacksPerSecond: 0,
   raiseAfterMs: Number.POSITIVE_INFINITY,
   managerCount: 3,
-  // The log is whole in the end.
+  // No membership changes or snapshots, so that the log is complete at the end.
   membershipsPerSecond: 0,
   snapshotEntries: 1_000_000,
   safetyMs: 20_000,
@@ -41,7 +41,7 @@ type Program = {
 };
 type Entry = { index: number; data: Uint8Array };
 
-/** The longest committed log. */
+/** Runs the simulation and returns the longest committed log. */
 function logOf(seed: number): Entry[] {
   let log: Entry[] = [];
   simulateCluster({
@@ -63,7 +63,7 @@ function logOf(seed: number): Entry[] {
   return log;
 }
 
-/** Outcome and state after each entry, one text each. */
+/** Yields the outcome and state after each entry as a string. */
 function* storyOf(program: Program, log: readonly Entry[]): Generator<string> {
   const rows = program.createMemoryRows();
   for (const entry of log) {
@@ -84,7 +84,7 @@ describe.skipIf(obstacle !== undefined)(
       const source = join(dir, "source");
       await checkOut(RELEASED_COMMIT, source);
       const load = (file: string) => import(join(source, "core/store", file));
-      // Their types are today's as long as this test has something to compare.
+      // The released modules have the same types as the current ones.
       released = {
         ...((await load("apply.ts")) as Pick<Program, "applyEntry">),
         ...((await load("memory-rows.ts")) as Pick<Program, "createMemoryRows">),
@@ -103,14 +103,14 @@ describe.skipIf(obstacle !== undefined)(
     };
 
     for (let seed = 1; seed <= SEED_COUNT; seed++) {
-      test(`makes the same of the log of seed ${seed}`, () => {
+      test(`produces the same results for the log of seed ${seed}`, () => {
         const log = logOf(seed);
         expect(log.length).toBeGreaterThan(2);
         mustBeSame(log);
       });
     }
 
-    test("makes the same of random proposals", () => {
+    test("produces the same results for random proposals", () => {
       fc.assert(
         fc.property(proposals, (all) =>
           mustBeSame(all.map((one, at) => ({ index: at + 1, data: encodeProposal(one) }))),

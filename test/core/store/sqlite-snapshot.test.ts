@@ -9,7 +9,7 @@ import {
 import { applyOrThrow, create, nodeDraft, secretDraft } from "./objects.ts";
 
 describe("encodeSnapshot()", () => {
-  test("gives back index and objects, line breaks and all", () => {
+  test("preserves the index and objects, including line breaks", () => {
     const rows = createMemoryRows();
     const labels = { "line\nbreak": "tab\tand \u2028 and ü" };
     const secret = secretDraft("x");
@@ -28,7 +28,7 @@ describe("encodeSnapshot()", () => {
     });
   });
 
-  test("gives equal bytes for equal states, whatever the order of their making", () => {
+  test("produces equal bytes for equal states, regardless of creation order", () => {
     const drafts = [create("node", nodeDraft("n1", 1)), create("node", nodeDraft("n2", 2))];
     const [one, other] = [drafts, drafts.toReversed()].map((actions) => {
       const rows = createMemoryRows();
@@ -38,11 +38,11 @@ describe("encodeSnapshot()", () => {
     expect(one).toEqual(other);
   });
 
-  test("of an empty state is readable", () => {
+  test("produces a readable snapshot of an empty state", () => {
     expect(decodeSnapshot(encodeSnapshot(0, []))).toEqual({ index: 0, rows: [] });
   });
 
-  test("of other bytes is refused", () => {
+  test("has a header, without which bytes are refused", () => {
     expect(() => decodeSnapshot(new Uint8Array())).toThrow("header is not recognized");
     expect(snapshotFault(new Uint8Array(100))).toContain("header is not recognized");
     expect(snapshotFault(encodeSnapshot(0, []))).toBeUndefined();

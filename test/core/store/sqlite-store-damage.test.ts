@@ -36,7 +36,7 @@ const ENTRIES: Entry[] = Array.from({ length: 200 }, (_, i) => ({
   ),
 }));
 
-/** A closed file with all entries, and the bytes of its state. */
+/** Writes all entries to a file, closes it, and returns the snapshot of its state. */
 function fill(): Uint8Array {
   const store = openStateStore(path);
   store.applyEntries(ENTRIES);
@@ -45,7 +45,7 @@ function fill(): Uint8Array {
   return data;
 }
 
-/** Opens as the worker does and replays as consensus does. */
+/** Opens the store as the state worker does, and replays the log as Raft does. */
 function recover(): { rebuiltBecause: string | undefined; state: Uint8Array } {
   const { store, rebuiltBecause } = openOrRebuildStateStore(path);
   store.applyEntries(ENTRIES);
@@ -97,17 +97,17 @@ describe("openOrRebuildStateStore()", () => {
     const expected = fill();
     harm();
     const { rebuiltBecause, state } = recover();
-    // A lost table is made again empty: that alone is no damage that shows.
+    // A missing table is recreated empty, which by itself is not detected as damage.
     if (rebuiltBecause !== undefined) {
       expect(rebuiltBecause).toMatch(because);
       expect(existsSync(`${path}.damaged`)).toBe(true);
     }
     expect(state).toEqual(expected);
-    // And from then on it is a good file.
+    // The next open needs no rebuild.
     expect(recover().rebuiltBecause).toBeUndefined();
   });
 
-  test("ends equal whatever bit of the file is flipped", () => {
+  test("recovers the same state whichever bit of the file is flipped", () => {
     const expected = fill();
     const good = readFileSync(path);
     const random = seededRandom(5);
@@ -134,7 +134,7 @@ describe("openOrRebuildStateStore()", () => {
 });
 
 describe("openStateReader()", () => {
-  test("tells of rot that a read finds, and of nothing else", () => {
+  test("reports corruption found by a read, but no other errors", () => {
     fill();
     const told: string[] = [];
     const reader = openStateReader(path, (error) => told.push(error.message));

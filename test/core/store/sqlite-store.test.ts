@@ -38,7 +38,7 @@ const entry = (index: number, proposal: Proposal): Entry => ({
   data: encodeProposal(proposal),
 });
 
-/** Everything that a view can be asked, so that two stores can be compared. */
+/** Returns the results of all view queries, so that two stores can be compared. */
 function answers(view: ClusterView): unknown {
   const ids = ["n1", "n2", "n3", "net1", "net2", "net3", "s1", "s2", "s3", "t1", "t2", "x1", "zz"];
   const names = ["alpha", "Alpha", "beta", "gamma", "zz"];
@@ -64,7 +64,7 @@ function answers(view: ClusterView): unknown {
   };
 }
 
-/** The indexes of the rows against a naive computation from all objects. */
+/** Checks the in-memory indexes against a naive computation from all objects. */
 function expectIndexes(rows: MemoryRows) {
   const exclusive = new Map<string, string>();
   const references = new Map<string, Set<string>>();
@@ -92,7 +92,7 @@ const one = (store: StateStore) =>
   store.applyEntries([entry(1, proposal([create("node", nodeDraft("n1", 1))], { id: "p1" }))]);
 
 describe("StateStore", () => {
-  test("takeEntries() is seen in memory, and by a reader and after a crash only once persisted", () => {
+  test("takeEntries() is visible in memory at once, but to a reader or after a crash only once persisted", () => {
     const path = newPath();
     const store = openStateStore(path);
     const reader = openStateReader(path);
@@ -106,12 +106,12 @@ describe("StateStore", () => {
     expect(inFile()).toEqual([2, 2]);
     store.takeEntries([entry(3, proposal([{ type: "remove", table: "node", id: "n1" }]))]);
     expect(inFile()).toEqual([2, 2]);
-    store.close(); // a proper end loses nothing
+    store.close(); // a clean close loses nothing
     expect(inFile()).toEqual([3, 1]);
     reader.close();
   });
 
-  test("a reader parses a node once a read, and anew in the next", () => {
+  test("a reader parses a node once per read", () => {
     const path = newPath();
     const store = openStateStore(path);
     const reader = openStateReader(path);
@@ -143,7 +143,7 @@ describe("StateStore", () => {
           const entries = list.map((proposal, i) => entry(i + 1, proposal));
           for (let i = 0; i < entries.length; i += batchSize) {
             store.applyEntries(entries.slice(i, i + batchSize));
-            // What it has opened before may have changed.
+            // Read early, so that the reader caches rows that later entries may change.
             if (i === 0) expect(reader.read(answers)).toEqual(answers(store.rows));
           }
           const expected = answers(store.rows);
@@ -158,7 +158,7 @@ describe("StateStore", () => {
           expectIndexes(restored.rows);
           expect(restored.snapshot().data).toEqual(data);
 
-          // Both go on alike, though their maps were filled in another order.
+          // Both stores behave the same from here, although their maps were filled in a different order.
           const next = list.map((proposal, i) => entry(index + 1 + i, proposal));
           expect(restored.applyEntries(next)).toEqual(store.applyEntries(next));
           expect(restored.snapshot().data).toEqual(store.snapshot().data);
@@ -176,7 +176,7 @@ describe("StateStore", () => {
     );
   });
 
-  test("sealed, the file says nothing of names and bodies, and is opened by its key only", () => {
+  test("an encrypted file reveals no names or bodies, and opens only with its key", () => {
     const path = newPath();
     const words = /secret-name|env=value/;
     const service = serviceDraft("s1", { Name: "secret-name", Labels: { x: "env=value" } });
@@ -186,7 +186,7 @@ describe("StateStore", () => {
         .filter((file) => existsSync(file))
         .map((file) => readFileSync(file, "latin1"))
         .join("");
-    // An older version's: it is taken away whole, and filled again.
+    // A plaintext file from an older version is deleted and rebuilt.
     const clear = openStateStore(path);
     clear.applyEntries([entry(1, proposal([create("service", service)]))]);
     clear.close();

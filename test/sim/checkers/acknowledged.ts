@@ -1,4 +1,4 @@
-/** An acknowledged proposal is at the index it was acknowledged with, for ever. */
+/** Checks that an acknowledged proposal stays at the index with which it was acknowledged. */
 import type { committedLog } from "./committed-log.ts";
 import type { Report } from "./report.ts";
 
@@ -14,13 +14,13 @@ export function acknowledgedProposals(report: Report) {
       acknowledged.set(index, proposal);
       highest = Math.max(highest, index);
     },
-    /** Membership changes are acknowledged too, but have no number. */
+    /** Returns the highest acknowledged index. It includes membership changes, which `note` records. */
     highest: () => highest,
     note: (index: number): void => {
       highest = Math.max(highest, index);
     },
     count: () => acknowledged.size,
-    /** At the end: each must be in the committed log. */
+    /** Checks, at the end of a run, that every acknowledged proposal is in the committed log. */
     check: (log: ReturnType<typeof committedLog>): void => {
       for (const [index, proposal] of acknowledged) {
         const entry = log.at(index);
@@ -32,7 +32,7 @@ export function acknowledgedProposals(report: Report) {
   };
 }
 
-/** A proposal's bytes begin with its number. */
+/** Builds a proposal whose first four bytes hold its number. */
 export function proposalBytes(proposal: number, sizeBytes: number): Uint8Array {
   const bytes = new Uint8Array(Math.max(4, sizeBytes));
   new DataView(bytes.buffer).setUint32(0, proposal);

@@ -1,6 +1,6 @@
 /**
- * What is committed once, on any node, stays: the same entry at the same index for everybody
- * (state machine safety), and every later leader has it (leader completeness). Source: raft figure 3.
+ * Checks that all nodes commit the same entry at each index (state machine safety), and that every later leader has it
+ * (leader completeness). Source: Raft paper, figure 3.
  */
 import type { Entry } from "../../../core/raft/messages.ts";
 import { entryAt, termAt } from "../../../core/raft/log.ts";
@@ -11,7 +11,7 @@ export function committedLog(report: Report) {
   const committed: (Entry | undefined)[] = [];
   let newestTerm = 0;
   return {
-    /** Looks at what a node has newly committed; returns up to where it was looked at. */
+    /** Checks a node's entries committed after `seenIndex`, and returns the new `seenIndex`. */
     observe: (raft: Raft, seenIndex: number): number => {
       const { log } = raft;
       for (let index = Math.max(seenIndex, log.base.index) + 1; index <= log.commitIndex; index++) {
@@ -32,7 +32,7 @@ export function committedLog(report: Report) {
       return log.commitIndex;
     },
     observeLeader: (raft: Raft): void => {
-      // A leader that another has overtaken already need not have the latter's entries.
+      // A leader that has already been superseded need not have its successor's entries.
       if (raft.term < newestTerm) return;
       newestTerm = raft.term;
       for (let index = raft.log.base.index + 1; index < committed.length; index++) {

@@ -1,11 +1,11 @@
-/** At most one leader in a term. Source: raft figure 3. */
+/** Checks that each term has at most one leader. Source: Raft paper, figure 3. */
 import type { Raft } from "../../../core/raft/raft.ts";
 import type { Report } from "./report.ts";
 
 export function electionSafety(report: Report) {
   const leaders = new Map<number, string>();
   return {
-    /** True the first time that a term's leader is seen. */
+    /** Returns true the first time that a term's leader is seen. */
     observe: (raft: Raft): boolean => {
       if (raft.role !== "leader") return false;
       const known = leaders.get(raft.term);

@@ -1,6 +1,6 @@
 /**
- * A read index covers everything that was acknowledged, and every read index that was answered,
- * before the read began. Source: thesis §6.4.
+ * Checks that a read index covers every write acknowledged, and every read completed, before the read began. Source:
+ * thesis §6.4.
  */
 import type { Report } from "./report.ts";
 
@@ -8,7 +8,7 @@ export function linearizableReads(report: Report) {
   let highestAnswered = 0;
   let count = 0;
   return {
-    /** What a read that begins now must at least return. */
+    /** Returns the lowest index that a read starting now may return. */
     begin: (acknowledgedIndex: number): number => Math.max(acknowledgedIndex, highestAnswered),
     end: (nodeId: string, index: number, atLeast: number): void => {
       count++;

@@ -1,4 +1,4 @@
-/** If two logs have the same term at an index, they are equal up to it. Source: raft figure 3. */
+/** Checks that two logs with the same term at an index are identical up to it. Source: Raft paper, figure 3. */
 import { entryAt, lastIndex } from "../../../core/raft/log.ts";
 import type { Raft } from "../../../core/raft/raft.ts";
 import { isSameData } from "./committed-log.ts";

@@ -1,6 +1,6 @@
 /**
- * Who takes part is a function of the log: at the same index the same members, on every node that has
- * committed it and in every snapshot, however it came by them. Source: thesis §4.1.
+ * Checks that every node and every snapshot has the members that the committed log gives for that index. Source: thesis
+ * §4.1.
  */
 import { decodeConfiguration, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import type { Configuration } from "../../../core/raft/messages.ts";
@@ -9,7 +9,7 @@ import type { committedLog } from "./committed-log.ts";
 import type { Report } from "./report.ts";
 
 export function memberships(report: Report, committed: ReturnType<typeof committedLog>) {
-  /** What was looked at already; a configuration in force is a new object whenever it changes. */
+  /** The configurations and snapshots already checked. A changed configuration is always a new object. */
   const seen = new WeakSet<object>();
   const expect = (who: string, index: number, found: Configuration): void => {
     const wanted = committedAt(committed, index);
@@ -31,7 +31,7 @@ export function memberships(report: Report, committed: ReturnType<typeof committ
   };
 }
 
-/** Undefined where nobody has been looked at yet. */
+/** Returns the committed configuration at `index`, or undefined if those entries have not been observed yet. */
 function committedAt(
   committed: ReturnType<typeof committedLog>,
   index: number,

@@ -1,2 +1,2 @@
-/** How a checker says that a rule was broken. */
+/** The callback with which a checker reports a violation. */
 export type Report = (rule: string, what: string) => void;

@@ -1,4 +1,4 @@
-/** Equal applied index, equal state: on every node, after every entry and every snapshot. */
+/** Checks that nodes with the same applied index have the same state, after every entry and snapshot. */
 import type { Report } from "./report.ts";
 
 export function stateEquality(report: Report) {

@@ -1,7 +1,6 @@
 /**
- * One life of a simulated agent: the node's own life steps (agent/node/) over ports of the simulator. Real are also the
- * session, the reconciler, the manager with its RPC handlers, and the pool; threads, files, certificates and
- * connections are doubles.
+ * One run of a simulated agent. The node lifecycle, session, reconciler, manager, RPC handlers and connection pool are
+ * the real code. Threads, files, certificates and connections are fakes.
  */
 import { pino } from "pino";
 import { workerClient } from "../../../agent/host/worker-client.ts";
@@ -65,13 +64,13 @@ const SESSION_CONNECT_TIMEOUT_MS = 2_000;
 const MESH_MS = 60;
 const SILENT_LOG = pino({ level: "silent" });
 
-/** What the parts of one life share. */
+/** The state shared by the components of one agent run. */
 type Agent = {
   host: SimHost;
   process: Process;
   context: HostContext;
   crashes: CrashPoints;
-  /** The threads of its manager, from their first moment on; the checkers look into them. */
+  /** The manager's threads, exposed to the checkers from the moment they start. */
   threads: { raft(): RaftHost | undefined; rows: MemoryRows; closeFile(): void } | undefined;
 };
 
@@ -100,7 +99,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
   };
 }
 
-// ---- what lies on disk ------------------------------------------------------------------------------
+// ---- disk ---------------------------------------------------------------------------------------
 
 function mustHaveJoined({ identity }: SimHost) {
   assert(identity, "An agent lives on a host that has joined");
@@ -120,7 +119,7 @@ function identityOf(host: SimHost): Identity {
   };
 }
 
-/** A certificate says who the node is by that, and nothing else. */
+/** Returns fake TLS credentials, whose certificate is just the node's role. */
 function tlsOf(host: SimHost): TlsIdentity {
   return { certificatePem: mustHaveJoined(host).role, keyPem: "", caCertificatePem: "" };
 }
@@ -158,7 +157,7 @@ function simFiles({ host }: Agent): NodeFiles {
   };
 }
 
-// ---- ports ------------------------------------------------------------------------------------------
+// ---- injected dependencies ----------------------------------------------------------------------
 
 function simPorts(agent: Agent): LifePorts {
   const { host, process, context } = agent;
@@ -181,7 +180,7 @@ function simPorts(agent: Agent): LifePorts {
     });
   return {
     files: simFiles(agent),
-    // The first release knows nothing of levels, and takes part whatever the cluster's is.
+    // The first release has no feature levels, and participates whatever the cluster's level is.
     levels: knowsLevels
       ? { max: level, of: clusterLevel }
       : { max: Number.POSITIVE_INFINITY, of: () => FIRST_LEVEL },
@@ -239,7 +238,7 @@ function simPorts(agent: Agent): LifePorts {
   };
 }
 
-/** Without the cryptography, which takes real time. */
+/** Fakes certificate renewal, because real cryptography would be too slow. */
 function keepCertificate(ports: CertificatePorts): CertificateKeeper {
   return {
     renew: async () => {
@@ -256,7 +255,7 @@ function keepCertificate(ports: CertificatePorts): CertificateKeeper {
   };
 }
 
-/** What the life steps say becomes lines of the trace. */
+/** Returns a logger that writes to the simulation's trace. */
 function tracingLog({ host, context }: Agent) {
   const write = (line: string) => {
     const { msg, level: _, ...details } = JSON.parse(line) as { msg: string; level: number };
@@ -309,7 +308,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
         "consensus",
       ),
       state: workerClient<StateInput, StateAnswer, StateOutput>(stateThread.thread.worker, "state"),
-      // The simulated threads have their line already and look at no port.
+      // The simulated threads are already connected, and ignore these ports.
       line: { state: {} as never, consensus: {} as never },
       raftDir: "",
       stateDir: "",
@@ -317,7 +316,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
     },
   );
   return {
-    // Its own connections are no part of the simulation: all goes through the pool.
+    // Direct Raft connections are not simulated, so all traffic goes through the pool.
     manager: { ...manager, setTls: () => undefined },
     disk: { space: () => ({ state: "ok", freeBytes: Number.MAX_SAFE_INTEGER, text: "" }) },
     stop: async () => {
@@ -328,7 +327,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
   };
 }
 
-/** The reconciler, behind queues as a thread is. There is no mesh: its word comes some time later. */
+/** Starts the real reconciler behind message queues. The mesh is faked by a delayed acknowledgement. */
 function startLocal({ host, process, context, crashes }: Agent): LocalParts {
   const { time, random, faults } = context;
   const lines = { time, process, random, delayMsMax: () => faults.threadDelayMsMax };
@@ -342,7 +341,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalParts {
     files: { dirOf: (taskId) => `/run/${taskId}`, write: () => {}, remove: () => {} },
     journal: openSimJournal(host.journal, crashes.pass),
     probes: host.engine.probes,
-    // No programs run here.
+    // Simulated containers have no processes, and so no open ports.
     readOpenPorts: () => undefined,
     nowMs: () => Date.now(),
     output: (output) => {

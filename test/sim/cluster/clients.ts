@@ -1,7 +1,7 @@
 /**
- * Users: each does one thing after the other through some manager, as the API's handlers would (read with a
- * barrier, decide, propose with the version that was read), and notes what it was told. A manager that dies
- * leaves its user without an answer.
+ * Simulated users. Each performs one operation at a time through some manager, as the API handlers do: a linearizable
+ * read, then a proposal conditional on the version read. The results are recorded for the checkers. If the manager
+ * crashes, the user gets no response.
  */
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { chooseNodePlace } from "../../../core/allocator/node-index.ts";
@@ -26,18 +26,18 @@ import type { ClusterFaults } from "./faults.ts";
 import type { SimHost } from "./host.ts";
 import type { VirtualTime } from "./virtual-time.ts";
 
-/** What all users together were told. */
+/** The results that all users have observed. */
 export type ClientRecords = {
   writes: WriteRecord[];
   witnessed: WitnessedOperation[];
-  /** The marks of nodes and of the note, as registers. */
+  /** Operations on the marker label of nodes and of the "note" config, treated as registers. */
   registers: Operation[];
 };
 
-/** A manager through which one operation goes. */
+/** The context of one operation, including the manager that serves it. */
 export type Session = {
   manager: Manager;
-  /** What the manager's program understands. */
+  /** The feature level of the manager's binary. */
   level: number;
   random: Random;
   faults: ClusterFaults;
@@ -49,9 +49,9 @@ export type Session = {
 const IMAGES = ["app:1", "app:2", "app:3", "flaky:1", "missing:1", "sick:1"];
 const NETWORKS = ["red", "blue"];
 const ZONES = ["a", "b"];
-/** Stateful, wherever subnets have room for the addresses that its slots keep. */
+/** The service that is stateful, if subnets are large enough for its slots' reserved addresses. */
 const STATEFUL_NAME = "s2";
-/** Waits for the stateful one before it starts, and with its updates. */
+/** The service that depends on the stateful one. */
 const WAITING_NAME = "s3";
 const MARK = "sim.mark";
 const TOUCH = "touch";
@@ -59,7 +59,7 @@ const NOTE = "note";
 
 // ---- reads and writes ---------------------------------------------------------------------------
 
-/** A linearizable read; `keys` are those whose versions are noted. */
+/** Performs a linearizable read, and records the versions of the objects in `keys`. */
 async function read<T>(
   session: Session,
   keys: (view: ClusterView) => string[],
@@ -81,7 +81,7 @@ function versionOf(view: ClusterView, key: string): number | undefined {
   return key.startsWith("node/") ? view.node(id)?.version : view.service(id)?.version;
 }
 
-/** Proposes as one; gives the index, or why it was refused. An outcome that stays unknown throws. */
+/** Proposes the actions atomically. Returns the index or the rejection, and throws if the outcome is unknown. */
 export async function write(
   session: Session,
   actions: StoreAction[],
@@ -107,7 +107,7 @@ export async function write(
     return { index };
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
-    // These say that it is unknown; every other code comes from apply.
+    // These codes mean that the outcome is unknown. All others come from `apply`.
     if (["no-quorum", "deadline", "unavailable", "not-leader"].includes(error.code)) throw error;
     record.outcome = "refused";
     return { refused: error };
@@ -128,7 +128,7 @@ function drawSpec(
 ): ServiceSpec {
   const { random } = session;
   const chance = (probability: number) => random.next() < probability;
-  // A small subnet must have room for all that is wanted.
+  // With small subnets, avoid global and stateful services, which could exhaust the addresses.
   const isRoomy = session.faults.subnetSize < 28;
   const isStateful = isRoomy && name === STATEFUL_NAME;
   const isDrawn = before ? before.Labels?.[START_FIRST_LABEL] !== undefined : chance(0.4);
@@ -170,7 +170,7 @@ function drawSpec(
         Delay: pick(random, [5e8, 3e9, 8e9]) ?? 5e8,
       },
       Networks: networks.map((network) => ({ Target: network.id })),
-      // A slot's home may not satisfy it, and then waits for ever.
+      // Stateful services get no constraint, because a slot whose pinned node fails it would wait forever.
       ...(chance(0.25) && constraint && !isStateful
         ? { Placement: { Constraints: [constraint] } }
         : {}),
@@ -218,7 +218,7 @@ async function changeService(session: Session): Promise<void> {
   }
 }
 
-/** As POST /services/{id}/update does. */
+/** Updates a service as POST /services/{id}/update does. */
 async function update(
   session: Session,
   service: Service,
@@ -320,25 +320,25 @@ export async function changeAvailability(session: Session): Promise<void> {
   await setSpec(session, node, { ...node.spec, Availability });
 }
 
-/** Promotes or demotes; at least two managers, or the only one, stay. */
+/** Promotes or demotes a random node, without going below two managers or above five. */
 export async function changeRole(session: Session): Promise<void> {
   const { node, nodes } = await readNode(session, () => true);
   if (!node) return;
   const managers = nodes.filter((other) => other.spec.Role === "manager");
   if (node.spec.Role === "manager" && managers.length <= 2) return;
-  // As the API: the managers that stay must be a quorum by themselves.
+  // Like the API, refuse to demote the last voter.
   const voters = session.manager.status().members.filter((member) => !member.isLearner);
   const rest = voters.filter((member) => member.nodeId !== node.id);
   if (node.spec.Role === "manager" && rest.length === 0) return;
-  // A node that is away while every manager that it knows is demoted finds none any more, as in stock
-  // Swarm: the first one stays, which all know.
+  // Never demote the first manager. As in Docker Swarm, an offline node cannot reconnect if every manager that it knows
+  // has been demoted.
   if (node.spec.Role === "manager" && node.index === 1) return;
   if (node.spec.Role === "worker" && managers.length >= 5) return;
   const Role = node.spec.Role === "manager" ? "worker" : "manager";
   await setSpec(session, node, { ...node.spec, Role });
 }
 
-/** Gives the node that was removed. */
+/** Removes a random worker, and returns its ID if that succeeded. */
 export async function removeNode(session: Session): Promise<string | undefined> {
   const isWorker = (node: NodeObject) =>
     node.role === "worker" && node.spec.Role === "worker" && node.managerAddr === undefined;
@@ -374,7 +374,7 @@ export async function removeNode(session: Session): Promise<string | undefined> 
   return "index" in result ? node.id : undefined;
 }
 
-/** As issue-certificate does: a node object, then the host may start. */
+/** Creates the node object for a joining host, as the issue-certificate RPC does. */
 export async function joinNode(
   session: Session,
   host: SimHost,
@@ -436,7 +436,7 @@ export function nodeAction(node: {
   };
 }
 
-/** Marks a node with a value that nobody else writes, or reads a mark. */
+/** Writes a unique value to a node's marker label, or reads the label. */
 async function useRegister(session: Session): Promise<void> {
   const { node, nodes } = await readNode(session, () => true);
   if (!node) return;
@@ -457,7 +457,7 @@ async function useRegister(session: Session): Promise<void> {
     });
     return;
   }
-  // Some mark another node as well: both or none.
+  // Some writes update a second node in the same atomic proposal.
   const other = session.random.next() < 0.3 ? pick(session.random, nodes) : undefined;
   const targets = other && other !== node ? [node, other] : [node];
   const operations = targets.map(
@@ -483,7 +483,7 @@ async function useRegister(session: Session): Promise<void> {
   }
 }
 
-/** Everything that was set aside comes back, so that what is wanted can be had. */
+/** Activates all paused nodes, so that the cluster can converge. */
 export async function activateAll(session: Session): Promise<void> {
   const nodes = await session.manager.read((view) => view.nodes());
   for (const node of nodes) {
@@ -492,7 +492,7 @@ export async function activateAll(session: Session): Promise<void> {
   }
 }
 
-/** Writes a note without a word of what it was before, so that nothing but its id keeps it from twice; or reads it. */
+/** Reads or blindly writes the "note" config. Only the proposal ID keeps a blind write from being applied twice. */
 async function useNote(session: Session): Promise<void> {
   const { random } = session;
   const startMs = session.nowMs();
@@ -525,7 +525,7 @@ async function useNote(session: Session): Promise<void> {
   operation.outcome = "index" in result ? "ok" : "fail";
 }
 
-/** Uses what came with the newest level, where both the manager and the cluster have it. */
+/** Creates an object that needs the newest feature level, if both the manager and the cluster support it. */
 export async function useNewest(session: Session): Promise<void> {
   const { level, random, faults } = session;
   const known = await read(session, () => [], clusterLevel);
@@ -535,7 +535,7 @@ export async function useNewest(session: Session): Promise<void> {
   await write(session, [{ type: "create", table: "config", object: { id, spec } }]);
 }
 
-/** A change that every node is told of: what it has missed before shows by the gap. */
+/** Makes a change that every node receives, so that a node that missed a message notices the gap. */
 export async function touchAll(session: Session): Promise<void> {
   const { id, subnet } = await session.manager.read((view) => ({
     id: view.networkByName(TOUCH)?.id,
@@ -545,7 +545,7 @@ export async function touchAll(session: Session): Promise<void> {
   await write(session, [networkAction(session.random, TOUCH, subnet, 200_000)]);
 }
 
-/** One thing that a user does. */
+/** Performs one random user operation. */
 export async function act(session: Session): Promise<void> {
   const roll = session.random.next();
   if (roll < session.faults.noteShare) await useNote(session);
@@ -555,8 +555,8 @@ export async function act(session: Session): Promise<void> {
 }
 
 /**
- * Runs `job` through the manager of that host's life, as that process; `done` is called once: when it has
- * ended in whatever way, or after a while in which the process died.
+ * Runs `job` in the host's agent process, against its manager. `done` is called exactly once: when the job ends, or
+ * shortly after the process dies.
  */
 export function runJob(
   time: VirtualTime,
@@ -581,7 +581,7 @@ export function runJob(
       .catch((error: unknown) => {
         if (!(error instanceof ClusterError)) throw error;
       })
-      // The user goes on in a turn of its own.
+      // Continue outside the agent's process, in a separate event.
       .then(() => time.world.schedule(0, end))
       .catch(crash);
   });

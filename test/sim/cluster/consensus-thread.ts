@@ -1,7 +1,6 @@
 /**
- * The consensus thread (core/raft/worker.ts) in virtual time: the real host loop and core over a fake
- * disk. Time is ticks; inputs that arrive together are one turn; an fsync holds the turn up. It may die
- * between any two duties of a turn.
+ * A virtual-time stand-in for the consensus thread (core/raft/worker.ts). It runs the real Raft code and host loop over
+ * a fake disk. An fsync delays the next turn, and the process can crash between any two steps of a turn.
  */
 import { assert, unreachable } from "../../../core/assert.ts";
 import { type ErrorBody, fromErrorBody, toErrorBody } from "../../../core/errors.ts";
@@ -27,7 +26,7 @@ type Waiter = { resolve(answer: ConsensusAnswer): void; reject(error: Error): vo
 
 export type ConsensusThread = {
   thread: Thread<ConsensusOutput>;
-  /** The state thread's end of the line between the two. */
+  /** Receives a message from the state thread. */
   fromState(message: StateToConsensus): void;
   host(): Host | undefined;
 };
@@ -205,10 +204,10 @@ export function startConsensusThread(options: {
         push({ type: "peer-frame", from: input.from, frame: input.data });
         return undefined;
       case "set-compaction":
-        // The simulator's own small thresholds stay, so that logs are cut often.
+        // Keep the simulator's small thresholds, so that logs are compacted often.
         return undefined;
       case "lines":
-        // The simulator's managers have no certificate: main brings all messages.
+        // Simulated managers have no direct Raft connections; the main thread sends all messages.
         return undefined;
       case "peer-unreachable":
         push({ type: "peer-unreachable", nodeId: input.nodeId });

@@ -1,4 +1,4 @@
-/** Where an agent dies on purpose: it is armed from outside, and dies when the code passes there. */
+/** The points at which an agent can be made to crash. Once a point is armed, the agent crashes on reaching it. */
 export const CRASH_POINTS = [
   "at-rest",
   "before-persist",
@@ -12,7 +12,7 @@ export const CRASH_POINTS = [
 ] as const;
 export type CrashPoint = (typeof CRASH_POINTS)[number];
 
-/** Thrown through the code that passes an armed point; whoever entered the process buries it. */
+/** Thrown at an armed crash point. The simulator catches it and kills the process. */
 export class SimulatedCrash extends Error {
   override name = "SimulatedCrash";
 }

@@ -1,7 +1,7 @@
 /**
- * A Docker engine that outlives the agent: containers, networks, images, and everything that goes wrong
- * with one. It serves the reconciler's narrow port (agent/reconciler/docker.ts) and keeps its rules: names
- * are unique, a static address belongs to one running container of a network, an image must be there.
+ * A fake Docker Engine with fault injection, which outlives the agent. It implements the reconciler's engine interface
+ * and enforces the real rules: names are unique, a static address belongs to one running container per network, and an
+ * image must be pulled before use.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
@@ -22,7 +22,7 @@ export type SimContainer = {
   name: string;
   labels: Record<string, string>;
   body: ContainerBody;
-  /** Engine's network name → address. */
+  /** The container's address on each network, by the network's name in the engine. */
   legs: Map<string, string>;
   state: "created" | "running" | "exited";
   startedAtMs: number | undefined;
@@ -38,19 +38,21 @@ export type EngineObserver = {
 };
 
 export type SimEngine = {
-  /** The port for one life of the agent. */
+  /** Returns the engine client for one run of the agent. */
   portFor(process: Process): Docker;
   probes: LivenessProbes;
   containers: Map<string, SimContainer>;
   networks: Map<string, NetworkSummary>;
-  /** Nobody can ask it for a while. */
+  /** Makes the engine unreachable for a while, optionally killing its containers. */
   goAway(durationMs: number, isContainersEnd: boolean): void;
-  /** A running container ends by itself. */
+  /** Makes a random running container exit. */
   endOne(): void;
   heal(): void;
 };
 
-/** Images: `missing` cannot be pulled, `flaky` ends soon, `sick` becomes unhealthy, until the faults end. */
+/**
+ * Until the faults end, `flaky` images exit within this time, `missing` ones fail to pull, `sick` ones get unhealthy.
+ */
 const FLAKY_LIFE_MS = 8_000;
 
 export function createSimEngine(options: {
@@ -142,7 +144,7 @@ export function createSimEngine(options: {
     });
   };
 
-  /** One call: later, perhaps refused, perhaps without an answer. */
+  /** Simulates an API call, which is delayed and may fail or lose its response. */
   const call = <T>(process: Process, act: () => T, isRead = false): Promise<T> =>
     callLater(process, (done) => done(act()), isRead);
   const callLater = <T>(
@@ -290,7 +292,7 @@ export function createSimEngine(options: {
         addLeg(container, network, endpoint);
         emit(container.id);
       }),
-    // No networks of local drivers here.
+    // Local-scope networks are not simulated.
     inspectNetwork: () => call(process, () => undefined),
     watchEvents: async (handlers) => {
       await call(process, () => undefined, true);
@@ -350,7 +352,7 @@ function hasLabel(labels: Record<string, string>, wanted: string): boolean {
 
 const NEVER = "0001-01-01T00:00:00Z";
 
-/** As far as observe.ts reads it. */
+/** Builds the fields of a container inspection that the reconciler reads. */
 function detailsOf(container: SimContainer | undefined): ContainerDetails | undefined {
   if (!container) return undefined;
   const isRunning = container.state === "running";

@@ -1,43 +1,43 @@
 /**
- * Swarm testing for the whole control plane: the seed decides which faults exist at all and how hard
- * they are. Rates are per second of virtual time, or per message or call where it says so.
+ * The fault configuration of the cluster simulator. The seed decides which faults are enabled and how severe they are
+ * ("swarm testing"). Rates are per second of virtual time, unless they are per message or call.
  */
 import { FIRST_LEVEL, OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { Random } from "../../../core/random.ts";
 
 export type ClusterFaults = {
   // ---- network
-  /** Latency of a message: uniform between them. */
+  /** Message latency is uniformly distributed between these bounds. */
   latencyMsMin: number;
   latencyMsMax: number;
-  /** A raft message is lost, doubled, or overtakes others. Per message. */
+  /** The probabilities that a Raft message is lost or duplicated, and the maximum delay that reorders messages. */
   raftDropRate: number;
   raftDuplicateRate: number;
   raftReorderMs: number;
-  /** A connection breaks: what is under way over it is lost, requests may or may not have run. */
+  /** Connection resets. Messages in flight are lost, so a request may or may not have run. */
   resetsPerSecond: number;
-  /** An assignments message is dropped since the connection's queue is full. Per message. */
+  /** The probability that an assignments message is dropped because the send queue is full. */
   noteDropRate: number;
-  /** One is lost without anybody knowing, which the generations are there against. Per message. */
+  /** The probability that an assignments message is lost silently, which only the generation numbers reveal. */
   noteLossRate: number;
-  /** All hosts in two groups, one direction between two hosts, or a link that comes and goes. */
+  /** Partitions into two groups, one-way cuts between two hosts, and flapping links. */
   partitionsPerSecond: number;
   oneWaysPerSecond: number;
   flapsPerSecond: number;
   partitionMsMax: number;
-  /** One of the hosts, or several, hear nobody and are not heard. */
+  /** One or several hosts are cut off from all others. */
   silencesPerSecond: number;
   silenceMsMax: number;
 
   // ---- processes and machines
-  /** The agent dies, at rest or at a duty of consensus or of the state thread. */
+  /** Agent crashes, while idle or at a crash point in the consensus or state thread. */
   crashesPerSecond: number;
   downMsMax: number;
-  /** Of the crashes: the machine goes down with its containers, and its peers are not told. */
+  /** The fraction of crashes that are power failures, which also kill containers and do not close connections. */
   powerCutRate: number;
-  /** A power cut also loses what state.db and node.db wrote last. */
+  /** The probability that a power failure loses the latest writes to state.db and node.db. */
   stateLossRate: number;
-  /** The agent is stopped in an orderly way, and started again. */
+  /** Graceful restarts of an agent. */
   restartsPerSecond: number;
   pausesPerSecond: number;
   pauseMsMax: number;
@@ -46,52 +46,52 @@ export type ClusterFaults = {
   threadDelayMsMax: number;
 
   // ---- clocks
-  /** Wall clocks differ by up to so much; jumps stay within it. */
+  /** The maximum difference between wall clocks, including after jumps. */
   clockSkewMsMax: number;
   clockJumpsPerSecond: number;
-  /** Rate of a clock: 1 ± this. */
+  /** Each clock runs at a rate of 1 ± this value. */
   clockDrift: number;
 
   // ---- engines
   engineCallMsMax: number;
-  /** A call takes up to so long. Per call. */
+  /** The probability that a call is slow, taking up to `engineSlowMs`. */
   engineSlowRate: number;
   engineSlowMs: number;
-  /** A call fails with a text of the engine's, is done but its answer is lost. Per call. */
+  /** The probabilities that a call fails, and that it succeeds but its response is lost. */
   engineFailRate: number;
   engineReplyLostRate: number;
-  /** The daemon is away for a while; its containers go on or end. */
+  /** Engine outages, during which containers either keep running or are killed. */
   enginesAwayPerSecond: number;
   engineAwayMsMax: number;
-  /** A container ends by itself. Per second and container. */
+  /** The rate at which containers exit by themselves, per host. */
   containerDeathsPerSecond: number;
-  /** Events of the engine that nobody hears. Per event. */
+  /** The probability that an engine event is lost. */
   engineEventLossRate: number;
 
   // ---- versions
-  /** Feature levels (core/store/levels.ts) of the programs that hosts begin with, and of the one that all get. */
+  /** The feature levels of the binary that hosts start with, and of the one to which they are upgraded. */
   levelFirst: number;
   levelLast: number;
-  /** Within this time every host gets the newer program, one after the other or together. */
+  /** Every host is upgraded at a random time within this period. */
   upgradeMsMax: number;
-  /** A host gets the older one back for a while. */
+  /** Temporary downgrades of a host to the older binary. */
   rollBacksPerSecond: number;
-  /** So long after the last manager can, the level rises: less than really, as leaders change more often. */
+  /** The delay before the leader raises the level. It is shorter than in production, as leaders change more often. */
   raiseAfterMs: number;
 
-  // ---- what users do
+  // ---- user activity
   clientCount: number;
   clientPauseMs: number;
-  /** Services whose tasks are not made again when they end. Per service. */
+  /** The probability that a service has the restart condition `none`. */
   restartNoneRate: number;
-  /** Of what users do, writes and reads of the note. */
+  /** The fraction of user operations that read or write the "note" config. */
   noteShare: number;
   membershipsPerSecond: number;
   availabilitiesPerSecond: number;
   removalsPerSecond: number;
   joinsPerSecond: number;
   transfersPerSecond: number;
-  /** A manager that was demoted is started from its old disk, and speaks as if it led. */
+  /** The rate at which a demoted manager restarts from its old disk and sends a leader's messages. */
   formersPerSecond: number;
 
   // ---- sizes
@@ -99,7 +99,7 @@ export type ClusterFaults = {
   workerCount: number;
   spareCount: number;
   servicesMax: number;
-  /** Prefix length of subnets: small ones make addresses come back soon. */
+  /** The prefix length of subnets. Small subnets force addresses to be reused soon. */
   subnetSize: number;
   snapshotEntries: number;
   tailEntries: number;
@@ -115,13 +115,13 @@ const ONE_VERSION = {
   raiseAfterMs: 2_000,
 };
 
-/** Each is drawn by fifteen seeds in a hundred; the others have faults of all kinds. */
+/** Each profile is used by 15% of seeds. The remaining seeds mix all kinds of faults. */
 const PROFILES = { "power-cuts": drawPowerCuts, "late-news": drawLateNews, silences: drawSilences };
 export type ProfileName = keyof typeof PROFILES;
-export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // of the object above
+export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // These are the keys of PROFILES.
 const PROFILE_RATE = 0.15;
 
-/** `name`: that profile, whatever the seed says. */
+/** Draws the fault configuration for a seed. `name` forces a profile. */
 export function drawFaults(random: Random, name?: ProfileName): ClusterFaults {
   const faults = drawIndependent(random);
   const drawn = PROFILE_NAMES[Math.floor(random.next() / PROFILE_RATE)];
@@ -129,13 +129,13 @@ export function drawFaults(random: Random, name?: ProfileName): ClusterFaults {
   return profile === undefined ? faults : { ...faults, ...PROFILES[profile](random) };
 }
 
-/** Hosts that are away for a while and live, agents that are stopped on purpose, clocks that are set; little else. */
+/** A profile of hosts that are cut off but keep running, graceful agent restarts and clock jumps. */
 function drawSilences(random: Random): Partial<ClusterFaults> {
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
   return {
     silencesPerSecond: 0.05 + random.next() * 0.2,
     silenceMsMax: random.next() < 0.6 ? whole(5_000, 15_000) : whole(15_000, 90_000),
-    // So that some return while others are being started in their place.
+    // Slow engines make some nodes return while their replacement tasks are still starting.
     engineSlowRate: random.next() < 0.5 ? 0 : 0.3,
     engineSlowMs: whole(500, 6_000),
     restartsPerSecond: random.next() * 0.1,
@@ -162,7 +162,7 @@ function drawSilences(random: Random): Partial<ClusterFaults> {
   };
 }
 
-/** Machines that lose power all the time, and with it what they wrote last, while much happens on them. */
+/** A profile of frequent power failures that lose the latest writes, while containers keep exiting. */
 function drawPowerCuts(random: Random): Partial<ClusterFaults> {
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
   return {
@@ -174,7 +174,7 @@ function drawPowerCuts(random: Random): Partial<ClusterFaults> {
   };
 }
 
-/** Leaders come and go while much is written, and some hear of it late. */
+/** A profile of frequent leader changes under many writes, with long delays between threads. */
 function drawLateNews(random: Random): Partial<ClusterFaults> {
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
   return {
@@ -191,7 +191,7 @@ function drawLateNews(random: Random): Partial<ClusterFaults> {
   };
 }
 
-/** A cluster that is upgraded, for so long that its level can rise and be used. */
+/** Makes 15% of seeds upgrade the cluster, running long enough for the new level to be raised and used. */
 export function drawUpgrade(random: Random): Partial<ClusterFaults> {
   if (random.next() >= 0.15) return {};
   const levelFirst = random.next() < 0.6 ? FIRST_LEVEL : OWN_LEVEL;
@@ -275,7 +275,7 @@ function drawIndependent(random: Random): ClusterFaults {
   };
 }
 
-/** The faults end. Sizes, latencies and clocks' rates stay as they are. */
+/** Disables all faults. Sizes, latencies and clock rates stay unchanged. */
 export function endFaults(faults: ClusterFaults): void {
   Object.assign(faults, {
     raftDropRate: 0,
@@ -296,7 +296,7 @@ export function endFaults(faults: ClusterFaults): void {
   } satisfies Partial<ClusterFaults>);
 }
 
-/** Nothing goes wrong and nobody does anything: what a named scenario starts from. */
+/** A configuration without faults or user activity, from which scripted scenarios start. */
 export const QUIET: ClusterFaults = {
   latencyMsMin: 1,
   latencyMsMax: 4,

@@ -1,6 +1,6 @@
 /**
- * What was committed, told once per index whichever replica applies it first: the reference that the
- * checkers hold everything else against.
+ * The committed history, which the checkers use as their reference. Each entry is recorded when the first replica
+ * applies it.
  */
 import type { RaftIndex } from "../../../core/ids.ts";
 import type { Network } from "../../../core/objects/network.ts";
@@ -18,7 +18,7 @@ export type AppliedEntry = {
   atMs: number;
 };
 
-/** One change with the object before it, and the state around it. */
+/** One change, with its entry, the object's previous version and the history so far. */
 export type Step = {
   entry: AppliedEntry;
   change: Change;
@@ -30,20 +30,20 @@ export type Step = {
 export type History = {
   lastIndex(): RaftIndex;
   at(index: RaftIndex): AppliedEntry | undefined;
-  /** The newest state. */
+  /** The latest state. */
   tasks: ReadonlyMap<string, Task>;
   services: ReadonlyMap<string, Service>;
   nodes: ReadonlyMap<string, NodeObject>;
   networks: ReadonlyMap<string, Network>;
-  /** Versions that an object had, oldest first; a removal as `undefined`. Key: `<table>/<id>`. */
+  /** Returns an object's versions, oldest first, with `undefined` for a removal. `key` is `<table>/<id>`. */
   versions(key: string): readonly { index: RaftIndex; object: Change["object"] | undefined }[];
-  /** Entries in which a proposal was found. */
+  /** Returns the entries that contain the proposal. */
   entriesOf(proposalId: string): readonly AppliedEntry[];
 };
 
 export type Recorder = {
   history: History;
-  /** Takes the entry unless it is known; `onStep` is called after each change, when it is new. */
+  /** Records an entry and calls `onStep` after each of its changes. Returns false if it was already recorded. */
   record(entry: AppliedEntry, onStep: (step: Step) => void): boolean;
 };
 
@@ -105,7 +105,7 @@ export function createRecorder(): Recorder {
   };
 }
 
-/** The version that an object had once `index` was applied; `undefined` when it was not there. */
+/** Returns the object as of `index`, or undefined if it did not exist then. */
 export function objectAt(
   history: History,
   key: string,

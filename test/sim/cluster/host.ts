@@ -1,4 +1,4 @@
-/** One simulated host: an engine and a disk that stay, and an agent that lives, dies and begins again (lives.ts). */
+/** A simulated host. Its engine and disk persist while its agent crashes and restarts (lives.ts). */
 import type { Manager } from "../../../agent/manager/manager.ts";
 import type { Session } from "../../../agent/node/session/session.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -19,7 +19,7 @@ import type { SimNetwork } from "./network.ts";
 import { emptyStateFile, type StateFile, type StateObserver } from "./state-store.ts";
 import type { Clock, Process, VirtualTime } from "./virtual-time.ts";
 
-/** What node.json and the certificate say. */
+/** The contents of node.json and of the node's certificate. */
 type Identity = {
   nodeId: string;
   role: NodeRole;
@@ -33,39 +33,39 @@ export type SimHost = {
   readonly clock: Clock;
   readonly engine: SimEngine;
   /**
-   * What the installed program understands (core/store/levels.ts); its next life has it. One of FIRST_LEVEL is the first
-   * release: it knows nothing of levels, neither the cluster's nor another's.
+   * The feature level of the installed binary, which takes effect at the agent's next start. FIRST_LEVEL represents the
+   * first release, which ignores feature levels.
    */
   level: number;
-  /** Absent: it has not joined. */
+  /** Undefined until the host has joined the cluster. */
   identity: Identity | undefined;
   raftDisk: Disk;
   stateFile: StateFile;
-  /** Its log was put aside, and is to be had from the others. */
+  /** The Raft log has been discarded, and must be rebuilt from the other managers. */
   isRebuildPending: boolean;
   journal: JournalFile;
-  /** What its mesh was told, by assignment key. */
+  /** The assignments passed to the host's mesh, by key. */
   meshTable: Map<string, AssignmentItem>;
   life: AgentLife | undefined;
-  /** It was a manager: what its disk held when it was demoted, from which it may be started again. */
+  /** For a demoted manager: its Raft state at the time of demotion, from which a stale process can be started. */
   former: { nodeId: string; past: StoredRaft } | undefined;
-  /** By a silence (faults.ts), the last one. */
+  /** When the host was last cut off from all others (`silencesPerSecond` in faults.ts). */
   cutOffAtMs?: number;
 };
 
-/** One life of the agent. */
+/** One run of the agent, from its start to its exit. */
 export type AgentLife = {
   process: Process;
-  /** Dies when it passes there. */
+  /** Makes the agent crash when it reaches this point. */
   arm(point: CrashPoint): void;
   manager(): Manager | undefined;
   raft(): RaftHost | undefined;
   rows(): MemoryRows | undefined;
   session(): Session | undefined;
-  /** As SIGTERM; the host is down afterwards. */
+  /** Stops the agent gracefully, like SIGTERM. */
   stop(): Promise<void>;
   closeFiles(): void;
-  /** The leader has found that its state is not the others' (agent/manager/state-check.ts). */
+  /** Notifies the manager that the leader found its state to have diverged. */
   stateDiffers(): void;
 };
 
@@ -77,7 +77,7 @@ export type HostContext = {
   observer(host: SimHost): StateObserver;
   assigned(host: SimHost, message: AssignmentsMessage): void;
   trace(host: SimHost, what: string): void;
-  /** It is a former manager that speaks, and this host need not know that it is none. */
+  /** Reports whether to drop a former manager's message, because this host cannot yet know of its demotion. */
   isMoot(host: SimHost, peer: PeerIdentity): boolean;
 };
 

@@ -1,4 +1,4 @@
-/** node.db in memory: what is written outlives the agent, but for what a power cut takes. */
+/** An in-memory node.db. It survives agent crashes, but a power failure may lose the latest writes. */
 import type { Journal, KnownEngine } from "../../../agent/reconciler/local-store.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
@@ -8,7 +8,7 @@ export type JournalFile = {
   items: Map<string, AssignmentItem>;
   records: Map<string, TaskRecord>;
   engine?: KnownEngine | undefined;
-  /** What takes back the newest changes, oldest first: a power cut may lose them. */
+  /** Functions that revert the unsynced writes, oldest first, for simulating a power failure. */
   undo: (() => void)[];
 };
 const JOURNAL_UNDO_MAX = 30;
@@ -17,7 +17,7 @@ export function emptyJournal(): JournalFile {
   return { isComplete: false, items: new Map(), records: new Map(), undo: [] };
 }
 
-/** Objects are never changed, so none is copied. */
+/** Opens the store over `file`. Stored objects are immutable, so they are not copied. */
 export function openSimJournal(
   file: JournalFile,
   pass: (point: "before-journal" | "after-journal") => void,
@@ -38,7 +38,7 @@ export function openSimJournal(
     assignments: () => [...file.items.values()].sort((a, b) => (a.key < b.key ? -1 : 1)),
     putAssignments: ({ isComplete, put, removed }) => {
       pass("before-journal");
-      // Synced, and with it everything before.
+      // This write is synced, which also makes all earlier writes durable.
       file.undo = [];
       if (isComplete) {
         file.items.clear();

@@ -1,11 +1,11 @@
-/** How the agents of simulated hosts begin and end. */
+/** Starts and kills the agents of simulated hosts. */
 import { assert } from "../../../core/assert.ts";
 import { startAgent } from "./agent.ts";
 import type { HostContext, SimHost } from "./host.ts";
 import { loseStateTail } from "./state-store.ts";
 import type { Process } from "./virtual-time.ts";
 
-/** The agent is gone, whatever it was doing. */
+/** Kills the host's agent immediately. */
 export function endLife(
   host: SimHost,
   context: HostContext,

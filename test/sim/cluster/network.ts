@@ -1,10 +1,8 @@
 /**
- * The network between hosts as net/rpc sees it: connections in which messages arrive in order or not at
- * all, and raft messages that may be lost, doubled and reordered besides (more than TLS would allow; raft
- * must not mind).
+ * A fake of net/rpc. On a connection, messages arrive in order or not at all. Raft messages may also be lost,
+ * duplicated and reordered, which TLS would not allow but Raft must tolerate.
  *
- * A cut link holds messages back as TCP does; one that is cut for longer breaks its connections: both
- * ends find out by silence, as by the pings of net/rpc/keepalive.ts.
+ * A cut link delays messages, as TCP does. If the cut lasts longer, both ends time out, as in net/rpc/keepalive.ts.
  */
 import { ClusterError, fromErrorBody, toErrorBody } from "../../../core/errors.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
@@ -23,7 +21,7 @@ import type { Process, VirtualTime } from "./virtual-time.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
 const TICK_MS = 1_000;
-/** Silence after which an end gives up, as in net/rpc/keepalive.ts. */
+/** The keepalive timeout, as in net/rpc/keepalive.ts. */
 const SILENT_MS_MAX = 5_500;
 
 export type Certificate = { nodeId: string; role: NodeRole };
@@ -34,25 +32,25 @@ export type Listener = {
   handlers: RpcHandlers;
   notes: RpcNoteHandlers;
   admit: Admit;
-  /** What its program understands (core/store/levels.ts). */
+  /** The feature level of the listener's binary. */
   level: number;
 };
 
 export type Listening = {
   close(): void;
-  /** As RpcServer.connections. */
+  /** Mirrors RpcServer.connections. */
   connections(): RpcConnection[];
-  /** As RpcServer.end. */
+  /** Mirrors RpcServer.end. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
 };
 
 export type SimNetwork = {
   listen(addr: string, listener: Listener): Listening;
-  /** As connectRpc. @throws {ClusterError} unavailable, deadline, unauthenticated. */
+  /** Mirrors connectRpc. @throws {ClusterError} unavailable, deadline or unauthenticated. */
   connect(options: {
     process: Process;
     certificate: Certificate;
-    /** Of the caller's program. */
+    /** The feature level of the caller's binary. */
     level: number;
     addr: string;
     timeoutMs: number;
@@ -62,26 +60,26 @@ export type SimNetwork = {
   }): Promise<RpcConnection>;
   /** Cuts one direction between two hosts for a while. */
   cut(link: { from: string; to: string }, durationMs: number): void;
-  /** Breaks one connection that exists. */
+  /** Resets a random connection. */
   breakOne(): void;
-  /** The host's connections end; `isSilent`: its peers are not told. */
+  /** Closes a dead process's connections. With `isSilent`, its peers are not notified. */
   processEnded(process: Process, isSilent: boolean): void;
   heal(): void;
 };
 
 type Side = {
   process: Process;
-  /** Who is at the other end. */
+  /** The identity of the other end. */
   peer: PeerIdentity;
   handlers: RpcHandlers;
-  /** Of who listens. */
+  /** The listener's admission check. */
   admit: Admit;
   noteHandlers: Map<RpcNote, (body: never) => void>;
   closeHandlers: ((reason: string) => void)[];
   pending: Map<number, { resolve(value: never): void; reject(error: Error): void }>;
   nextId: number;
   isOpen: boolean;
-  /** Of what this side has sent. */
+  /** The arrival time of the last message that this side sent. */
   lastArrivalMs: number;
   heardMs: number;
   connection: RpcConnection;
@@ -92,7 +90,7 @@ export function createSimNetwork(options: {
   time: VirtualTime;
   random: Random;
   faults: ClusterFaults;
-  /** A handler threw what is no ClusterError. */
+  /** Called when a handler throws something other than a ClusterError. */
   onBug(process: Process, error: unknown): void;
 }): SimNetwork {
   const { time, random, faults } = options;
@@ -106,7 +104,7 @@ export function createSimNetwork(options: {
   const latencyMs = () =>
     faults.latencyMsMin + random.next() * (faults.latencyMsMax - faults.latencyMsMin);
 
-  /** In order; what a cut link holds comes after it. */
+  /** Delivers messages in order. While the link is cut, they are delayed until it is restored. */
   const carry = (from: Side, to: Side, act: () => void) => {
     const startMs = Math.max(world.nowMs, cutEnd(from.process, to.process));
     from.lastArrivalMs = Math.max(from.lastArrivalMs, startMs + latencyMs());
@@ -150,9 +148,9 @@ export function createSimNetwork(options: {
         peer,
         level: peerLevel,
         request: (method, params, { timeoutMs = REQUEST_TIMEOUT_MS } = {}) =>
-          // What the handler of that method gives.
+          // The result has the type that the method's handler returns.
           send(side, method, params, timeoutMs) as never,
-        // Signs of life are the network's own here.
+        // Keepalives are simulated by `watch`.
         setTick: () => undefined,
         note: (note, body) => sendNote(side, note, body),
         onNote: (note, handler) => {
@@ -168,7 +166,7 @@ export function createSimNetwork(options: {
     return side;
   };
 
-  /** The peer is told why. */
+  /** Closes a connection, and sends the reason to the peer. */
   const closeFor = (side: Side, reason: string) => {
     if (!side.isOpen) return;
     const other = otherOf(side);
@@ -236,7 +234,7 @@ export function createSimNetwork(options: {
     }
     const handler = side.handlers[method];
     if (!handler) throw new ClusterError("not-implemented", `Method ${method} is not served`);
-    // The parameters of that method, as the client's types had them.
+    // The client's types guarantee that these are the method's parameters.
     return handler(params as never, side.connection);
   };
 
@@ -256,7 +254,7 @@ export function createSimNetwork(options: {
     const deliver = () => {
       if (NOTES[note].role === "manager" && other.peer.role !== "manager") return;
       if (isRefused(other, NOTES[note].role)) return;
-      other.noteHandlers.get(note)?.(body as never); // of that note
+      other.noteHandlers.get(note)?.(body as never); // The body belongs to this notification.
     };
     if (isBulkNote(note) && random.next() < faults.noteDropRate) return false;
     if (isBulkNote(note) && random.next() < faults.noteLossRate) return true;
@@ -278,7 +276,7 @@ export function createSimNetwork(options: {
     return true;
   };
 
-  /** Each end's proof of life, without the messages of it. */
+  /** Simulates one end's keepalive timeout, without sending actual pings. */
   const watch = (one: Side, other: Side) => {
     const check = () => {
       if (!one.isOpen) return;
@@ -362,7 +360,7 @@ export function createSimNetwork(options: {
         );
         const server = createSide(reach, peer, wish.level, listener);
         for (const [note, handler] of Object.entries(listener.notes)) {
-          const take = handler as (body: unknown, connection: RpcConnection) => void; // of that note
+          const take = handler as (body: unknown, connection: RpcConnection) => void; // The body belongs to this notification.
           server.noteHandlers.set(note as RpcNote, (body) => take(body, server.connection));
         }
         forget();

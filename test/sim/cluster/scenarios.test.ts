@@ -1,6 +1,6 @@
 /**
- * What seeds of the control-plane simulator have found, each as a story of its own. A story is told with a
- * few seeds, since which manager is asked first and who leads is theirs to decide.
+ * Scripted regression scenarios for the cluster simulator. Each runs with several seeds, because the seed decides which
+ * manager leads and which is contacted first.
  */
 import "reflect-metadata";
 import { describe, expect, test } from "bun:test";
@@ -50,7 +50,7 @@ const aSpec = (over: Partial<ServiceSpec>, image: string, constraint?: string): 
   ...over,
 });
 
-/** Creates the service, or gives it this spec. */
+/** Creates the service, or updates it to this spec. */
 function deploy(spec: ServiceSpec) {
   return async ({ manager, random }: Session) => {
     const service = await manager.read((view) => view.serviceByName(spec.Name));
@@ -74,23 +74,26 @@ function deploy(spec: ServiceSpec) {
 }
 
 describe("Cluster: dispatcher", () => {
-  scenario("the last message before a long silence is dropped, and comes all the same", (c) => {
-    c.at(5_000, () => {
-      c.faults.noteDropRate = 1;
-      const subnet = { subnet: "10.9.0.0/24", gateway: "10.9.0.1" };
-      c.user(async ({ manager, random }) => {
-        await manager.propose([networkAction(random, "late", subnet, 5_000)]);
+  scenario(
+    "an assignment arrives even if the last message before an idle period is dropped",
+    (c) => {
+      c.at(5_000, () => {
+        c.faults.noteDropRate = 1;
+        const subnet = { subnet: "10.9.0.0/24", gateway: "10.9.0.1" };
+        c.user(async ({ manager, random }) => {
+          await manager.propose([networkAction(random, "late", subnet, 5_000)]);
+        });
       });
-    });
-    c.at(7_000, () => {
-      c.faults.noteDropRate = 0;
-    });
-  });
+      c.at(7_000, () => {
+        c.faults.noteDropRate = 0;
+      });
+    },
+  );
 });
 
 describe("Cluster: proposals", () => {
   scenario(
-    "one whose answer is lost on the way from a slow leader is applied once, and said so",
+    "a proposal whose response from a slow leader is lost is applied once and acknowledged",
     (c) => {
       for (let round = 0; round < 60; round++) {
         c.at(5_000 + round * 200, () => {
@@ -112,7 +115,7 @@ describe("Cluster: proposals", () => {
 });
 
 describe("Cluster: roles", () => {
-  scenario("a node follows its demotion although a manager that it asks is behind", (c) => {
+  scenario("a node completes its demotion even if the manager that it queries is behind", (c) => {
     c.at(5_000, () => {
       const leader = c.leader();
       const [behind, demoted] = [c.host(1), c.host(2), c.host(3)].filter((h) => h !== leader);
@@ -122,7 +125,7 @@ describe("Cluster: roles", () => {
     });
   });
 
-  scenario("a manager taken out and promoted again while it was away is a member again", (c) => {
+  scenario("a manager that was demoted and promoted while offline rejoins Raft", (c) => {
     const away = c.host(3);
     c.at(4_000, () => c.crash(away));
     c.at(10_000, () => c.user(setRole(away, "worker")));
@@ -131,13 +134,13 @@ describe("Cluster: roles", () => {
   });
 
   for (const delayMs of [10, 30, 60, 120]) {
-    scenario(`a demotion taken back after ${delayMs} ms leaves a member`, (c) => {
+    scenario(`a demotion reverted after ${delayMs} ms leaves the node a Raft member`, (c) => {
       c.at(5_000, () => c.user(setRole(c.host(3), "worker")));
       c.at(5_000 + delayMs, () => c.user(setRole(c.host(3), "manager")));
     });
   }
 
-  scenario("a manager that returns finds the one that leads now, which joined meanwhile", (c) => {
+  scenario("a returning manager finds a leader that joined while it was offline", (c) => {
     const [away, newcomer] = [c.host(3), c.host(4)];
     c.at(4_000, () => c.crash(away));
     c.at(5_000, () => c.user(setRole(newcomer, "manager")));
@@ -152,7 +155,7 @@ describe("Cluster: roles", () => {
   });
 });
 
-test("Cluster: a demoted manager that goes on by its old disk and certificate is not heard, and its connections end", () => {
+test("Cluster: a demoted manager that runs on with its old disk and certificate is ignored and disconnected", () => {
   for (const seed of SEEDS) {
     const reasons: string[] = [];
     let leaderBefore: SimHost | undefined;
@@ -178,7 +181,7 @@ test("Cluster: a demoted manager that goes on by its old disk and certificate is
     });
     expect({ seed, violations }).toEqual({ seed, violations: [] });
     expect(leaderAfter?.name).toBe(leaderBefore?.name ?? "");
-    // Another one if it was the leader that was demoted.
+    // There is a second leader if the demoted manager was the leader.
     expect(stats.leaders).toBeLessThanOrEqual(2);
     expect(reasons).toHaveLength(20);
     for (const reason of reasons) expect(reason).toContain("is no manager any more");
@@ -192,7 +195,7 @@ describe("Cluster: services", () => {
   } as const;
 
   scenario(
-    "start-first updates in a row leave one old task a slot while the newest has no place",
+    "consecutive start-first updates keep one old task per slot while the newest is pending",
     (c) => {
       c.at(3_000, () => c.user(deploy(aSpec(startFirst, "app:1"))));
       c.at(8_000, () => c.user(deploy(aSpec(startFirst, "app:2"))));
@@ -200,13 +203,13 @@ describe("Cluster: services", () => {
     },
   );
 
-  scenario("a task that waits for a place is replaced when its service asks for less", (c) => {
+  scenario("a pending task is replaced when its service's constraint is removed", (c) => {
     c.at(3_000, () => c.user(deploy(aSpec({}, "app:1", "node.labels.zone==nowhere"))));
     c.at(6_000, () => c.user(deploy(aSpec({}, "app:1"))));
   });
 
   scenario(
-    "a plan that is long in coming is not made twice",
+    "a plan that is slow to commit is not proposed twice",
     (c) => {
       for (let round = 0; round < 30; round++) {
         const spec = { ...aSpec({}, "app:1"), Name: `s${round}` };
@@ -220,7 +223,7 @@ describe("Cluster: services", () => {
   );
 
   scenario(
-    "a task that has ended stays so, although a power cut takes its node's memory of it",
+    "a task keeps its final state even if its node loses that state in a power cut",
     (c) => {
       const worker = c.host(4);
       c.at(3_000, () => c.user(deploy(aSpec({}, "app:1", "node.role==worker"))));
@@ -235,9 +238,9 @@ describe("Cluster: services", () => {
   );
 
   scenario(
-    "the restart delay holds although a later leader's clock is behind",
+    "the restart delay applies even if a later leader's clock is behind",
     (c) => {
-      // The task of the first leader is then newer, by its time, than the one that takes its place.
+      // The first leader's task then has a later timestamp than its replacement.
       c.at(4_900, () => {
         for (const number of [1, 2, 3]) {
           c.host(number).clock.offsetMs = c.host(number) === c.leader() ? 1_000 : -1_000;
@@ -259,11 +262,11 @@ const runningOn = (host: SimHost) =>
     .filter(({ state }) => state === "running")
     .map(({ id }) => id);
 
-describe("Cluster: a state that differs", () => {
+describe("Cluster: diverged state", () => {
   const serviceOn = (host: SimHost) => host.life?.rows()?.serviceByName("web");
 
   scenario(
-    "a manager is rebuilt from a snapshot of the others, and manages again; its containers go on",
+    "a manager is rebuilt from the others' snapshot and rejoins while its containers keep running",
     (c) => {
       const managers = [c.host(1), c.host(2), c.host(3)];
       let wrong = c.host(1);
@@ -276,7 +279,7 @@ describe("Cluster: a state that differs", () => {
         before = runningOn(wrong);
         const service = serviceOn(wrong);
         if (service) service.spec.Labels = { is: "wrong" };
-        // An empty log cannot be filled by entries any more.
+        // The leader's log is compacted, so the rebuild needs a snapshot.
         expect(c.leader()?.life?.raft()?.raft.log.base.index).toBeGreaterThan(0);
         c.tellDifference(wrong);
       });
@@ -291,7 +294,7 @@ describe("Cluster: a state that differs", () => {
   );
 });
 
-describe("Cluster: silence", () => {
+describe("Cluster: unreachable nodes", () => {
   const cutOff = (c: ScenarioControl, host: SimHost, durationMs: number) => {
     for (const other of [1, 2, 3, 4, 5].map(c.host)) {
       if (other !== host) c.cut(host, other, durationMs);
@@ -304,7 +307,7 @@ describe("Cluster: silence", () => {
 
   for (const silentS of [6, 90]) {
     scenario(
-      `a worker that is silent for ${silentS} s has what it had, and nobody else more`,
+      `a worker that is unreachable for ${silentS} s keeps its tasks, and no extra task remains`,
       (c) => {
         const worker = c.host(5);
         let before: string[] = [];

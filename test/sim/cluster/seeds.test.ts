@@ -7,13 +7,13 @@ const SEED_COUNT = 40;
 
 describe("Cluster: fixed seeds", () => {
   for (let seed = 1; seed <= SEED_COUNT; seed++) {
-    const title = `seed ${seed} breaks no rule and converges`;
+    const title = `seed ${seed} violates no invariant and converges`;
     test(title, () => {
       expect(simulateCluster({ seed }).violations).toEqual([]);
     });
   }
 
-  test("one seed is one story", () => {
+  test("the same seed produces the same trace", () => {
     const tell = () => {
       const lines: string[] = [];
       const { stats } = simulateCluster({ seed: 16, trace: (line) => lines.push(line) });

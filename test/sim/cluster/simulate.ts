@@ -1,7 +1,7 @@
 /**
- * One simulated life of a whole cluster, decided by a seed: managers and workers with their engines, users,
- * and faults (safety: nothing wrong may ever be seen); then the faults end, and what is wanted must run within
- * a bound of virtual time (liveness).
+ * Runs one simulation of a whole cluster, determined by a seed. In the safety phase, users and faults act on managers,
+ * workers and their engines, and no checker may fail. In the liveness phase, the faults end, and the cluster must reach
+ * its desired state within a bounded virtual time.
  */
 import { encodeFrame } from "../../../core/raft/codec.ts";
 import {
@@ -64,15 +64,15 @@ import { type Clock, EPOCH_MS, installVirtualTime, type VirtualTime } from "./vi
 
 export type ClusterSimulationOptions = {
   seed: number;
-  /** Faults of one kind only (faults.ts). */
+  /** Forces a fault profile (faults.ts). */
   profile?: ProfileName;
-  /** Changes what the seed drew, for named scenarios. */
+  /** Overrides the drawn fault configuration, for scripted scenarios. */
   faults?: Partial<ClusterFaults>;
-  /** What happens, in place of what the seed would let users and faults do; told before the start. */
+  /** Replaces the random users and faults with a script. It is called before the simulation starts. */
   script?: (control: ScenarioControl) => void;
-  /** One line per transition. */
+  /** Receives one line per state transition. */
   trace?: (line: string) => void;
-  /** Looks at what the hosts have in the end. */
+  /** Called with the hosts when the simulation has ended. */
   inspect?: (hosts: readonly SimHost[]) => void;
 };
 
@@ -98,36 +98,36 @@ export type ClusterSimulationResult = {
   stats: ClusterSimulationStats;
 };
 
-/** The hands of a named scenario. Hosts are counted from 1: managers first, then workers. */
+/** The controls available to a scenario's script. Hosts are numbered from 1, managers first. */
 export type ScenarioControl = {
   at(timeMs: number, run: () => void): void;
   host(number: number): SimHost;
   leader(): SimHost | undefined;
-  /** Through some manager that lives, tried again until it has an answer. */
+  /** Runs a user's job against a random live manager, retrying until it succeeds. */
   user(job: (session: Session) => Promise<void>): void;
   crash(host: SimHost): void;
-  /** With its containers, and what was written last. */
+  /** Kills the agent and its containers, and may lose the latest writes. */
   powerCut(host: SimHost): void;
   start(host: SimHost): void;
-  /** A manager is told that its state is not the others'. */
+  /** Notifies a manager that its state has diverged. */
   tellDifference(host: SimHost): void;
-  /** Breaks so many connections, of whoever they are. */
+  /** Resets `count` random connections. */
   breakConnections(count: number): void;
-  /** Both ways. */
+  /** Cuts the link between two hosts in both directions. */
   cut(one: SimHost, other: SimHost, durationMs: number): void;
-  /** A manager that was demoted, from its old disk and by its old certificate. `onEnd`: why its connection ended. */
+  /** Makes a demoted manager contact `target` with its old disk and certificate. `onEnd` gets the close reason. */
   letFormerSpeak(former: SimHost, target: SimHost, onEnd: (reason: string) => void): void;
   faults: ClusterFaults;
   history: Recorder["history"];
 };
 
-/** Virtual time in which a healed cluster must run what is wanted. */
+/** The virtual time within which the cluster must converge after the faults end. */
 const LIVENESS_MS_MAX = 300_000;
 const CONVERGENCE_POLL_MS = 500;
-/** Polls in a row without a difference. */
+/** The number of consecutive polls without differences that count as convergence. */
 const STABLE_POLLS = 3;
 const VIOLATIONS_MAX = 5;
-/** Behind the name of a host, from whose old disk a second process runs. */
+/** The suffix added to a host's name for a second process that runs from its old disk. */
 const FORMER_MARK = "'";
 const ROLLED_BACK_MS_MAX = 40_000;
 const UPGRADE_SEEDS = 1_000_003;
@@ -231,7 +231,7 @@ function run(sim: Simulation, isScripted: boolean): void {
   const poll = () => {
     differences = [
       ...convergenceDifferences(recorder.history, hosts),
-      // One that was removed while it was away is told nothing any more.
+      // Skip removed nodes, which receive no more updates.
       ...levelDifferences(
         hosts.filter(({ identity }) => recorder.history.nodes.has(identity?.nodeId ?? "")),
         levelAtEnd(faults),
@@ -274,7 +274,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
   const random = seededRandom(options.seed);
   const faults: ClusterFaults = {
     ...drawFaults(random, options.profile),
-    // By chance of its own: what a seed does beside stays as it is.
+    // A separate generator keeps the upgrade from changing the seed's other random choices.
     ...drawUpgrade(seededRandom(options.seed + UPGRADE_SEEDS)),
     ...options.faults,
   };
@@ -445,7 +445,7 @@ function traceChange(
   trace("", `@${index} ${change.kind} ${change.table} ${change.id.slice(0, 6)} ${about}`);
 }
 
-/** All managers begin with the same two entries, as if they had been committed long ago. */
+/** Bootstraps the cluster by giving all managers the same two committed entries. */
 function foundCluster(sim: Simulation): void {
   const { random, faults, hosts } = sim;
   const first = hosts.slice(0, faults.managerCount + faults.workerCount);
@@ -528,14 +528,14 @@ function onThrow(sim: Simulation, name: string, error: unknown): void {
 
 // ---- versions ---------------------------------------------------------------------------------------
 
-/** Every host gets the newer program once; some get the older one back for a while. */
+/** Upgrades every host once, and temporarily downgrades some of them. */
 function startUpgrade(sim: Simulation): void {
   const { faults, hosts, random, world } = sim;
   if (faults.levelFirst === faults.levelLast) return;
   for (const host of hosts) {
     world.schedule(random.next() * faults.upgradeMsMax, () => install(sim, host, faults.levelLast));
   }
-  /** The first release applies whatever it is told: it may not come back once the cluster's level has risen. */
+  /** The first release ignores feature levels, so it must not be reinstalled once the cluster's level has risen. */
   const mayRollBack = () =>
     faults.levelFirst > FIRST_LEVEL || levelDifferences(hosts, faults.levelFirst).length === 0;
   repeat(sim, faults.rollBacksPerSecond, () => {
@@ -546,10 +546,10 @@ function startUpgrade(sim: Simulation): void {
   });
 }
 
-/** What was installed last on a host: an agent may take so long to stop that another program comes meanwhile. */
+/** The level last installed on each host. Another install can happen while the agent is still stopping. */
 const installed = new WeakMap<SimHost, number>();
 
-/** As install.sh. One that is down has it at its next start. */
+/** Installs a binary, as install.sh does. A host that is down uses it at its next start. */
 function install(sim: Simulation, host: SimHost, level: number): void {
   installed.set(host, level);
   if (host.life) stopAndStart(sim, host, level);
@@ -629,7 +629,7 @@ function startUsers(sim: Simulation): void {
     const host = sim.hosts.find((candidate) => !candidate.identity);
     if (!host) return;
     const joined = await joinNode(session, host);
-    // Another user may have been quicker.
+    // Another user may have joined this host first.
     if (!joined || host.identity) return;
     sim.stats.joins++;
     const { members } = session.manager.status();
@@ -705,7 +705,7 @@ function startFaults(sim: Simulation): void {
   repeat(sim, faults.pausesPerSecond, () => {
     const { life } = (random.next() < 0.4 ? leaderOf(sim) : pick(random, hosts)) ?? {};
     if (!life) return;
-    // Never shortened: what was put off to the end of a pause keeps its order by that.
+    // Never shorten a pause, or the events deferred to its end would be reordered.
     const untilMs = world.nowMs + random.next() * faults.pauseMsMax;
     life.process.pausedUntilMs = Math.max(life.process.pausedUntilMs, untilMs);
   });
@@ -772,7 +772,7 @@ function crashSoon(sim: Simulation, host: SimHost): void {
   const isPowerCut = random.next() < faults.powerCutRate;
   const point = pick(random, CRASH_POINTS) ?? "at-rest";
   if (point !== "at-rest") life.arm(point);
-  // Some points are not passed soon by every host: then it dies wherever it is.
+  // The host may not reach the crash point soon, so kill it after a timeout in any case.
   world.schedule(point === "at-rest" ? 0 : 400, () => {
     if (host.life !== life || sim.isCalm) return;
     endLife(host, context, { isPowerCut, why: isPowerCut ? "by a power cut" : "at rest" });
@@ -787,7 +787,7 @@ function startLater(sim: Simulation, host: SimHost): void {
   });
 }
 
-/** `level`: of the program that it starts as; absent: the same. */
+/** Restarts the agent gracefully. If `level` is given, it restarts with a binary of that level. */
 function stopAndStart(sim: Simulation, host: SimHost, level?: number): void {
   const { life } = host;
   if (!life) return;
@@ -796,7 +796,7 @@ function stopAndStart(sim: Simulation, host: SimHost, level?: number): void {
     if (hasEnded) return;
     hasEnded = true;
     if (host.life !== life) {
-      // It has ended otherwise meanwhile, as the program that it was.
+      // The agent has crashed meanwhile, still running the old binary, so repeat the install.
       if (level !== undefined) install(sim, host, installed.get(host) ?? level);
       return;
     }
@@ -807,11 +807,11 @@ function stopAndStart(sim: Simulation, host: SimHost, level?: number): void {
   sim.time.post(life.process, 0, () => {
     void life.stop().then(() => sim.world.schedule(0, end));
   });
-  // systemd's patience.
+  // Kill the agent if it does not stop in time, as systemd would.
   sim.world.schedule(8_000, end);
 }
 
-/** The faults end: everybody is up and heard, every engine answers, every image can be had. */
+/** Ends all faults: starts every host, heals the network and the engines, and makes every image available. */
 function calm(sim: Simulation, isScripted: boolean): void {
   const { faults, hosts, network, time, world, context } = sim;
   sim.isCalm = true;
@@ -825,7 +825,7 @@ function calm(sim: Simulation, isScripted: boolean): void {
     if (host.level !== faults.levelLast) install(sim, host, faults.levelLast);
     if (!host.life) startLife(host, context);
   }
-  // A script says itself what happens; another change would hide what it leaves open.
+  // Make no further changes in a scripted scenario, because they could mask the bug under test.
   if (isScripted) return;
   const settle = () => {
     const host = pick(sim.random, managersOf(sim));
@@ -833,7 +833,7 @@ function calm(sim: Simulation, isScripted: boolean): void {
     const isSettled =
       [...nodes.values()].every((node) => node.spec.Availability !== "pause") &&
       [...networks.values()].some((network) => network.spec.Name === "touch");
-    // Again and again: what users began before may still be carried out.
+    // Keep checking, because users' earlier operations may still take effect.
     const again = () => world.schedule(1_000, settle);
     if (isSettled || !host) {
       again();

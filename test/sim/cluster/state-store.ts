@@ -13,7 +13,7 @@ import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sq
 import type { AppliedBatch } from "../../../core/store/sqlite-store.ts";
 import type { CrashPoints } from "./crash-points.ts";
 
-/** What state.db holds, and what it held some entries ago: a power cut may fall back to that. */
+/** The contents of state.db, and some older versions of it to which a power failure can revert. */
 export type StateFile = {
   index: RaftIndex;
   rows: Row[];
@@ -21,7 +21,7 @@ export type StateFile = {
 };
 
 const OLDER_MAX = 4;
-/** Entries between what is kept as older. */
+/** The number of entries between the saved older versions. */
 const OLDER_STEP = 12;
 
 export function emptyStateFile(): StateFile {
@@ -29,13 +29,13 @@ export function emptyStateFile(): StateFile {
 }
 
 export type StateObserver = {
-  /** After each entry. */
+  /** Called after each applied entry. */
   applied(entry: {
     index: RaftIndex;
     result: ReturnType<typeof applyEntry>;
     rows: MemoryRows;
   }): void;
-  /** After a start or a snapshot. */
+  /** Called after a start or a snapshot restore. */
   replaced(rows: MemoryRows): void;
   leads(isLeader: boolean): void;
 };
@@ -126,7 +126,7 @@ export function openSimStateStore(options: {
 
 function exportRows(rows: MemoryRows): Row[] {
   const cluster = rows.cluster();
-  const row = (table: Row["table"]) => (object: Row["object"]) => ({ table, object }) as Row; // its own
+  const row = (table: Row["table"]) => (object: Row["object"]) => ({ table, object }) as Row; // The object belongs to `table`.
   return [
     ...(cluster ? [row("cluster")(cluster)] : []),
     ...rows.nodes().map(row("node")),
@@ -147,7 +147,7 @@ function keepOlder(file: StateFile, rows: MemoryRows): void {
   if (file.older.length > OLDER_MAX) file.older.shift();
 }
 
-/** A power cut: the file is as it was some entries ago. */
+/** Simulates a power failure by reverting the file to a random older version. */
 export function loseStateTail(file: StateFile, random: Random): void {
   const chosen = file.older[Math.floor(random.next() * file.older.length)];
   if (!chosen || chosen.index >= file.index) return;

@@ -1,7 +1,6 @@
 /**
- * The threads of an agent as message queues: in order, each message a little later. What a thread gets
- * it handles as its process. `createThread` gives the main thread's end as a Worker, for the real
- * workerClient (agent/host/worker-client.ts).
+ * Simulates an agent's threads as ordered, slightly delayed message queues within one process. `createThread` returns
+ * the main thread's end as a Worker, so that the real workerClient can use it.
  */
 import type { Worker } from "node:worker_threads";
 import { toErrorBody } from "../../../core/errors.ts";
@@ -9,7 +8,7 @@ import { crash } from "../../../core/threads/crash.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
 
-/** One direction between two threads. */
+/** A one-way channel between two threads. */
 export type Line<M> = (message: M) => void;
 
 export function createLine<M>(
@@ -26,10 +25,10 @@ export function createLine<M>(
 }
 
 export type Thread<O> = {
-  /** What main talks to. */
+  /** The main thread's handle to this thread. */
   worker: Worker;
   notify(output: O): void;
-  /** The thread ends as it was asked. */
+  /** Exits the thread normally. */
   exit(): void;
 };
 
@@ -77,7 +76,7 @@ export function createThread<I, A, O>(
     terminate: () => Promise.resolve(0),
   };
   return {
-    // As far as workerClient uses it.
+    // The fake implements only the members that workerClient uses.
     worker: worker as unknown as Worker,
     notify: (output) => {
       if (!hasEnded) toMain({ event: "message", value: { output } });

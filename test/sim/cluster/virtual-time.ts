@@ -1,15 +1,13 @@
 /**
- * Virtual time for code that was written for the real one. While it is installed, the global timers and
- * clocks belong to the world's queue, so that the agent's own shells (session, reconciler, manager, pool)
- * run unchanged and a seed decides every interleaving.
+ * Virtual time for unmodified agent code. While it is installed, the global timers and clocks are driven by the
+ * simulator's event queue, so the seed determines every interleaving.
  *
- * 1. Code runs as a process (`enter`), and everything that follows from it without waiting (microtasks)
- *    runs before the next event. A timer belongs to the process that set it and dies with it.
- * 2. A paused process runs nothing; what was due comes, in order, when the pause ends.
- * 3. Each process has its own clocks: one that can be set (Date.now) and one that cannot, both with a
- *    rate of their own, by which its timers are also late or early.
+ * 1. Code runs inside a simulated process (`enter`), and its microtasks are drained before the next event. A timer
+ *    belongs to the process that set it, and dies with it.
+ * 2. A paused process runs nothing. Its overdue events run, in order, when the pause ends.
+ * 3. Each process has its own wall clock and monotonic clock. Their drift also affects its timers.
  *
- * What throws in a process ends it and is a violation: the shells let only bugs through.
+ * An uncaught exception kills the process and counts as a violation.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { assert } from "../../../core/assert.ts";
@@ -24,19 +22,19 @@ export type Process = {
   pausedUntilMs: number;
   clock: Clock;
 };
-/** Shared by a host's lives. `rate` 1 is right; `offsetMs` is what its wall clock is ahead. */
+/** A host's clock, which persists across agent restarts. `rate` is 1 without drift; `offsetMs` is its skew. */
 export type Clock = { offsetMs: number; rate: number };
 
 export type VirtualTime = {
   readonly world: World;
-  /** Runs as the process, now, with all that follows at once. */
+  /** Runs `run` in the process now, followed by its microtasks. */
   enter(process: Process, run: () => void): void;
-  /** Runs as the process after the delay, or at the end of its pause; never when it has died. */
+  /** Runs `run` in the process after the delay, or after its pause. It does not run if the process has died. */
   post(process: Process, delayMs: number, run: () => void): void;
-  /** Wall clock of the process now. */
+  /** Returns the process's wall clock time. */
   wallMs(process: Process): number;
   monotonicMs(process: Process): number;
-  /** Gives the real clocks and timers back. */
+  /** Restores the real clocks and timers. */
   uninstall(): void;
 };
 
@@ -118,7 +116,7 @@ export function installVirtualTime(
     sleep: Bun.sleep,
     random: Math.random,
   };
-  // The types of the globals are richer than what our code uses of them.
+  // Object.assign avoids type errors: the fakes implement only the features that the agent uses.
   Object.assign(globalThis, {
     setTimeout: once,
     clearTimeout: clear,

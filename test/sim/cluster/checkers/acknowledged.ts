@@ -1,6 +1,6 @@
 /**
- * Writes of clients: what was acknowledged is committed, where it was said to be, once; what was refused
- * has changed nothing; a conditional write was applied to the version that it named.
+ * Checks clients' writes. An acknowledged write is applied exactly once, at the reported index. A rejected write
+ * changes nothing. A conditional write is applied only to the version that it named.
  */
 import type { Report } from "../../checkers/report.ts";
 import type { History } from "../history.ts";

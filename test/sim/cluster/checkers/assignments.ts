@@ -1,6 +1,6 @@
 /**
- * What a node has been told against what it should know by the committed state: its tasks with what is
- * decided of them, and everybody's peers, networks, services and endpoints. For the time after healing.
+ * Compares a node's assignments with the committed state: its own tasks, and all peers, networks, services and
+ * endpoints. It applies only after the faults have ended.
  */
 import { unreachable } from "../../../../core/assert.ts";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
@@ -8,7 +8,7 @@ import type { Task } from "../../../../core/objects/task.ts";
 import type { History } from "../history.ts";
 import { isDead, isPlaced } from "./task-rules.ts";
 
-/** Differences, empty when the node has exactly what it should. */
+/** Returns the differences between the node's assignments and the expected ones. */
 export function assignmentDifferences(
   history: History,
   nodeId: string,
@@ -27,11 +27,11 @@ export function assignmentDifferences(
   return differences;
 }
 
-/** Keys with the facts that matter, as text. */
+/** Returns the expected assignment keys, each with a summary of the fields to compare. */
 function expectedItems(history: History, nodeId: string): Map<string, string> {
   const items = new Map<string, string>();
   for (const node of history.nodes.values()) {
-    // Before its first session its address may be another's.
+    // A node is not a peer until its first session has verified its address.
     if (node.description) items.set(`peer/${node.id}`, node.dataPathAddr);
   }
   for (const network of history.networks.values()) {

@@ -1,6 +1,6 @@
 /**
- * What really runs, whatever anybody believes: on hosts that are members, no address twice, no task in
- * two containers, and no slot of a stateful service. Told by the engines.
+ * Checks the containers that actually run on member hosts, as reported by the engines. No address, task or stateful
+ * slot may be used by two containers at once.
  */
 import { TASK_ID_LABEL } from "../../../../agent/host/engine-labels.ts";
 import type { Report } from "../../checkers/report.ts";
@@ -9,12 +9,12 @@ import type { SimContainer } from "../engine.ts";
 export function runningContainers(options: {
   report: Report;
   nowMs(): number;
-  /** False once the host's node was removed: nobody can stop what runs there. */
+  /** Returns false once the host's node has been removed, after which the cluster cannot stop its containers. */
   isMember(hostName: string): boolean;
 }): {
   started(hostName: string, container: SimContainer): void;
   ended(container: SimContainer): void;
-  /** When a container of the task ran last and was not known to be ill; infinite while one does. */
+  /** Returns when the task last had a running, healthy container, or Infinity if it has one now. */
   ranUntilMs(taskId: string): number;
 } {
   const running = new Map<string, { hostName: string; container: SimContainer }>();
@@ -55,7 +55,7 @@ function isWell({ health }: SimContainer): boolean {
   return health === undefined || health === "healthy";
 }
 
-/** Of a stateful service only: nobody else's containers have a hostname here. */
+/** Identifies a stateful container's slot. In the simulator, only those containers have a hostname. */
 function slotOf({ body, labels }: SimContainer): string | undefined {
   if (body.Hostname === undefined) return undefined;
   return `${labels["com.docker.swarm.service.id"]}/${body.Hostname}`;

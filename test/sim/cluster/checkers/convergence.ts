@@ -1,7 +1,7 @@
 /**
- * What is wanted against what runs, once the faults have ended: of each service exactly the wanted number
- * of containers, one a slot, on nodes that may have them; no container whose task is gone; every node ready,
- * with what it should know; every manager up to date.
+ * Checks that the cluster has converged after the faults ended. Each service runs the desired number of containers, one
+ * per slot and on eligible nodes. No container lacks a task, every node is ready and has the right assignments, and
+ * every manager is up to date.
  */
 import { TASK_ID_LABEL } from "../../../../agent/host/engine-labels.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
@@ -15,7 +15,7 @@ import { assignmentDifferences } from "./assignments.ts";
 import { START_FIRST_LABEL } from "./slots.ts";
 import { isDead, isPlaced } from "./task-rules.ts";
 
-/** What is not yet as it should be; empty: converged. */
+/** Returns the remaining differences from the desired state. An empty list means that the cluster has converged. */
 export function convergenceDifferences(history: History, hosts: readonly SimHost[]): string[] {
   const members = hosts.filter((host) => history.nodes.has(host.identity?.nodeId ?? ""));
   const differences: string[] = [];
@@ -42,7 +42,7 @@ export function convergenceDifferences(history: History, hosts: readonly SimHost
 
 function containerDifferences(history: History, members: readonly SimHost[]): string[] {
   const differences: string[] = [];
-  // A node whose join was never answered has no host, and is down.
+  // Skip nodes whose join response was lost: they have no host and stay down.
   const nodes = members
     .map((host) => history.nodes.get(host.identity?.nodeId ?? ""))
     .filter((node) => node !== undefined);
@@ -82,11 +82,11 @@ function containerDifferences(history: History, members: readonly SimHost[]): st
     .find((rows) => rows !== undefined && rows.index >= history.lastIndex());
   for (const service of history.services.values()) {
     const wanted = wantedCount(service, nodes);
-    // What it waits for may never come; an update that waits leaves what a drain or a crash took.
+    // A dependency may never become ready, and a waiting update does not replace drained or crashed tasks.
     if (view && waitOf(view, service)) wanted.min = 0;
-    // What has ended is not made again.
+    // With this restart policy, exited tasks are not replaced.
     if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") wanted.min = 0;
-    // A paused update leaves slots with a spec of before, for which there may be no place.
+    // A paused update leaves slots on an older spec, which may be unschedulable.
     const isPaused = service.updateStatus?.state.endsWith("paused") === true;
     if (isPaused) wanted.min -= placelessCount(history, service, nodes);
     const found = countByService.get(service.id) ?? 0;
@@ -113,13 +113,13 @@ function containerDifferences(history: History, members: readonly SimHost[]): st
   return differences;
 }
 
-/** A number, but where the newest spec fits nowhere: what an update has not reached goes on then. */
+/** Returns the allowed range of running containers. It is exact unless some slots cannot be scheduled. */
 function wantedCount(service: Service, nodes: readonly NodeObject[]): { min: number; max: number } {
   const allowed = nodes.filter((node) => isAllowed(service.spec.TaskTemplate, node));
   const { Global, Replicated } = service.spec.Mode;
   if (Global) return { min: allowed.length, max: allowed.length };
   const max = Replicated?.Replicas ?? 1;
-  // Slots wait for a home that is drained, and the ones above them with them.
+  // A slot pinned to a drained node waits for it, and so do the higher slots.
   const isAway = (nodeId: string | undefined) =>
     nodes.some((node) => node.id === nodeId) && !allowed.some((node) => node.id === nodeId);
   const isWaiting =
@@ -139,8 +139,8 @@ function placelessCount(history: History, service: Service, nodes: readonly Node
 }
 
 /**
- * A task goes on where it was drained until the progress deadline, which is later than we look, while no other node may
- * have it or its successor: one of a start-first service, or one whose update has found no place for its own.
+ * Reports whether a task may still run on a drained node. A start-first or outdated task does if no other node is
+ * eligible, until the progress deadline, which is later than this check.
  */
 function mayStay(
   task: Task,
@@ -154,7 +154,7 @@ function mayStay(
   return (isStartFirst || isOutdated) && isDrained && isPlaceless;
 }
 
-/** The simulator's constraints are of two forms: a node label, or the role. */
+/** Reports whether the node is eligible. The simulator uses only node label and role constraints. */
 function isAllowed(spec: TaskSpec, node: NodeObject): boolean {
   if (node.spec.Availability !== "active") return false;
   return (spec.Placement?.Constraints ?? []).every((constraint) => {

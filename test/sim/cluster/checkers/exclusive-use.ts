@@ -1,6 +1,6 @@
 /**
- * At every index: an address of a network belongs to one task that may have a container, or to one
- * service; a published ingress port to one service; a node's number and mesh address to one node.
+ * Checks at every index that each network address, published ingress port, node index and mesh address has at most one
+ * holder.
  */
 import { unreachable } from "../../../../core/assert.ts";
 import type { Change } from "../../../../core/store/action.ts";

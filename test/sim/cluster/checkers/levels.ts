@@ -1,6 +1,6 @@
 /**
- * What needs a feature level is applied by programs that have it, and by no other: an older one would make another
- * state of it. Users mark what they write so.
+ * Checks that only binaries that support a feature level apply the objects that need it. Simulated users put the
+ * required level in the names of such objects.
  */
 import { clusterLevel } from "../../../../core/store/levels.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
@@ -11,7 +11,7 @@ import type { SimHost } from "../host.ts";
 
 const MARK = "needs-level-";
 
-/** The name of a config that stands for an object of that level. */
+/** Returns the name of a config that represents an object requiring `level`. */
 export const nameOfLevel = (level: number, id: string) => `${MARK}${level}-${id}`;
 
 export function checkLevel(host: SimHost, changes: readonly Change[], report: Report): void {
@@ -24,8 +24,8 @@ export function checkLevel(host: SimHost, changes: readonly Change[], report: Re
 }
 
 /**
- * After an upgrade the cluster's level is what all programs have. A manager whose join was never answered has no host
- * and holds it back, until somebody removes it.
+ * Checks that the cluster has reached `level` after an upgrade. It tolerates a manager whose join response was lost,
+ * because that node has no host and blocks the level until it is removed.
  */
 export function levelDifferences(hosts: readonly SimHost[], level: number): string[] {
   return hosts.flatMap((host) => {

@@ -1,20 +1,20 @@
 /**
- * Linearizability of what clients saw, twice. With witnesses: every operation names the raft index at which
- * it took effect, so the order is known and only has to fit real time and content. And without: the values
- * of single registers (a mark on each node) through the search of test/checkers.
+ * Checks linearizability in two ways. First, each operation records the Raft index at which it took effect, and that
+ * order must be consistent with real time and the values seen. Second, register histories (a label on each node) go
+ * through the search in test/checkers.
  */
 import { checkLinearizability, type Operation } from "../../../checkers/linearizability.ts";
 import type { Report } from "../../checkers/report.ts";
 import { type History, objectAt } from "../history.ts";
 
-/** An operation that has ended well. Times are virtual. */
+/** A successful operation, with virtual times. */
 export type WitnessedOperation = {
   kind: "read" | "write";
   startMs: number;
   endMs: number;
-  /** Of the entry, or of the view that was read. */
+  /** The index of the written entry, or of the view that was read. */
   index: number;
-  /** Of a read: what was seen, with its version; `undefined`: absent. */
+  /** For a read: the objects seen, each with its version, or undefined if it was absent. */
   seen: { key: string; version: number | undefined }[];
 };
 
@@ -28,7 +28,7 @@ export function checkWitnesses(
   let ended = 0;
   let floor = 0;
   for (const operation of byStart) {
-    // What had ended before this one began.
+    // Find the highest index among the operations that ended before this one began.
     for (let next = byEnd[ended]; next && next.endMs < operation.startMs; next = byEnd[++ended]) {
       floor = Math.max(floor, next.index);
     }

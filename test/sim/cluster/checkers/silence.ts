@@ -1,15 +1,13 @@
 /**
- * Nothing healthy is touched, whoever falls silent:
+ * Checks that unreachable nodes do not cause healthy tasks to be disrupted:
  *
- * 1. A task whose container runs is ended only by an order, or when another one serves in its slot. Orders are what
- *    users do: another spec of its service, fewer replicas or none (desired `remove`), another availability, role or
- *    label of its node, the node's end.
- * 2. While a node's agent restarts, which it has said, nothing is made in the place of what runs there; unless a user
- *    has ordered that the node be empty: then others are prepared before that stops.
- * 3. More than half of the nodes are never given up at once: the fault is near the leader then.
+ * 1. A running task is stopped only because of a user's action, or when another task serves its slot. User actions are
+ *    updating, scaling or removing the service, and changing or removing the node.
+ * 2. While a node's agent is restarting after a shutdown notice, its tasks are not replaced, unless it is drained.
+ * 3. More than half of the nodes are never marked down at once.
  *
- * Managers decide by what they know. So for rule 1 the other task counts when it was told to serve, and did, a moment
- * before: what was planned then may be applied late.
+ * Managers act on slightly stale information, so for rule 1 the other task also counts if it was serving shortly
+ * before.
  */
 import { RESTARTS_MESSAGE, SILENT_MESSAGE } from "../../../../core/dispatcher/absence.ts";
 import { RESTART_HOLD_MS_DEFAULT } from "../../../../core/objects/node-absence.ts";
@@ -18,30 +16,30 @@ import type { Task } from "../../../../core/objects/task.ts";
 import type { Report } from "../../checkers/report.ts";
 import type { History, Step } from "../history.ts";
 
-/** Between a plan and its effect: a commit that waits for the end of a partition. */
+/** The longest delay between planning and applying, for a commit that waits for a partition to heal. */
 const LATE_MS_MAX = 20_000;
-/** Between a user's change of a node and the last thing that follows from it. */
+/** The longest delay between a user's change to a node and its last consequence. */
 const ORDER_MS_MAX = 60_000;
-/** So long after its last heartbeat a node that was heard is given up, at the latest. */
+/** A node is marked down at most this long after its last heartbeat. */
 const FOUND_MS_MAX = 6_500;
-/** Who is given up sooner after it was cut off was silent before. */
+/** A node that is marked down sooner than this after being cut off was already unreachable. */
 const FOUND_MS_MIN = 2_000;
 
 export function silenceRules(options: {
   report: Report;
-  /** When a container of the task ran last; infinite while one does. */
+  /** Returns when the task last had a running container, or Infinity if it has one now. */
   ranUntilMs(taskId: string): number;
-  /** When the node was cut off last, with others or alone. */
+  /** Returns when the node was last cut off from the network. */
   cutOffAtMs(nodeId: string): number | undefined;
 }): { step(step: Step): void } {
   const { report, ranUntilMs, cutOffAtMs } = options;
-  /** By task: its slot, and until when it was told to serve; infinite while it is. */
+  /** Each task's slot, and until when the managers considered it serving (Infinity if they still do). */
   const served = new Map<string, { slot: string; untilMs: number }>();
-  /** By node: when a user changed it last. */
+  /** When a user last changed each node. */
   const orderedAtMs = new Map<string, number>();
-  /** By node, since it has said so. */
+  /** When each restarting node announced its restart. */
   const restartsSinceMs = new Map<string, number>();
-  /** By the moment of their silence: nodes that were given up straight away, and how many there were before. */
+  /** For each time at which nodes were cut off: how many were marked down without a hold, out of how many. */
   const givenUp = new Map<number, { count: number; total: number }>();
 
   const note = (task: Task, { history, entry }: Step) => {
@@ -56,10 +54,10 @@ export function silenceRules(options: {
     const isOrdered =
       service?.specVersion !== task.specVersion ||
       !history.nodes.has(task.nodeId ?? "") ||
-      // One task at a time, and each waits for its successor to find a place: that can take any time.
+      // A drain moves one task at a time and waits for successors, so it has no time limit.
       history.nodes.get(task.nodeId ?? "")?.spec.Availability === "drain" ||
       entry.atMs - (orderedAtMs.get(task.nodeId ?? "") ?? -Infinity) < ORDER_MS_MAX;
-    // One whose node was cut off before it could say that it runs does not, as far as managers know.
+    // The managers may not know that the container runs, if its node was cut off before reporting it.
     const isKnownToRun = task.status.state === "running" && ranUntilMs(task.id) === Infinity;
     if (isOrdered || !isKnownToRun) return;
     const sinceMs = entry.atMs - LATE_MS_MAX;
@@ -118,11 +116,11 @@ export function silenceRules(options: {
       const { change } = step;
       if (change.kind === "remove") return;
       if (change.table === "node") {
-        nodeChanged(change.object, step.before as NodeObject | undefined, step); // of the same table
+        nodeChanged(change.object, step.before as NodeObject | undefined, step); // `before` is from the same table.
         return;
       }
       if (change.table !== "task") return;
-      const before = step.before as Task | undefined; // of the same table
+      const before = step.before as Task | undefined; // `before` is from the same table.
       const task = change.object;
       if (change.kind === "create") checkCreation(task, step);
       else if (task.desiredState === "shutdown" && before?.desiredState === "running") {

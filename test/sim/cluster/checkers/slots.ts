@@ -1,15 +1,14 @@
 /**
- * What holds of the tasks of a slot (a number, or a node for global services) when one is let run:
+ * Checks these rules whenever a task is allowed to start in a slot:
  *
- * 1. No other task of the slot is wanted running where it may run, but an outdated one whose node was silent; with
- *    start-first updates, none of the same spec but on a node that was drained.
- * 2. The one before has stopped, its node was lost since, or it had 60 s to stop; except beside the old
- *    one in a start-first update.
- * 3. After a task died by itself, its successor of the same spec has waited for the restart delay.
+ * 1. No other live task of the slot has the desired state `running`, except an outdated one whose node was down. With
+ *    start-first, only tasks of the same spec conflict, unless their node was drained.
+ * 2. Its predecessor has stopped, has lost its node, or has had 60 s to stop. Start-first updates are exempt.
+ * 3. If its predecessor of the same spec exited, the restart delay has passed.
  *
- * Of stateful services an end is waited for without a limit, and wherever the node is, unless it was removed.
+ * A stateful task must wait for its predecessor indefinitely, unless that task's node was removed.
  *
- * The simulator's services keep the order of their updates for life, and say it by a label.
+ * A simulated service never changes its update order, and records it in a label.
  */
 import { STATEFUL_LABEL } from "../../../../core/objects/stateful.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -19,7 +18,7 @@ import { isDead, isPlaced } from "./task-rules.ts";
 
 /** Label of a service whose updates start the new task first. */
 export const START_FIRST_LABEL = "sim.start-first";
-/** Time that a task has to stop, before its successor is let run all the same. */
+/** How long a task has to stop before its successor may start anyway. */
 const STOP_MS_MAX = 60_000;
 const RESTART_DELAY_NS_DEFAULT = 5e9;
 
@@ -27,20 +26,20 @@ type Facts = {
   createdAtIndex: number;
   createdAtMs: number;
   placedAtIndex: number | undefined;
-  /** When it was seen to have died by itself while it was wanted. */
+  /** When the task was seen to have exited while it should have been running. */
   diedAtMs: number | undefined;
 };
 
 export function slotRules(options: {
   report: Report;
-  /** How far two wall clocks may be apart, jumps included, and how fast they drift apart. */
+  /** The maximum skew between two wall clocks, including jumps. `clockDrift` is the rate at which they diverge. */
   clockSkewMsMax: number;
   clockDrift: number;
 }): { step(step: Step): void } {
   const { report, clockSkewMsMax, clockDrift } = options;
   const bySlot = new Map<string, Set<string>>();
   const facts = new Map<string, Facts>();
-  /** Where a node was last down, drained or gone. */
+  /** The index at which each node was last down, drained or removed. */
   const lostAtIndex = new Map<string, number>();
 
   const wasLostSince = (nodeId: string | undefined, index: number) =>
@@ -66,12 +65,12 @@ export function slotRules(options: {
     const isStartFirst = task.serviceLabels[START_FIRST_LABEL] !== undefined;
     const mayRun = (other: Task) => !isDead(other) && !isNodeDown(history, other.nodeId);
     const wanted = others.filter((other) => other.desiredState === "running" && mayRun(other));
-    // Updates that follow each other closely may leave several beside it, but of other specs; of the
-    // same spec only one whose node was drained, or is again active.
+    // With start-first, quick successive updates may leave several tasks of other specs running. A task of the same
+    // spec may stay only if its node was drained or down.
     const wasAway = (other: Task) =>
       wasLostSince(other.nodeId, facts.get(other.id)?.placedAtIndex ?? 0);
     const mayStay = (other: Task) => other.specVersion !== task.specVersion || wasAway(other);
-    // One that was away, and came back during the update, serves until the new one runs.
+    // An outdated task whose node reconnected during the update serves until the new task runs.
     const isBack = (other: Task) => other.specVersion !== task.specVersion && wasAway(other);
     const rivals = wanted.filter((other) => !(isStartFirst ? mayStay(other) : isBack(other)));
     if (rivals.length > 0) {
@@ -89,7 +88,7 @@ export function slotRules(options: {
     for (const other of others) {
       const placedAtIndex = facts.get(other.id)?.placedAtIndex;
       if (!isPlaced(other) || placedAtIndex === undefined || isOverdue) continue;
-      // Its end is not waited for, also when its node has come back meanwhile.
+      // A successor does not wait for a task whose node was lost, even if the node has since returned.
       if (isNodeDown(history, other.nodeId) || wasLostSince(other.nodeId, placedAtIndex)) continue;
       report("slots", `${where} while ${other.id} is ${other.status.state} on ${other.nodeId}`);
     }
@@ -136,7 +135,7 @@ export function slotRules(options: {
         return;
       }
       ids.add(task.id);
-      const before = step.before as Task | undefined; // of the same table
+      const before = step.before as Task | undefined; // `before` is from the same table.
       learn(task, before, step);
       if (task.desiredState !== "running" || before?.desiredState === "running") return;
       const others = [...ids]

@@ -1,16 +1,16 @@
-/** Replicas that have applied the same index have the same state, byte for byte. */
+/** Checks that replicas with the same applied index have byte-identical states. */
 import type { Change } from "../../../../core/store/action.ts";
 import type { MemoryRows } from "../../../../core/store/memory-rows.ts";
 import { bodiesOf } from "../../../../core/store/sqlite-snapshot.ts";
 import type { Report } from "../../checkers/report.ts";
 
-/** Entries between full readings: what changes the rows without telling shows there. */
+/** The whole state is rehashed after this many entries, to catch changes that are missing from the change feed. */
 const FULL_STEP = 40;
 
 export type Replica = { name: string; hashes: Map<string, bigint>; total: bigint };
 
 export function stateEquality(report: Report): {
-  /** A replica began, or took a snapshot. */
+  /** Registers a replica that has started or restored a snapshot. */
   replaced(name: string, rows: MemoryRows): Replica;
   applied(replica: Replica, rows: MemoryRows, changes: readonly Change[]): void;
 } {

@@ -1,12 +1,12 @@
 /**
- * What holds of tasks at every index: status and desired state only move forward, a dead status stays, a
- * task keeps its node, service and spec; only a task that is wanted or placed is ever changed to run.
+ * Checks at every index that a task's status and desired state only move forward, that a terminal status is final, that
+ * its node, service and spec never change, and that it is not deleted while it may be running.
  */
 import type { Task, TaskState } from "../../../../core/objects/task.ts";
 import type { Report } from "../../checkers/report.ts";
 import type { Step } from "../history.ts";
 
-/** As docker shows them; written down again, so that a changed table in core shows. */
+/** Docker's order of task states. It is duplicated here, so that a change to the table in core/ is caught. */
 const STATUS_ORDER: readonly TaskState[] = [
   "new",
   "pending",
@@ -36,7 +36,7 @@ export function isDead(task: Task): boolean {
   return DEAD.has(task.status.state);
 }
 
-/** It may have a container, now or before long. */
+/** Reports whether the task is assigned and not dead, and so may have a container. */
 export function isPlaced(task: Task): boolean {
   return (
     !isDead(task) && STATUS_ORDER.indexOf(task.status.state) >= STATUS_ORDER.indexOf("assigned")
@@ -57,7 +57,7 @@ export function checkTaskStep(step: Step, report: Report): void {
     return;
   }
   if (!before) return;
-  const was = before as Task; // of the same table
+  const was = before as Task; // `before` is from the same table.
   const is = change.object;
   const where = `task ${is.id} at ${step.entry.index}`;
   if (STATUS_ORDER.indexOf(is.status.state) < STATUS_ORDER.indexOf(was.status.state)) {
