@@ -1,4 +1,4 @@
-/** `shoal agent`: puts node, API and socket together, and ends the process in one place. */
+/** `shoal agent`: wires the node, the API and its sockets together. The process exits only here. */
 import { mkdirSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../core/errors.ts";
@@ -34,17 +34,17 @@ import { reasonToStay } from "./upgrade/quorum-check.ts";
 
 export type AgentOptions = {
   dataDir: string;
-  /** The Docker API's socket. The inner one lies beside it. */
+  /** Path of the Docker API socket. The agent's internal sockets are created in the same directory. */
   socket: string;
   /** The local Docker Engine's socket. */
   engine: string;
   logLevel: string;
-  /** See NodeOptions. */
+  /** See `NodeOptions.advertiseAddr`. */
   advertiseAddr?: string;
   meshBackend: "auto" | BackendName;
-  /** `tcp://<address>:<port>`: the API for other machines too, by mutual TLS with these files. */
+  /** `tcp://<address>:<port>`: also serve the API to other machines, over mutual TLS. */
   apiListen?: string;
-  /** The managers of a cluster that forms by itself, and the secret that its hosts share. */
+  /** For automatic bootstrap: the comma-separated managers, and the file with the secret that all hosts share. */
   clusterPeers?: string;
   clusterSecretFile?: string;
   clusterRole: FormRole;
@@ -53,7 +53,7 @@ export type AgentOptions = {
 /** sysexits.h EX_SOFTWARE: a broken invariant or a dead worker. systemd starts the agent again. */
 const EXIT_BROKEN = 70;
 const STOP_TIMEOUT_MS = 10_000;
-/** Time for the answer to whoever has asked for the agent's end. */
+/** Delay before stopping for an upgrade, so that the response to the upgrade request is sent first. */
 const LAST_WORD_MS = 200;
 
 export async function runAgent(options: AgentOptions): Promise<void> {
@@ -94,7 +94,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
     serveLine: createLineServer({
       engineSocket: options.engine,
       innerSocketPath,
-      log: log.child({ component: "reach" }),
+      log: log.child({ component: "streams" }),
     }),
     log,
     random: systemRandom,
@@ -146,14 +146,14 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   keepReleasingProgramPages();
 
   let isStopping = false;
-  /** `then`: the process goes on as another program, which systemd need not know. */
+  /** Shuts down. If `then` is given, it replaces the process with another binary, and systemd is not notified. */
   const stop = (why: string, then?: () => never) => {
     if (isStopping) return;
     isStopping = true;
     log.info({ why }, "Stopping");
     if (!then) notifySystemd("STOPPING=1");
     const late = setTimeout(
-      () => fatal("Could not stop in time", { afterMs: STOP_TIMEOUT_MS }),
+      () => fatal("Failed to stop before the timeout", { afterMs: STOP_TIMEOUT_MS }),
       STOP_TIMEOUT_MS,
     );
     (async () => {
@@ -167,16 +167,16 @@ export async function runAgent(options: AgentOptions): Promise<void> {
       log.info("Stopped");
       then?.();
       process.exit(0);
-    })().catch((error: unknown) => fatal("Stopping failed", { err: String(error) }));
+    })().catch((error: unknown) => fatal("Failed to stop cleanly", { err: String(error) }));
   };
   process.on("SIGTERM", () => stop("SIGTERM"));
   process.on("SIGINT", () => stop("SIGINT"));
 }
 
 /**
- * None where it is not wanted; nor where it cannot be had and is not needed any more: a member of a cluster
- * starts without the secret.
- * @throws {ClusterError} invalid-argument saying what is missing, or wrong with what is given.
+ * Creates the bootstrap controller, or returns undefined if none is configured. A host that has already been in a
+ * cluster also starts with an invalid configuration, such as a deleted secret file.
+ * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
  */
 function makeFormation(options: AgentOptions, log: Logger): Formation | undefined {
   try {
@@ -184,19 +184,22 @@ function makeFormation(options: AgentOptions, log: Logger): Formation | undefine
     return wanted && createFormation({ ...wanted, log, random: systemRandom });
   } catch (error) {
     if (!(error instanceof ClusterError) || !wasInCluster(options.dataDir)) throw error;
-    log.warn({ component: "formation" }, `${error.message}. Not needed: it was in a cluster`);
+    log.warn(
+      { component: "bootstrap" },
+      `${error.message}. Ignored, because this host has already joined a cluster`,
+    );
     return undefined;
   }
 }
 
-/** @throws {ClusterError} invalid-argument saying what is missing, or wrong with what is given. */
+/** @throws {ClusterError} invalid-argument for missing or invalid bootstrap options. */
 function formationOf(options: AgentOptions): Omit<FormationOptions, "log" | "random"> | undefined {
   const { clusterPeers, clusterSecretFile, clusterRole, advertiseAddr, dataDir } = options;
   if (clusterPeers === undefined && clusterSecretFile === undefined) return undefined;
   if (clusterPeers === undefined || clusterSecretFile === undefined) {
     throw new ClusterError(
       "invalid-argument",
-      "A cluster that forms by itself needs both --cluster-peers and --cluster-secret-file",
+      "Automatic bootstrap requires both --cluster-peers and --cluster-secret-file",
     );
   }
   let secret: string;

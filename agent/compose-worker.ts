@@ -1,4 +1,4 @@
-/** Entry of the thread that reads compose files (compose-thread.ts); spawn-workers.ts says why it is here. */
+/** Entry point of the thread that parses Compose files (compose-thread.ts). See spawn-workers.ts for why it is here. */
 import { serveWorker } from "../core/threads/worker-server.ts";
 import { composeToModel } from "./stacks/compose/compose.ts";
 import type { ComposeInput, ComposeResult } from "./stacks/compose/model.ts";

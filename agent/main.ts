@@ -1,4 +1,4 @@
-/** The binary's entry: `shoal agent` runs the node, the other verbs are clients of the API. */
+/** Entry point of the binary. `shoal agent` runs the node; the other commands are API clients. */
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
@@ -11,13 +11,15 @@ import { VERSION } from "./host/version.ts";
 
 const version = `${VERSION.version} (${VERSION.commit})`;
 export const program = new Command("shoal")
-  .description("Docker hosts as one cluster: a manager or worker beside a stock Docker Engine")
+  .description(
+    "Run Docker hosts as one cluster: a Swarm-compatible manager or worker for an unmodified Docker Engine",
+  )
   .version(version);
 
 program
   .command("version")
-  .description("what --version says")
-  .option("--json", "with the feature level, as JSON")
+  .description("show the version")
+  .option("--json", "print JSON, including the feature level")
   .action(async ({ json }: { json?: boolean }) => {
     if (json !== true) {
       process.stdout.write(`${version}\n`);
@@ -29,12 +31,12 @@ program
 
 program
   .command("agent")
-  .description("run this host's node")
-  .option("--data-dir <dir>", "state of this node", DEFAULT_DATA_DIR)
-  .option("--socket <path>", "where the docker CLI talks to shoal", DEFAULT_SOCKET)
+  .description("run the node agent on this host")
+  .option("--data-dir <dir>", "directory for this node's state", DEFAULT_DATA_DIR)
+  .option("--socket <path>", "path of the Docker API socket that the agent serves", DEFAULT_SOCKET)
   .option("--engine <path>", "socket of the local Docker Engine", DEFAULT_ENGINE)
   .addOption(
-    new Option("--log-level <level>", "the least that is logged")
+    new Option("--log-level <level>", "minimum level to log")
       .choices(["trace", "debug", "info", "warn", "error", "fatal", "silent"])
       .default("info")
       .env("SHOAL_LOG_LEVEL"),
@@ -42,11 +44,11 @@ program
   .addOption(
     new Option(
       "--advertise-addr <address>",
-      "this host's address: for --cluster-peers, or when it has changed since it joined",
+      "this host's advertised address; use it with --cluster-peers, or after the address has changed",
     ).env("SHOAL_ADVERTISE_ADDR"),
   )
   .addOption(
-    new Option("--mesh-backend <name>", "what balances and filters in this host's kernel")
+    new Option("--mesh-backend <name>", "kernel backend for load balancing and packet filtering")
       .choices(["auto", ...BACKEND_NAMES])
       .default("auto")
       .env("SHOAL_MESH_BACKEND"),
@@ -54,27 +56,37 @@ program
   .addOption(
     new Option(
       "--api-listen <tcp://address:port>",
-      "serve the API to other machines too, by mutual TLS with the next three",
+      "also serve the API over mutual TLS; requires --tlscacert, --tlscert and --tlskey",
     ).env("SHOAL_API_LISTEN"),
   )
   .addOption(
-    new Option("--tlscacert <file>", "the CA of those who may use the API").env("SHOAL_TLSCACERT"),
+    new Option("--tlscacert <file>", "CA certificate that API clients are verified against").env(
+      "SHOAL_TLSCACERT",
+    ),
   )
-  .addOption(new Option("--tlscert <file>", "the API's certificate").env("SHOAL_TLSCERT"))
-  .addOption(new Option("--tlskey <file>", "and its key").env("SHOAL_TLSKEY"))
+  .addOption(new Option("--tlscert <file>", "server certificate of the API").env("SHOAL_TLSCERT"))
   .addOption(
-    new Option(
-      "--cluster-peers <hosts>",
-      "form a cluster without an init: its managers, the founder first, the same list on every host",
-    ).env("SHOAL_CLUSTER_PEERS"),
-  )
-  .addOption(
-    new Option("--cluster-secret-file <file>", "what all hosts of it share").env(
-      "SHOAL_CLUSTER_SECRET_FILE",
+    new Option("--tlskey <file>", "private key of the API's server certificate").env(
+      "SHOAL_TLSKEY",
     ),
   )
   .addOption(
-    new Option("--cluster-role <role>", "auto: manager when this host is one of the peers")
+    new Option(
+      "--cluster-peers <hosts>",
+      "bootstrap a cluster automatically: its managers, comma-separated and in the same order on every host; the first initializes the cluster",
+    ).env("SHOAL_CLUSTER_PEERS"),
+  )
+  .addOption(
+    new Option(
+      "--cluster-secret-file <file>",
+      "file with the bootstrap secret that all hosts share",
+    ).env("SHOAL_CLUSTER_SECRET_FILE"),
+  )
+  .addOption(
+    new Option(
+      "--cluster-role <role>",
+      "role to join with; auto means manager if this host is in --cluster-peers, otherwise worker",
+    )
       .choices(["auto", "manager", "worker"])
       .default("auto")
       .env("SHOAL_CLUSTER_ROLE"),

@@ -1,4 +1,4 @@
-/** Entry of the mesh worker thread; its code is in net/mesh, and spawn-workers.ts says why it is here. */
+/** Entry point of the mesh worker thread (net/mesh). See spawn-workers.ts for why it is here. */
 import { startMeshWorker } from "../net/mesh/worker.ts";
 
 startMeshWorker();

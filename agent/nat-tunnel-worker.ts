@@ -1,4 +1,4 @@
-/** Entry of the passage's thread; its code is in net/nat-tunnel, and spawn-workers.ts says why it is here. */
+/** Entry point of the NAT tunnel thread (net/nat-tunnel). See spawn-workers.ts for why it is here. */
 import { startPassageWorker } from "../net/nat-tunnel/worker.ts";
 
 startPassageWorker();

@@ -1,4 +1,4 @@
-/** Entry of the reconciler worker thread; its code is in agent/reconciler, and spawn-workers.ts says why it is here. */
+/** Entry point of the reconciler worker thread (agent/reconciler). See spawn-workers.ts for why it is here. */
 import { startReconcilerWorker } from "./reconciler/worker.ts";
 
 startReconcilerWorker();

@@ -1,18 +1,17 @@
 /**
- * Starts the worker threads. All code is bundled into the binary's main entry, so there a relative
- * URL resolves against the binary's root and not against the source file it was written in: this
- * file, the worker entries and main.ts stand in one folder, and each entry is listed in
- * scripts/build.ts.
+ * Starts the worker threads. In the compiled binary, relative URLs resolve against the main entry point rather than the
+ * source file, so this file, main.ts and the worker entry points must share one folder. Each entry point is also listed
+ * in scripts/build.ts.
  */
 import { Worker } from "node:worker_threads";
 import type { WorkerName } from "./host/worker-client.ts";
 
-/** A new thread of that kind. Any end of it that was not asked for is a crash, whatever the code. */
+/** Starts a worker thread. Callers treat any exit that they did not request as a crash. */
 export function spawnWorker(name: WorkerName): Worker {
   return new Worker(ENTRIES[name]);
 }
 
-// Each URL is a literal, so that a renamed file is found by a search.
+// Each URL is a literal, so that a search finds it when a file is renamed.
 const ENTRIES: Record<WorkerName, URL> = {
   consensus: new URL("./consensus-worker.ts", import.meta.url),
   state: new URL("./state-worker.ts", import.meta.url),

@@ -1,4 +1,4 @@
-/** Entry of the state worker thread; its code is in core/store, and spawn-workers.ts says why it is here. */
+/** Entry point of the state worker thread (core/store). See spawn-workers.ts for why it is here. */
 import { startStateWorker } from "../core/leader/worker.ts";
 
 startStateWorker();

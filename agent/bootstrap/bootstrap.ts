@@ -1,10 +1,10 @@
 /**
- * Makes this host part of a cluster by itself: `--cluster-peers` names the managers, the same list on
- * every host, and a secret that all have takes the place of init, tokens and joins (DESIGN.md).
+ * Automatic bootstrap: `--cluster-peers` lists the managers, identically on every host, and a shared secret replaces
+ * manual init, tokens and joins (see DESIGN.md).
  *
- * Owned here: the listener and the questions of a host that is in no cluster. Once it is in one, the
- * manager's own port answers (`answer`), and a file in the data directory keeps it from doing any of
- * this again: who leaves a cluster, or is removed, has left.
+ * While the host is in no cluster, this module listens on the manager port and polls its peers. Afterwards the
+ * manager's RPC server responds through `answer`. A marker file prevents a second bootstrap, so a node that left or was
+ * removed does not rejoin.
  */
 import { randomUUID } from "node:crypto";
 import { existsSync } from "node:fs";
@@ -24,28 +24,28 @@ import { askPeer, createFormPort } from "./listener.ts";
 import { type FormKey, openAsk, peersDigestOf, sealAnswer } from "./message.ts";
 import { type LocalRequest, takeOver } from "./take-over.ts";
 
-/** The file in the data directory that is there from the first time that this host is in a cluster. */
+/** Marker file in the data directory, created when the host first becomes a cluster member. */
 const MARK = "formed";
 const PEERS_MAX = 15;
-/** The pause between two rounds of questions; somewhat random, so that hosts do not go in step. */
+/** Interval between polls of the peers. Jitter is added so that hosts do not poll in lockstep. */
 const ROUND_MS = 1_000;
-/** The pause after a join or init that failed: each one makes a node. Doubled each time. */
+/** Initial back-off after a failed join or init. It doubles, because every attempt may create a node object. */
 const FAILURE_PAUSE_MS = 2_000;
 const FAILURE_PAUSE_MS_MAX = 300_000;
 
 export type FormationOptions = {
-  /** Names or IPv4 addresses, the founder first. */
+  /** Host names or IPv4 addresses. The first is the bootstrap node. */
   peers: readonly string[];
   key: FormKey;
   role: FormRole;
-  /** What others are told. @default what this host's name in the list stands for */
+  /** The address to advertise. @default the address that this host's entry in `peers` resolves to */
   advertiseAddr?: string;
   dataDir: string;
   log: Logger;
   random: Random;
 };
 
-/** What formation asks of the node. */
+/** The node operations that bootstrap needs. */
 export type FormingNode = {
   init(request: { AdvertiseAddr?: string }): Promise<string>;
   join(request: {
@@ -57,25 +57,25 @@ export type FormingNode = {
 };
 
 export type Formation = {
-  /** Begins, unless this host is or was in a cluster. */
+  /** Starts polling. A host that is or has been in a cluster neither initializes nor joins one. */
   start(node: FormingNode, request: LocalRequest): void;
   /**
-   * What this host, now a manager, answers to one that asks: its cluster's tokens.
-   * @throws {ClusterError} unauthenticated when the other has another secret.
+   * Responds, as a manager, to a bootstrapping host with the cluster's join tokens.
+   * @throws {ClusterError} unauthenticated if the other host has a different secret.
    */
   answer(
     sealed: Uint8Array,
     tokens: () => Promise<{ manager: string; worker: string }>,
   ): Promise<Uint8Array>;
-  /** What it waits for; undefined once there is nothing to wait for. */
+  /** Returns why bootstrap is waiting, or undefined if it is not. */
   waitsFor(): string | undefined;
-  /** The port is needed: an init or join begins. Resolves when nobody listens here any more. */
+  /** Releases the manager port for an init or join. Resolves when the listener is closed. */
   giveWay(): Promise<void>;
   stop(): Promise<void>;
 };
 
 /**
- * The list of `--cluster-peers`.
+ * Parses `--cluster-peers`.
  * @throws {ClusterError} invalid-argument
  */
 export function parsePeers(text: string): string[] {
@@ -86,7 +86,7 @@ export function parsePeers(text: string): string[] {
   if (peers.length === 0 || peers.length > PEERS_MAX) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot form a cluster of ${peers.length} peers: give 1 to ${PEERS_MAX}, separated by commas, the same list on every host`,
+      `Invalid --cluster-peers: got ${peers.length} peers; give 1 to ${PEERS_MAX}, separated by commas, and the same list on every host`,
     );
   }
   for (const peer of peers) {
@@ -94,17 +94,17 @@ export function parsePeers(text: string): string[] {
     if (port === DEFAULT_RPC_PORT && isIP(host) !== 6) continue;
     throw new ClusterError(
       "invalid-argument",
-      `Cannot form a cluster with "${peer}": hosts find each other by IPv4 on port ${DEFAULT_RPC_PORT}; name the host or its IPv4 address alone`,
+      `Invalid peer "${peer}" in --cluster-peers: bootstrap uses IPv4 on port ${DEFAULT_RPC_PORT}; give only a host name or an IPv4 address`,
     );
   }
   if (new Set(peers).size === peers.length) return peers;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot form a cluster of "${text}": a peer is twice in it`,
+    `Invalid --cluster-peers "${text}": a peer is listed twice`,
   );
 }
 
-/** This host is a node of a cluster, or was one: nothing is to be formed. */
+/** Whether this host is or has been a cluster member, in which case it does not bootstrap. */
 export function wasInCluster(dataDir: string): boolean {
   return existsSync(join(dataDir, MARK)) || existsSync(join(dataDir, "node.json"));
 }
@@ -114,7 +114,7 @@ export function createFormation(options: FormationOptions): Formation {
   const markPath = join(options.dataDir, MARK);
   const bootId = randomUUID();
   const peersDigest = peersDigestOf(peers);
-  /** The one of the list that leads here, once known. */
+  /** The entry of `peers` that is this host, once known. */
   let self: string | undefined;
   let failureCount = 0;
   let why: string | undefined;
@@ -134,7 +134,7 @@ export function createFormation(options: FormationOptions): Formation {
       ...(self === undefined ? {} : { self }),
     }),
   });
-  /** Once it stops, the port stays free. */
+  /** Opens or closes the listener. After `stop` it stays closed. */
   const setListening = (isWanted: boolean) => port.setListening(isWanted && !isStopped);
   const mark = () => {
     if (!wasMember()) writeAtomically(markPath, "", 0o600);
@@ -143,7 +143,7 @@ export function createFormation(options: FormationOptions): Formation {
     why = text;
     if (text === undefined || text === lastSaid) return;
     lastSaid = text;
-    log.info({ component: "formation" }, text);
+    log.info({ component: "bootstrap" }, text);
   };
 
   const round = async (node: FormingNode) => {
@@ -155,7 +155,7 @@ export function createFormation(options: FormationOptions): Formation {
     self = ownReports({ bootId }, reports)[0]?.addr;
     if (isStopped) return;
     if (decision.type === "wait") {
-      say(`This host forms a cluster by itself: ${decision.why}`);
+      say(`Automatic bootstrap is waiting: ${decision.why}`);
       return;
     }
     const advertised = options.advertiseAddr ?? (await addressOf(decision.self));
@@ -164,36 +164,38 @@ export function createFormation(options: FormationOptions): Formation {
     if (decision.type === "found") {
       await refuseAmbiguous(decision.self);
       await node.init(own);
-      log.info({ component: "formation", peers }, "All peers answered: the cluster is founded");
+      log.info({ component: "bootstrap", peers }, "All peers responded: cluster initialized");
     } else {
       await node.join({ ...own, RemoteAddrs: decision.addrs, JoinToken: decision.token });
     }
     failureCount = 0;
   };
 
-  /** What hinders `step` is no bug: it is said, and tried again in the next round. */
+  /** Runs `step` and reports an expected failure, which the next round retries. */
   const told = async (what: string, step: () => Promise<void>) => {
     try {
       await step();
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      say(`This host ${what}: ${error.message}`);
+      say(`Automatic bootstrap ${what}: ${error.message}`);
     }
   };
 
   const run = async (node: FormingNode, request: LocalRequest) => {
     const { state, isManager } = node.localNode();
     if (state === "inactive" && !wasMember()) {
-      await told("forms a cluster by itself, and tries again", () => round(node));
-      // Also when a join goes on in the background.
+      await told("failed and will retry", () => round(node));
+      // The node has an ID even if its join is still running in the background.
       const { nodeId, isManager: isOne } = node.localNode();
       if (nodeId === undefined) return;
       mark();
       if (isOne) await takeOver(request, nodeId, { isStopped: () => isStopped, log });
     } else if (state === "inactive") {
-      // To say so to others: they wait for each other to say anything.
+      // Keep listening after leaving a cluster, because bootstrapping peers wait for a response from every host.
       say(undefined);
-      await told("was in a cluster, and cannot tell those who form one", () => setListening(true));
+      await told("cannot tell its peers that this host has left its cluster", () =>
+        setListening(true),
+      );
     } else {
       await setListening(false);
       say(undefined);
@@ -207,7 +209,10 @@ export function createFormation(options: FormationOptions): Formation {
         running = run(node, request)
           .catch((error: unknown) => {
             const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-            log.error({ component: "formation", err: text }, "Bug in the formation");
+            log.error(
+              { component: "bootstrap", err: text },
+              "Unexpected error in automatic bootstrap",
+            );
           })
           .then(() => {
             if (isStopped) return;
@@ -231,15 +236,15 @@ export function createFormation(options: FormationOptions): Formation {
       isStopped = true;
       clearTimeout(timer);
       await setListening(false);
-      // A join under way goes on for as long as the node lets it.
+      // Do not wait long for a join in progress; stopping the node aborts it.
       await Promise.race([running, Bun.sleep(ROUND_MS)]);
     },
   };
 }
 
 /**
- * What is told to others: the address, since not all need know the name. Undefined where a host's own
- * name stands for its loopback, as on Debian: then the host's address is taken, if it has one only.
+ * Resolves a peer to the address to advertise, because other hosts may not resolve its name. Returns undefined if the
+ * name resolves to loopback, as a host's own name does on Debian; the host's only address is then used.
  */
 async function addressOf(peer: string | undefined): Promise<string | undefined> {
   if (peer === undefined) return undefined;
@@ -249,7 +254,8 @@ async function addressOf(peer: string | undefined): Promise<string | undefined> 
 }
 
 /**
- * Several hosts must not each find that the founder's name leads to itself.
+ * Rejects a bootstrap node name that could resolve to a different host on each host, which would create several
+ * clusters.
  * @throws {ClusterError} failed-precondition
  */
 async function refuseAmbiguous(founder: string): Promise<void> {
@@ -258,15 +264,16 @@ async function refuseAmbiguous(founder: string): Promise<void> {
   const refuse = (why: string) =>
     new ClusterError(
       "failed-precondition",
-      `Cannot found the cluster as ${founder}: ${why}; the list needs a name of one host`,
+      `Cannot initialize the cluster as ${founder}: ${why}; the first peer must identify exactly one host`,
     );
-  if (addresses.length > 1) throw refuse(`the name stands for ${addresses.join(" and ")}`);
+  if (addresses.length > 1) throw refuse(`the name resolves to ${addresses.join(" and ")}`);
   const [own = ""] = hostname().split(".");
   const isOwnName = host.split(".")[0] === own;
-  if (addresses.some(isLoopback) && !isOwnName) throw refuse("that is every host to itself");
+  if (addresses.some(isLoopback) && !isOwnName)
+    throw refuse("it is a loopback address on every host");
 }
 
-/** IPv4. @throws {ClusterError} unavailable for a name that is not known. */
+/** Resolves a host name to its IPv4 addresses. @throws {ClusterError} unavailable if the lookup fails. */
 async function addressesOf(host: string): Promise<string[]> {
   if (isIP(host) !== 0) return [host];
   try {

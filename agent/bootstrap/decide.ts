@@ -1,17 +1,16 @@
 /**
- * What a host that was never in a cluster does next. Pure.
+ * Decides the next bootstrap step of a host that has never been in a cluster. Pure.
  *
- * Two clusters must never come of one list. So one host only may found one, the first of the list, and
- * only when every other one has just said that it was never in any: a cluster that lives somewhere is
- * then known of, and whoever cannot be asked may be in one. Each must also take itself for the one that
- * was asked: a name that leads to another host says nothing of who has the name. Everybody else waits and
- * joins.
+ * One peer list must never produce two clusters. Only the first host of the list may initialize one, and only after
+ * every other peer has reported, in the same round, that it was never a member: an unreachable peer might belong to an
+ * existing cluster. Each peer must also confirm that it is the list entry that was dialed, because a name may resolve
+ * to the wrong host. All other hosts wait and then join.
  */
 import type { FormAnswer } from "./message.ts";
 
 export type FormRole = "auto" | "manager" | "worker";
 
-/** What one peer said, or why it said nothing; reports are in the order of the list. */
+/** A peer's response, or the reason why there is none. Reports are in the order of the peer list. */
 export type PeerReport = { addr: string } & ({ answer: FormAnswer } | { failure: string });
 
 export type FormDecision =
@@ -19,7 +18,7 @@ export type FormDecision =
   | { type: "join"; addrs: string[]; token: string; self?: string }
   | { type: "wait"; why: string };
 
-/** `me`: this agent's boot id and the digest of its list. */
+/** Decides whether to initialize, join or wait. `me` holds this agent's boot ID, role and peer list digest. */
 export function decideFormation(
   me: { bootId: string; peersDigest: string; role: FormRole },
   reports: readonly PeerReport[],
@@ -28,7 +27,7 @@ export function decideFormation(
   const self = own[0]?.addr;
   if (own.length > 1) {
     return wait(
-      `"${own.map(({ addr }) => addr).join('" and "')}" are all this host: name each once`,
+      `"${own.map(({ addr }) => addr).join('" and "')}" all resolve to this host: list each host once`,
     );
   }
   const role = me.role === "auto" ? (self === undefined ? "worker" : "manager") : me.role;
@@ -42,16 +41,18 @@ export function decideFormation(
     const addrs = members.filter(({ token }) => token === member.token).map(({ addr }) => addr);
     return { type: "join", addrs, token: member.token, ...(self === undefined ? {} : { self }) };
   }
-  // What this host takes itself for is found out just here.
+  // Skip this host's own report: it only learns from this round which list entry it is.
   const others = reports.filter((report) => !own.includes(report));
   const trouble = others.flatMap((report) => troubleOf(me.peersDigest, report));
   const first = reports[0]?.addr ?? "";
   if (self === undefined || role === "worker") {
-    return wait(`no manager of a cluster answers (${trouble.join("; ") || "none is formed yet"})`);
+    return wait(
+      `no manager of an existing cluster responds (${trouble.join("; ") || "no cluster exists yet"})`,
+    );
   }
   if (self !== first) {
     const why = trouble.length === 0 ? "" : ` (${trouble.join("; ")})`;
-    return wait(`${first} is to found the cluster, when all of the list answer${why}`);
+    return wait(`${first} will initialize the cluster when all peers respond${why}`);
   }
   const twice = reports.find(
     (report, place) =>
@@ -60,13 +61,13 @@ export function decideFormation(
         (other) => "answer" in other && other.answer.bootId === report.answer.bootId,
       ) !== place,
   );
-  if (twice) return wait(`${twice.addr} is the same host as another one of the list`);
+  if (twice) return wait(`${twice.addr} is the same host as another peer in the list`);
   if (trouble.length > 0)
-    return wait(`the cluster is founded when all answer: ${trouble.join("; ")}`);
+    return wait(`the cluster will be initialized when all peers respond: ${trouble.join("; ")}`);
   return { type: "found", self };
 }
 
-/** Those that come from this host itself: which of the list it is. */
+/** Returns the reports that came from this host itself, which identify its entry in the peer list. */
 export function ownReports(
   me: { bootId: string },
   reports: readonly PeerReport[],
@@ -74,22 +75,22 @@ export function ownReports(
   return reports.filter((report) => "answer" in report && report.answer.bootId === me.bootId);
 }
 
-/** Why this peer hinders the founding. */
+/** Returns the reason why this peer blocks initialization, if it does. */
 function troubleOf(peersDigest: string, report: PeerReport): string[] {
   if ("failure" in report) return [`${report.addr}: ${report.failure}`];
   const { state, peersDigest: theirs, self } = report.answer;
   if (state === "left") {
     return [
-      `${report.addr} was in a cluster and left it: join it by hand, or empty its data directory`,
+      `${report.addr} has left an earlier cluster: join it manually, or empty its data directory`,
     ];
   }
-  if (state === "member") return [`${report.addr} is in a cluster, but gives no token`];
-  if (theirs !== peersDigest) return [`${report.addr} was given another list of peers`];
+  if (state === "member") return [`${report.addr} is in a cluster, but sent no join token`];
+  if (theirs !== peersDigest) return [`${report.addr} has a different --cluster-peers list`];
   if (self !== report.addr) {
     return [
       self === undefined
-        ? `${report.addr} leads to a host that does not know yet which of the list it is, if any`
-        : `${report.addr} leads to the host that takes itself for ${self}`,
+        ? `${report.addr} resolves to a host that has not found itself in the peer list yet`
+        : `${report.addr} resolves to the host that identifies itself as ${self}`,
     ];
   }
   return [];

@@ -1,6 +1,6 @@
 /**
- * How hosts that form a cluster speak with each other: at the managers' port, under a certificate that proves nothing.
- * The secret that all share does, by which every word is sealed.
+ * Transport for bootstrap messages: RPC on the manager port with a throwaway certificate. Peers are authenticated by
+ * the shared secret, which encrypts every message.
  */
 import { randomUUID } from "node:crypto";
 import { reasonOf } from "../../core/errors.ts";
@@ -22,15 +22,15 @@ import {
 } from "./message.ts";
 
 const ASK_TIMEOUT_MS = 3_000;
-/** The throwaway certificate of the listener: nobody looks at it, but TLS wants it to be valid. */
+/** Lifetime of the throwaway certificate. It identifies nobody, but TLS requires it to be valid. */
 const CERTIFICATE_LIFE_MS = 10 * 365 * 86_400_000;
 
 export type FormPort = {
-  /** Resolves when it is so. @throws {ClusterError} unavailable when the port is taken. */
+  /** Opens or closes the listener. @throws {ClusterError} unavailable if the port is in use. */
   setListening(isWanted: boolean): Promise<void>;
 };
 
-/** `answer` is what this host says of itself to whoever has the secret. */
+/** Creates the bootstrap listener. `answer` returns this host's state for peers that know the secret. */
 export function createFormPort(options: {
   key: FormKey;
   random: Random;
@@ -71,16 +71,16 @@ export function createFormPort(options: {
     await open?.close();
   };
   return {
-    // One at a time: opening takes a while.
+    // Serialize the changes, because opening the listener is slow.
     setListening: (isWanted) => {
-      // One that failed (the port was taken) says nothing of the next.
+      // An earlier failure, such as a port in use, must not fail this change.
       changing = changing.catch(() => undefined).then(isWanted ? listen : unlisten);
       return changing;
     },
   };
 }
 
-/** What the peer at that address says, or why it says nothing. */
+/** Queries a peer's bootstrap state. A failure is returned in the report, not thrown. */
 export async function askPeer(
   addr: string,
   key: FormKey,

@@ -1,7 +1,7 @@
 /**
- * What hosts that share a formation secret say to each other before they share a CA. Sealed by a key from
- * the secret (AES-256-GCM), so it needs no trust in the connection: who cannot open it learns nothing, and
- * who answers has the secret. An answer repeats the question's number, so an old one cannot be played again.
+ * Messages between hosts that share the bootstrap secret but no CA yet. They are encrypted with AES-256-GCM under a key
+ * derived from the secret, so the connection need not be trusted. A response repeats the request's nonce (`number`) to
+ * prevent replay.
  */
 import { createCipheriv, createDecipheriv, createHash, hkdfSync, randomBytes } from "node:crypto";
 import { decode, encode } from "msgpackr";
@@ -10,7 +10,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { KDF_LABELS, SEAL_CONTEXTS } from "../../core/frozen.ts";
 import { FORM_BYTES_MAX } from "../../net/rpc/schemas.ts";
 
-/** The least length of the secret's text: 32 hex digits have 128 bits. */
+/** Minimum length of the secret: 32 hex digits are 128 bits. */
 export const SECRET_LENGTH_MIN = 32;
 const SECRET_LENGTH_MAX = 1_024;
 const NONCE_BYTES = 12;
@@ -27,32 +27,29 @@ const answerSchema = z.object({
   tokens: z.object({ manager: text, worker: text }).exactOptional(),
 });
 
-/**
- * What a host asks a peer. `bootId`: one run of one agent. `peersDigest`: of the list of managers that it was given.
- */
+/** A bootstrap request. `bootId` identifies one run of one agent, and `peersDigest` is the hash of its peer list. */
 export type FormAsk = z.infer<typeof askSchema>;
 /**
- * What a peer answers. `fresh`: was never in a cluster; `member`: a manager of one, with its join tokens; `left`: was
- * in one, and is not to form or join another by itself. `self`: which of the list the host takes itself for; absent
- * while it does not know.
+ * A bootstrap response. `state` is `fresh` (never in a cluster), `member` (a manager; includes the join tokens) or
+ * `left` (was in a cluster and will not bootstrap again). `self` is the host's own entry in the peer list, if known.
  */
 export type FormAnswer = z.infer<typeof answerSchema>;
 
 export type FormKey = { readonly key: Uint8Array };
 
-/** @throws {ClusterError} invalid-argument for a secret that is too short to be one. */
+/** Derives the message key. @throws {ClusterError} invalid-argument if the secret is too short or too long. */
 export function formKey(secret: string): FormKey {
   const trimmed = secret.trim();
   if (trimmed.length < SECRET_LENGTH_MIN || trimmed.length > SECRET_LENGTH_MAX) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot use the formation secret: it has ${trimmed.length} characters, ${SECRET_LENGTH_MIN} to ${SECRET_LENGTH_MAX} are needed; make one by "openssl rand -hex 32"`,
+      `Invalid bootstrap secret: it has ${trimmed.length} characters, but must have ${SECRET_LENGTH_MIN} to ${SECRET_LENGTH_MAX}; generate one with "openssl rand -hex 32"`,
     );
   }
   return { key: new Uint8Array(hkdfSync("sha256", trimmed, "", KDF_LABELS.bootstrap, 32)) };
 }
 
-/** The list as all hosts must have it. */
+/** Hashes the peer list, so that hosts can check that their lists are identical. */
 export function peersDigestOf(peers: readonly string[]): string {
   return createHash("sha256").update(peers.join("\n")).digest("hex");
 }
@@ -61,11 +58,11 @@ export const sealAsk = (key: FormKey, ask: FormAsk) =>
   seal(key, SEAL_CONTEXTS.bootstrapRequest, ask);
 export const sealAnswer = (key: FormKey, answer: FormAnswer) =>
   seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
-/** @throws {ClusterError} unauthenticated when it was not sealed by this secret. */
+/** @throws {ClusterError} unauthenticated if the request was encrypted with another secret. */
 export function openAsk(key: FormKey, sealed: Uint8Array): FormAsk {
   return shaped(askSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
-/** @throws {ClusterError} unauthenticated also for the answer to another question. */
+/** @throws {ClusterError} unauthenticated for another secret, or for a response to a different request. */
 export function openAnswer(key: FormKey, sealed: Uint8Array, ask: FormAsk): FormAnswer {
   const answer = shaped(answerSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
   if (answer.number !== ask.number) throw notOurs();
@@ -97,9 +94,12 @@ function open({ key }: FormKey, context: string, sealed: Uint8Array): unknown {
 function shaped<T>(schema: z.ZodType<T>, message: unknown): T {
   const { data, success } = schema.safeParse(message);
   if (success) return data;
-  throw new ClusterError("unavailable", "the versions of shoal of the two hosts differ: upgrade");
+  throw new ClusterError(
+    "unavailable",
+    "the two hosts run incompatible shoal versions: upgrade the older one",
+  );
 }
 
 function notOurs(): ClusterError {
-  return new ClusterError("unauthenticated", "the formation secrets of the two hosts differ");
+  return new ClusterError("unauthenticated", "the two hosts have different bootstrap secrets");
 }

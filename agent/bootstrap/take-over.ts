@@ -1,17 +1,17 @@
 /**
- * A host that took the place of another with the same address, whose disk is gone: the other's node still counts in
- * every majority, and can never come back. It is demoted and removed, once the managers have found it down.
+ * Removes the node of a replaced manager. When a host with an empty disk joins at the address of an earlier manager,
+ * the old node can never return but still counts towards the quorum. It is demoted and removed once it is marked down.
  */
 import type { Logger } from "../host/logger.ts";
 
-/** How often a dead predecessor is looked for, and removed. */
+/** Maximum attempts to find the replaced node, and to remove it. */
 const TRIES = 90;
 const PAUSE_MS = 1_000;
 
-/** The node's own API, without a socket. */
+/** Calls this agent's API in-process. */
 export type LocalRequest = (path: string, init?: RequestInit) => Response | Promise<Response>;
 
-/** What is read of a node as the API shows it. */
+/** The fields of the API's node object that are used here. */
 type NodeView = {
   ID: string;
   Version: { Index: number };
@@ -21,7 +21,7 @@ type NodeView = {
 };
 type Options = { isStopped(): boolean; log: Logger };
 
-/** `nodeId` is the new node's. */
+/** Removes the down manager that has the same address as the new node `nodeId`. */
 export async function takeOver(
   request: LocalRequest,
   nodeId: string,
@@ -30,7 +30,7 @@ export async function takeOver(
   for (let turn = 0; turn < TRIES && !options.isStopped(); turn++) {
     const listed = await request("/nodes");
     if (listed.ok) {
-      // The agent's own API.
+      // The response comes from this agent's own API, so it needs no validation.
       const nodes = (await listed.json()) as NodeView[];
       const addr = nodes.find(({ ID }) => ID === nodeId)?.ManagerStatus?.Addr;
       const former = nodes.find(
@@ -60,8 +60,8 @@ async function retire(
     const removed = await request(`/nodes/${former.ID}?force=1`, { method: "DELETE" });
     if (removed.ok || removed.status === 404) {
       log.info(
-        { component: "formation", former: former.ID },
-        "The node that had this host's address before is removed",
+        { component: "bootstrap", former: former.ID },
+        "Removed the node that previously had this host's address",
       );
       return;
     }

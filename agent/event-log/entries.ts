@@ -1,4 +1,4 @@
-/** What of the cluster's changes is worth telling later, as sentences. Pure but for what it counts. */
+/** Turns cluster changes into readable event log entries. */
 import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
@@ -13,18 +13,21 @@ import { lastingFacts } from "./history.ts";
 import { withWords } from "../specs/render/render.ts";
 import { diffFields, type FieldChange } from "../stacks/diff.ts";
 
-/** How many fields of one change are written out. */
+/** Maximum number of changed fields listed in one entry. */
 const FIELDS_MAX = 12;
 const VALUE_LENGTH_MAX = 200;
-/** How long the failures of a service's tasks share one entry, which counts them. */
+/** At most one task failure per service is logged in this period. The next entry reports how many were skipped. */
 const FAILURES_PERIOD_MS = 60_000;
-/** How many tasks are remembered whose end was told: their objects change afterwards, too. */
+/** Number of tasks remembered as already logged, because a task object still changes after it has failed. */
 const TOLD_MAX = 10_000;
 
-/** Fields that no entry names: a user never wrote them, or they are in the spec twice. */
+/** Spec fields left out of entries: they are set internally, or duplicate another field. */
 const OWN_FIELDS = /^TaskTemplate\.(?:ForceUpdate$|ContainerSpec\.(?:PullOptions|EngineOptions))/;
 
-/** Of creations, removals, nodes and leaders, which the cluster's events tell; specs of services `createTeller` has. */
+/**
+ * Converts a cluster event (creation, removal, node change, new leader) into an entry. `createTeller` covers changes to
+ * service specs.
+ */
 export function entryOfEvent(event: ClusterEvent): JournalEntry | undefined {
   const { type, action, id, atMs, attributes, by } = event;
   // A node has no name before its first session.
@@ -41,17 +44,18 @@ export function entryOfEvent(event: ClusterEvent): JournalEntry | undefined {
     if (what === undefined || what === "reachability") return [];
     if (type === "service")
       return what === "updatestate" ? [`update ${value.replaceAll("_", " ")}`] : [];
-    if (what === "leader") return value === "true" ? ["leads the managers"] : [];
+    if (what === "leader") return value === "true" ? ["became the leader"] : [];
     const old = attributes[`${what}.old`];
     return [`${what} ${old === undefined ? "" : `${old} → `}${value}`];
   });
   if (type === "stack") return entry(`revision ${attributes["revision"]}`);
   if (news.length > 0) return entry(news.join(", "));
-  // Of a service's spec `createTeller` says more; a node's new role follows once its certificate has it.
+  // Service spec changes get a detailed entry from `createTeller`. A node's new role is logged once its certificate has
+  // it.
   return by === undefined || type === "service" ? undefined : entry("settings changed");
 }
 
-/** Of what has no state that is told, such as secrets, nothing. */
+/** Returns an object's tracked attributes before and after the event. Objects such as secrets have none. */
 function factsOf(event: ClusterEvent): Pick<JournalEntry, "was" | "is"> {
   const { action, attributes, told = {} } = event;
   const is = lastingFacts(told);
@@ -65,7 +69,10 @@ function factsOf(event: ClusterEvent): Pick<JournalEntry, "was" | "is"> {
   return { was: { ...is, ...Object.fromEntries(old) }, is };
 }
 
-/** Tells of changes of services' specs, and of tasks that failed or were started again. `hostname`: where known. */
+/**
+ * Returns a function that creates entries for service spec changes and for failed or locally restarted tasks.
+ * `hostname` looks up a node's name.
+ */
 export function createTeller(
   hostname: (nodeId: NodeId) => string | undefined = () => undefined,
 ): (change: Change) => JournalEntry | undefined {
@@ -84,13 +91,13 @@ export function createTeller(
     stack: task.serviceLabels[STACK_LABEL] ?? "",
   });
 
-  /** What its node did while it was on its own, at its time there. */
+  /** Creates an entry for restarts that the node performed while disconnected, with the node's timestamp. */
   const startedAgain = (task: Task): JournalEntry | undefined => {
     const { count = 0, atMs = 0, why } = task.status.startedAgain ?? {};
     if (count <= (toldStarts.get(task.id) ?? 0)) return undefined;
     toldStarts.set(task.id, count);
     const times = count === 1 ? "" : ` ${count} times`;
-    const text = `started again${times} by its node, as no manager was in reach: ${why}`;
+    const text = `restarted${times} by its node while no manager was reachable: ${why}`;
     return entryOf(task, atMs, text);
   };
 
@@ -107,7 +114,8 @@ export function createTeller(
       return undefined;
     }
     failures.set(key, { atMs: status.atMs, count: 0 });
-    const others = before && before.count > 0 ? ` (and ${before.count} others since the last)` : "";
+    const others =
+      before && before.count > 0 ? ` (and ${before.count} more since the last entry)` : "";
     const host = shownSlot(task) === undefined ? undefined : hostOf(task);
     const where = host === undefined ? "" : ` on ${host}`;
     const what = `${status.state}${where}: ${status.err ?? status.message}`;
@@ -122,13 +130,13 @@ export function createTeller(
     const { by } = change;
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
-    // Set by this very entry of the log; all else is the managers' own writing.
+    // Only log changes that set the spec. Other service updates are the managers' own bookkeeping.
     if (change.object.specVersion !== change.index) return undefined;
     return { ...specEntry(change.object), ...(by === undefined ? {} : { by }) };
   };
 }
 
-/** What of it has changed is not told: keys and tokens are in there. */
+/** Logs a change to the cluster object without details, because it contains keys and tokens. */
 function clusterEntry({ id, spec, updatedAtMs }: Cluster, by: string): JournalEntry {
   const text = "settings, tokens or keys changed";
   return { atMs: updatedAtMs, type: "cluster", id, name: spec.Name, text, by };
@@ -150,10 +158,10 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
   });
   if (!previousSpec) {
     return entry(
-      updateStatus?.state.startsWith("rollback") ? "went back to the spec before" : "updated",
+      updateStatus?.state.startsWith("rollback") ? "rolled back to the previous spec" : "updated",
     );
   }
-  // As users see them: clients send back words that nobody wrote.
+  // Compare the specs with the API's defaults filled in, because clients send those defaults back.
   const fields = diffFields(withWords(previousSpec), withWords(spec)).filter(
     ({ path }) => !OWN_FIELDS.test(path),
   );
@@ -163,13 +171,16 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
   return entry(texts.join(", "));
 }
 
-/** Values of environment variables, and options of drivers (a log's token, a share's password), are often secret. */
+/**
+ * Formats one changed field. Values of environment variables and driver options are omitted, because they often hold
+ * credentials.
+ */
 function fieldText({ path, from, to }: FieldChange): string {
   const name = path.replace(/^(?:TaskTemplate|Mode)\./, "").replace(/^ContainerSpec\./, "");
   if (/(?:^|\.)Env$/.test(path))
-    return `${name} ${String(to ?? from).split("=", 1)[0]} ${to === undefined ? "gone" : "set"}`;
+    return `${name} ${String(to ?? from).split("=", 1)[0]} ${to === undefined ? "removed" : "set"}`;
   if (/(?:^|\.)(?:Options|DriverOpts)\./.test(path))
-    return `${name} ${to === undefined ? "gone" : "set"}`;
+    return `${name} ${to === undefined ? "removed" : "set"}`;
   const shown = [from, to].map((value) => (value === undefined ? "none" : valueText(value)));
   return `${name} ${shown.join(" → ")}`;
 }

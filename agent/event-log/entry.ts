@@ -1,40 +1,40 @@
-/** An entry of the journal, as people are told it. For pages in a browser, too. */
+/** The event log's entry type. The browser console imports this file too. */
 import type { UnixMs } from "../../core/ids.ts";
 
 export type Facts = Record<string, string>;
 export type JournalEntry = {
   atMs: UnixMs;
-  /** `service`, `task`, `node`, … */
+  /** The object type, such as `service`, `task` or `node`. */
   type: string;
-  /** Of the object; of a task's entry its service's. */
+  /** The object's ID. For a task entry, the ID of its service. */
   id: string;
-  /** `web`, `web.2`, `h3` */
+  /** Display name, such as `web`, `web.2` or `h3`. */
   name: string;
-  /** `image nginx:1 → nginx:2` */
+  /** Description, such as `image nginx:1 → nginx:2`. */
   text: string;
   /**
-   * What it was like before and after, of services and nodes: `image`, `replicas`, `state`, … Without `was` it was made
-   * then, without `is` removed; of the rest both are absent where that is not known, as in what older versions wrote.
+   * A service's or node's attributes (`image`, `replicas`, `state`, ...) before and after the change. `was` is absent
+   * for a creation and `is` for a removal. Both are absent for other object types and in entries of older versions.
    */
   was?: Facts;
   is?: Facts;
-  /** Whose it was, empty for nobody's; absent for nodes, and where an older version did not write it. */
+  /** The object's stack, or empty for none. Absent for nodes and in entries of older versions. */
   stack?: string;
-  /** Who did it: the name in a certificate, or a user of the manager's host. */
+  /** The actor: the name in a client certificate, or a user on the manager's host. */
   by?: string;
-  /** Of an entry that counts on: of all with the same one the last stands. */
+  /** Aggregation key. A later entry with the same key replaces the earlier ones. */
   counts?: string;
 };
 
 export type CountingEntry = JournalEntry & { counts: string };
 
-/** Texts of what somebody did in a task's container and left as it was. */
+/** Texts of audit entries for read-only access to a task's container. */
 export const READS = {
   files: "files copied out of its container",
-  log: "log of its container read",
+  log: "container logs read",
 } as const;
 
-/** What happened, and by whom where somebody wished it. */
+/** Formats an entry's text, followed by the actor if there is one. */
 export function sentenceOf({ text, by }: Pick<JournalEntry, "text" | "by">): string {
   return by === undefined ? text : `${text} (by ${by})`;
 }

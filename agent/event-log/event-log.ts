@@ -1,9 +1,9 @@
 /**
- * What has happened in the cluster, on this manager's disk: each manager writes what it applies. Two files take turns,
- * so that the oldest half goes when there is too much. Lines are sealed as the manager's databases are.
+ * The cluster's event log, which each manager writes to its own disk from the changes that it applies. It rotates
+ * between two files, dropping the older half when full. Lines are encrypted with the storage key.
  *
- * It is for people who ask what changed, and decides nothing: an entry that cannot be written is lost, as are those of
- * the last moment before a crash. After one, some come twice; reading drops them.
+ * The log is informational and best effort: entries that cannot be written, or that are buffered at a crash, are lost.
+ * A crash can also cause duplicates, which `read` drops.
  */
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { appendFile, readFile } from "node:fs/promises";
@@ -18,26 +18,26 @@ import { createTeller, entryOfEvent } from "./entries.ts";
 import type { CountingEntry, JournalEntry } from "./entry.ts";
 import { createMoveTeller } from "./moves.ts";
 
-/** How large each of the two files may get: some 8,000 entries. */
+/** Maximum size of each of the two files: about 8,000 entries. */
 const FILE_BYTES_MAX = 2 * 1024 * 1024;
 const AGE_MS_MAX = 90 * 86_400_000;
 const WRITE_DELAY_MS = 500;
-/** How long an entry that counts waits for more, and how many such there are; then it is written, once. */
+/** How long an aggregated entry stays in memory, collecting updates, before it is written. */
 const COUNT_MS = 70_000;
 const COUNTING_MAX = 1_000;
-/** How many lines are opened at a time; then others have their turn. */
+/** Lines to decrypt before yielding to the event loop. */
 const LINES_AT_ONCE = 500;
 
 export type Journal = {
-  /** Of these changes what is worth telling is written. */
+  /** Writes entries for those of the applied changes that are worth logging. */
   take(changes: readonly Change[]): void;
   write(entry: JournalEntry | undefined): void;
-  /** From oldest to newest. */
+  /** Returns the entries in a time range, oldest first. */
   read(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<JournalEntry[]>;
   close(): Promise<void>;
 };
 
-/** Also listens to the cluster's events, until it is closed. `fileBytesMax`: for tests. */
+/** Opens the event log and subscribes it to cluster events until it is closed. Tests override `fileBytesMax`. */
 export function keepJournal(options: {
   dir: string;
   storageKey: Uint8Array;
@@ -68,7 +68,7 @@ export function keepJournal(options: {
       await appendFile(now, text, { mode: 0o600 });
       bytes += text.length;
     } catch (error) {
-      // A full disk is told elsewhere.
+      // Ignore file system errors; the disk space monitor reports a full disk.
       if (!(error instanceof Error && "code" in error)) throw error;
     }
   };
@@ -124,7 +124,7 @@ export function keepJournal(options: {
           if (index % LINES_AT_ONCE === LINES_AT_ONCE - 1) await Bun.sleep(0);
           const text = openLine(line);
           if (text === undefined) continue;
-          // Written by this file's own code.
+          // The line is authenticated and was written by this module, so it needs no validation.
           const entry = JSON.parse(text) as JournalEntry;
           if (isAsked(entry)) found.set(entry.counts ?? text, entry);
         }
@@ -139,7 +139,7 @@ export function keepJournal(options: {
     },
   };
 
-  /** Undefined for a line that was cut off, or is of an earlier key. */
+  /** Decrypts a line. Returns undefined if it is truncated or was encrypted with an earlier key. */
   function openLine(line: string): string | undefined {
     try {
       return line === "" ? undefined : sealer.openText(SEAL_CONTEXTS.eventLog, line);

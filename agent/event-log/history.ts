@@ -1,9 +1,8 @@
 /**
- * What services and nodes were like at a time, as far as the journal knows: it goes back from what is now, by what each
- * entry says that was before it. Pure.
+ * Reconstructs services and nodes as they were at a given time, by walking back from the current state through the
+ * event log. Pure.
  *
- * What no entry tells is absent, never guessed: how many tasks ran, and what was set by a version that did not write it
- * down.
+ * Anything that the log does not record, such as the number of running tasks, is left out rather than guessed.
  */
 import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -14,14 +13,14 @@ export type PastObject = {
   id: string;
   name: string;
   was: Facts;
-  /** Absent when it is no more. */
+  /** The current attributes. Absent if the object has been removed. */
   is?: Facts;
-  /** How many entries there are about it since then, with those of its tasks. */
+  /** Number of later entries about the object and its tasks. */
   changes: number;
-  /** The last failure of a task, in the hour before. */
+  /** The last task failure in the preceding hour. */
   failure?: { atMs: UnixMs; name: string; text: string };
 };
-/** `beginMs`: of the journal; absent while there is nothing in it. What was before, nobody knows. */
+/** The cluster at `atMs`. `beginMs` is the time of the oldest log entry, and is absent if the log is empty. */
 export type PastCluster = {
   atMs: UnixMs;
   beginMs?: UnixMs;
@@ -35,12 +34,12 @@ const FAILURE_MS = 3_600_000;
 
 const LASTING = ["image", "replicas", "state", "availability", "role"];
 
-/** Of what ClusterEvent.told has: what is so until somebody, or something, changes it. */
+/** Selects the attributes of `ClusterEvent.told` that describe lasting state rather than progress. */
 export function lastingFacts(told: Facts): Facts {
   return Object.fromEntries(Object.entries(told).filter(([name]) => LASTING.includes(name)));
 }
 
-/** Those that were there at that time, by name. `entries`: all that there are, from oldest to newest. */
+/** Returns the objects that existed at `atMs`, sorted by name. `entries` is the whole log, oldest first. */
 export function pastOf(
   kind: Kind,
   atMs: UnixMs,
@@ -78,12 +77,15 @@ export function pastOf(
   return found.sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
-/** Of a task other entries tell who worked in it, and where it has moved. */
+/** Whether a task entry is a failure. Audit entries have `by`, and move entries have `counts`. */
 function isFailure({ type, by, counts }: JournalEntry): boolean {
   return type === "task" && by === undefined && counts === undefined;
 }
 
-/** The next word of its coming or going decides, then the last one; without any it is as now. */
+/**
+ * Whether the object existed at the time, judging by its next creation or removal, then by the previous one, then by
+ * the present.
+ */
 function wasThere(
   before: readonly JournalEntry[],
   after: readonly JournalEntry[],
@@ -97,7 +99,7 @@ function wasThere(
   return last ? last.text === EVENT_TEXTS.created : isHere;
 }
 
-/** The next change says what it found. Of one that does not, the change before says what it made. */
+/** Returns the attributes at the time: the next entry's `was`, or, if that is missing, the previous entry's `is`. */
 function factsThen(
   before: readonly JournalEntry[],
   after: readonly JournalEntry[],

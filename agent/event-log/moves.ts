@@ -1,6 +1,6 @@
 /**
- * Tells of tasks that the managers have made on another host than those before them, and why: one entry a service, host
- * and reason, which counts. Each manager makes the same of the same changes, however these come to it in batches.
+ * Logs tasks that were rescheduled to another host, aggregated into one entry per service and reason. Every manager
+ * produces the same entries, however the changes are batched.
  */
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
@@ -9,17 +9,17 @@ import type { Change } from "../../core/store/action.ts";
 import { createRecent } from "../host/recent.ts";
 import type { CountingEntry } from "./entry.ts";
 
-/** How long moves of a service's tasks share one entry: a drain takes one after the other. */
+/** Moves within this period share one entry, because a drain moves tasks one by one. */
 const PERIOD_MS = 60_000;
-/** How many tasks are remembered that were told, and how many entries that may count on. */
+/** Number of tasks remembered as already logged. */
 const TOLD_MAX = 10_000;
 const GROUPS_MAX = 1_000;
-/** How many hosts an entry names. */
+/** Maximum number of hosts listed in an entry. */
 const HOSTS_MAX = 3;
 
 type Group = { atMs: UnixMs; first: Task; count: number; hosts: Set<string> };
 
-/** Gives what is to be written of some changes; an entry that counts on takes the place of the one before. */
+/** Returns a function that maps changes to aggregated entries. Each replaces the earlier entry with the same key. */
 export function createMoveTeller(
   hostname: (nodeId: NodeId) => string | undefined,
 ): (changes: readonly Change[]) => CountingEntry[] {

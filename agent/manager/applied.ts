@@ -1,38 +1,41 @@
 /**
- * What the state thread has applied, for those who wait for it: an index, or the outcome of a proposal. That thread
- * takes its time unless somebody waits; it is told whether.
+ * Lets callers wait until the state thread has applied an index or a proposal. That thread applies lazily unless it is
+ * told that a caller is waiting.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { RaftIndex } from "../../core/ids.ts";
 import type { Outcome } from "../../core/store/action.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 
-/** The outcome of one proposal, as soon as it is applied here. */
+/** A pending wait for the outcome of one proposal on this manager. */
 export type ExpectedOutcome = {
-  /** Undefined until `seen` resolves, and after that when this manager stops: none will come. */
+  /** Undefined until `seen` resolves. It stays undefined if the manager stopped first. */
   outcome(): Outcome | undefined;
   seen: Promise<void>;
-  /** Nobody waits for it any more. */
+  /** Stops waiting for the outcome. */
   forget(): void;
 };
 
-/** Who waits once waits again soon: the thread hurries for so long after the last one, and is not told each time. */
+/**
+ * How long the state thread keeps applying eagerly after the last waiter is done. This avoids a notification per
+ * request.
+ */
 const AWAITED_LINGER_MS = 200;
 
 export type Applied = {
   take(output: StateOutput): void;
-  /** Applied by the thread when it began. */
+  /** Sets the index that the state thread had applied at startup. */
   begin(index: RaftIndex): void;
   /** @throws {ClusterError} deadline */
   wait(index: RaftIndex, timeoutMs: number): Promise<void>;
   expect(proposalId: string): ExpectedOutcome;
-  /** Snapshots installed so far: an outcome may lie inside of one, unseen. */
+  /** Number of snapshots installed so far. A snapshot can contain a proposal whose outcome is never reported. */
   restoreCount(): number;
-  /** Whoever waits for an outcome is released. */
+  /** Releases all callers that wait for an outcome. */
   stop(): void;
 };
 
-/** `onAwaited` is called when it has changed whether the thread is to hurry. */
+/** Creates the tracker. `onAwaited` is called when the state thread should start or stop applying eagerly. */
 export function createApplied(options: { onAwaited(isAwaited: boolean): void }): Applied {
   let appliedIndex = 0;
   let restoreCount = 0;
@@ -97,7 +100,7 @@ export function createApplied(options: { onAwaited(isAwaited: boolean): void }):
       let outcome: Outcome | undefined;
       const { promise: seen, resolve } = Promise.withResolvers<void>();
       outcomeWaiters.set(proposalId, (found) => {
-        // The first time that it was applied counts.
+        // If the proposal is applied twice, keep the first outcome.
         outcome ??= found;
         resolve();
       });

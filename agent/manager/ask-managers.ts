@@ -1,10 +1,10 @@
-/** Calls that any manager passes on to the leader: asked in turn until one answers. */
+/** Sends a request to the managers in turn until one handles it, following redirects to the leader. */
 import { ClusterError } from "../../core/errors.ts";
 import type { ManagerAddress, RpcMethod, RpcMethods } from "../../net/rpc/methods.ts";
 import type { RpcPool } from "../../net/rpc/pool.ts";
 
 const RETRY_MS = 500;
-/** Refusals that say nothing of the call itself: the next manager, or the next round, may do better. */
+/** Transient error codes, after which another manager or a later attempt may succeed. */
 const PASSING = new Set(["unavailable", "deadline", "busy", "proposal-dropped", "no-quorum"]);
 
 export type AskManagers = <M extends RpcMethod>(
@@ -15,19 +15,18 @@ export type AskManagers = <M extends RpcMethod>(
 ) => Promise<RpcMethods[M]["result"]>;
 
 /**
- * Asks the targets in turn, round after round until the time is over; one that does not lead names the
- * leader when the method needs it.
- * @throws {ClusterError} unavailable on a node that is in no cluster; the first refusal that is one of the call;
- * else the last failure.
+ * Returns a function that tries the targets repeatedly until the timeout, following `not-leader` redirects.
+ * @throws {ClusterError} unavailable if the node is in no cluster; the first non-transient error; or, at the timeout,
+ * the last error.
  */
 export function createAskManagers(options: {
-  /** Absent on a node that is in no cluster. */
+  /** Returns undefined while the node is in no cluster. */
   pool: () => RpcPool | undefined;
   isStopping: () => boolean;
 }): AskManagers {
   return async (method, params, timeoutMs, targets) => {
     const peers = options.pool();
-    if (!peers) throw new ClusterError("unavailable", "This node is in no cluster");
+    if (!peers) throw new ClusterError("unavailable", "This node is not part of a cluster");
     const deadlineMs = performance.now() + timeoutMs;
     let failure: unknown = new ClusterError("unavailable", "No manager is known");
     let hint: ManagerAddress | undefined;

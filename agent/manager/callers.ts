@@ -1,6 +1,6 @@
 /**
- * Who asks a manager by RPC. The transport has checked the certificate's role; here is checked that the caller still is
- * a node of the cluster.
+ * Authorizes RPC callers. The transport has checked the role in the certificate; this module checks that the caller is
+ * still a cluster member with that role.
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -11,20 +11,20 @@ import type { Manager } from "./manager.ts";
 import { strangerError } from "./peer-admission.ts";
 
 export type Callers = {
-  /** With the leader, as far as one is known. */
+  /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;
   /** @throws {ClusterError} not-leader */
   mustLead(): void;
   idOf(connection: RpcConnection): NodeId;
   /**
-   * The caller as a node, which need not pass `isFit`. What is applied here may be somewhat old, and the
-   * caller have joined or been promoted since: nobody is refused by it before a barrier is passed.
-   * @throws {ClusterError} forbidden for one that was removed or has left.
+   * Returns the caller's node object. The local state may lag behind a join or promotion, so if the node is missing or
+   * fails `isFit`, it is read again linearizably. The result may still fail `isFit`.
+   * @throws {ClusterError} forbidden if the node was removed or has left.
    */
   node(connection: RpcConnection, isFit?: (node: NodeObject) => boolean): Promise<NodeObject>;
-  /** @throws {ClusterError} forbidden for one that is no manager; `advice` says what to do. */
+  /** @throws {ClusterError} forbidden if the caller is not a manager. `advice` is appended to the message. */
   manager(connection: RpcConnection, advice?: string): Promise<NodeObject>;
-  /** The same, by what is applied here. */
+  /** Like `manager`, but checks only the locally applied state. */
   admitManager(connection: RpcConnection): void;
 };
 
@@ -32,14 +32,14 @@ export function createCallers(manager: Manager, ownId: NodeId): Callers {
   const notLeader = () => {
     const { leaderId, members } = manager.status();
     const leader = members.find((m) => m.nodeId === leaderId && m.nodeId !== ownId);
-    return new ClusterError("not-leader", "This manager does not lead", {
+    return new ClusterError("not-leader", "This manager is not the leader", {
       details: leader ? { leader: { nodeId: leader.nodeId, addr: leader.addr } } : {},
       retry: "later",
     });
   };
   const idOf = (connection: RpcConnection): NodeId => {
     const { nodeId } = connection.peer;
-    assert(nodeId !== undefined, "the server lets only certified peers call this method");
+    assert(nodeId !== undefined, "only peers with a certificate can call this method");
     return nodeId;
   };
   const nodeOf: Callers["node"] = async (connection, isFit = () => true) => {

@@ -1,4 +1,4 @@
-/** Certificates that a manager gives: the first against a join token, and each that follows it. */
+/** RPC handlers that issue a certificate in exchange for a join token, and renew certificates. */
 import { isLast } from "../../core/ca/last-certificate.ts";
 import { trustedRoots } from "../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -21,7 +21,7 @@ import { createNodeEntry } from "./node-entry.ts";
 import { strangerError } from "./peer-admission.ts";
 import { reachJoiner } from "./probe-joiner.ts";
 
-/** Answers a host that forms a cluster by itself (formation/). */
+/** Responds to a host that is bootstrapping automatically (see ../bootstrap/). */
 export type AnswerForming = (
   sealed: Uint8Array,
   tokens: () => Promise<Cluster["joinTokens"]>,
@@ -69,7 +69,7 @@ export function certificateHandlers(options: {
       };
     },
     "renew-certificate": async ({ csrPem }, connection) => {
-      // The newest: the caller was just told that its role has changed, and asks whom it likes.
+      // Read linearizably: the caller may just have been told of a new role, and may ask any manager.
       const { expiredNodeId, certificate } = connection.peer;
       const askingId = expiredNodeId ?? options.callers.idOf(connection);
       const { cluster, caller } = await manager.read((view) => ({
@@ -80,7 +80,7 @@ export function certificateHandlers(options: {
       if (expiredNodeId && certificate && !isLast(caller.certificate, certificate)) {
         throw new ClusterError(
           "forbidden",
-          `The certificate of node ${askingId} has expired, and is not the last one that the node had: this host runs from an old copy of its disk; leave with "docker swarm leave --force" and join again`,
+          `The certificate of node ${askingId} has expired and is not the node's latest one, so this host runs from an old copy of its disk; run "docker swarm leave --force" and join again`,
         );
       }
       const { id: nodeId, role } = caller;
@@ -90,9 +90,9 @@ export function certificateHandlers(options: {
     },
     form: async ({ sealed }) => {
       if (!options.form) {
-        throw new ClusterError("unauthenticated", "this host was given no formation secret");
+        throw new ClusterError("unauthenticated", "this host has no bootstrap secret");
       }
-      // Asked for only once it is known that the other has the secret.
+      // The tokens are read only after the caller has proved that it knows the secret.
       const tokens = async () => openTokens(vault, await manager.read(clusterOf));
       return { sealed: await options.form(sealed, tokens) };
     },
@@ -102,7 +102,7 @@ export function certificateHandlers(options: {
 function clusterOf(view: ClusterView): Cluster {
   const cluster = view.cluster();
   if (cluster) return cluster;
-  throw new ClusterError("unavailable", "This manager is being prepared", { retry: "later" });
+  throw new ClusterError("unavailable", "This manager is still starting", { retry: "later" });
 }
 
 function roleOfToken(vault: Vault | undefined, cluster: Cluster, token: string): NodeRole {
@@ -116,12 +116,14 @@ function roleOfToken(vault: Vault | undefined, cluster: Cluster, token: string):
   );
 }
 
-/** The text is all that an older joiner shows its user. */
+/**
+ * Rejects a host that is older than the cluster. Old versions show only the message, so it must be self-explanatory.
+ */
 function refuseOldJoiner(level: number, cluster: Cluster): void {
   const needed = cluster.level ?? FIRST_LEVEL;
   if (level >= needed) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot join: this host's shoal is older than the cluster (feature level ${level}, needed is ${needed}). Install the cluster's version on this host, then join again`,
+    `Cannot join: shoal on this host is older than the cluster (feature level ${level}, required ${needed}). Install the cluster's version on this host, then join again`,
   );
 }

@@ -1,15 +1,15 @@
 /**
- * Proposals that take the next free thing (a number, an address). Others may choose the same at another manager; apply
- * refuses the second, which chooses again.
+ * Optimistic allocation of a free resource, such as an index or address. If another manager picks the same value, the
+ * store rejects the second proposal and the allocation is retried.
  */
 import { ClusterError } from "../../core/errors.ts";
 
-/** How often a free thing is chosen anew: as often as there can be others at once. */
+/** Maximum attempts, sized for the number of concurrent allocations. */
 const ATTEMPTS_MAX = 100;
 
 /**
- * Chooses and proposes until nobody was quicker. What `choose` says of the state is no matter of being quicker, and
- * final. @throws {ClusterError} what `choose` throws, and the other refusals of `take`.
+ * Calls `choose` and `take` until `take` meets no conflict. Errors of `choose` are not retried.
+ * @throws {ClusterError} errors of `choose`, and errors of `take` other than conflicts.
  */
 export async function chooseFree<C, T>(
   choose: () => Promise<C>,

@@ -1,10 +1,9 @@
 /**
- * The cluster's own events, as stock Swarm shows them to `docker events`: made of the changes that
- * this manager applies. Keeps the last ones for `since`, and of every object the few attributes
- * whose change an event tells.
+ * Produces Swarm's cluster events for `docker events` from the changes that this manager applies. Keeps recent events
+ * for `since`, and each object's tracked attributes in order to report their changes.
  *
- * Without a listener it costs one map entry per object and one ring entry per change; tasks, which
- * are most of all changes, have no events.
+ * The cost is one map entry per object and one buffer entry per change. Tasks, which account for most changes, have no
+ * events.
  *
  * Source: moby daemon/events.go (logNodeEvent, logServiceEvent).
  */
@@ -26,44 +25,44 @@ export type ClusterEvent = {
   type: ClusterEventType;
   action: "create" | "update" | "remove";
   id: string;
-  /** `name`, of stacks `revision`, and what has changed as `<what>.old` and `<what>.new`. */
+  /** Contains `name`, a stack's `revision`, and `<attribute>.old` and `<attribute>.new` for each change. */
   attributes: Record<string, string>;
   atMs: UnixMs;
-  /** Nanoseconds within the millisecond: they keep events of one millisecond apart, in order. */
+  /** A counter that orders events within the same millisecond. */
   nanoseconds: number;
-  /** Whose wish it was; stock's events do not tell. */
+  /** The user who made the change. Docker's events do not include this. */
   by?: string;
-  /** The stack that it is of, empty for none; absent for nodes. For the journal. */
+  /** For the event log: the object's stack, or empty for none. Absent for nodes. */
   stack?: string;
-  /** All whose change is told, as it is now; of what was removed as it was last. For the journal. */
+  /** For the event log: all tracked attributes after the change, or their last values for a removal. */
   told?: Record<string, string>;
 };
 
 export type ClusterEvents = {
-  /** From oldest to newest. */
+  /** Returns the recent events, oldest first. */
   past(): readonly ClusterEvent[];
-  /** Gives the way to stop it. */
+  /** Subscribes to events and returns a function that unsubscribes. */
   listen(handler: (event: ClusterEvent) => void): () => void;
-  /** Of a node, service, … that is there; a node has none before its first session. */
+  /** Returns an existing object's name. A node has no name before its first session. */
   nameOf(id: string): string | undefined;
 };
 export type ClusterEventsSink = ClusterEvents & {
-  /** What is there when this manager starts, or after a snapshot: no events. */
+  /** Loads the existing objects, at startup or after a snapshot, without emitting events. */
   seed(view: ClusterView): void;
   take(changes: readonly Change[]): void;
-  /** Another leader is a change of two nodes. */
+  /** Emits an event for the old and the new leader when leadership changes. */
   takeStatus(status: RaftStatus): void;
-  /** This node is no manager any more. */
+  /** Drops all state when this node stops being a manager. */
   clear(): void;
 };
 
-/** Attributes by name whose change is told, besides the object's name. */
+/** An object's name and its tracked attributes (`told`), whose changes events report. */
 type Known = {
   name: string;
   told: Record<string, string>;
-  /** Attributes of every event. */
+  /** Attributes included in every event of the object. */
   shown?: Record<string, string>;
-  /** Services: when their spec was set. */
+  /** For services: the index at which the spec was last set. */
   specVersion?: number;
 };
 
@@ -80,7 +79,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
     lastMs = event.atMs;
     const made = { ...event, nanoseconds };
     past.push(made);
-    // Cut in steps: not one copy per event.
+    // Trim in batches to avoid copying the array for every event.
     if (past.length >= 2 * PAST_EVENTS_MAX) past = past.slice(-PAST_EVENTS_MAX);
     for (const listener of listeners) listener(made);
   };
@@ -92,7 +91,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
     const attributes: Record<string, string> = { name: now.name, ...now.shown };
     if (change.kind === "update" && before) {
       addChanges(attributes, before.told, now.told);
-      // What the allocator writes after each change of the spec is no news to anybody.
+      // Skip the allocator's follow-up write after a spec change.
       const isOwnWork = now.specVersion !== undefined && now.specVersion === before.specVersion;
       if (isOwnWork && Object.keys(attributes).length === 1) return;
     }
@@ -143,7 +142,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
       if (status.leaderId === undefined || status.leaderId === leaderId) return;
       const former = leaderId;
       leaderId = status.leaderId;
-      // The first word of who leads is no change.
+      // The first leader seen after startup is not a change.
       if (former === undefined) return;
       if (known.has(former)) tellLeader(former, false);
       tellLeader(leaderId, true);
@@ -171,7 +170,7 @@ function addChanges(
 
 type Told = Exclude<Change, { table: "task" | "cluster" | "attachment" }>;
 
-/** Stock has events of these objects, but of stacks, which it does not know. */
+/** Whether the object type has events: those that have them in Swarm, plus stacks. */
 function isTold(change: Change): change is Told {
   return !["task", "cluster", "attachment"].includes(change.table);
 }
@@ -195,7 +194,8 @@ const REACHABILITY = { ready: "reachable", down: "unreachable" } as const;
 
 export function describeNode(node: NodeObject): Known {
   const { state } = node.status;
-  // Of managers. Every manager sees the node's state; who answers consensus, only the leader does.
+  // Derive a manager's reachability from its node state, which every manager sees. Only the leader knows Raft
+  // reachability.
   const reachability =
     node.managerAddr !== undefined && (state === "ready" || state === "down")
       ? { reachability: REACHABILITY[state] }

@@ -1,6 +1,6 @@
 /**
- * Sees to it that a manager has the keys of secrets, that nothing lies in the store in clear, and that a new key takes
- * the place of the old one by the steps of sealing/data-keys.ts.
+ * Fetches the data keys from other managers, encrypts values that are still stored in plaintext, and drives key
+ * rotation (see sealing/data-keys.ts).
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -16,24 +16,24 @@ import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
 const RPC_TIMEOUT_MS = 5_000;
-/** How often the keys are looked at while nothing is under way. */
+/** Polling interval while no rotation is in progress. */
 const IDLE_CHECK_MS = 5_000;
-/** How old a data key is when every manager has asked for it. */
+/** Age after which every manager is assumed to have fetched a data key. */
 const KEY_SPREAD_MS = 60_000;
-/** How often the keys are looked at while a new data key is on its way to the managers. */
+/** Polling interval while a new data key is being distributed. */
 const KEY_CHECK_MS = 250;
-/** How many proposals one round of sealing anew makes; then other work has its turn. */
+/** Maximum re-encryption proposals per round, so that other work is not starved. */
 const RESEAL_BATCHES_MAX = 20;
-/** How long objects are sealed anew again: the old key may have been used while the new one was being made known. */
+/** How long to keep scanning after re-encryption, because other managers may still have used the old key. */
 const RESEAL_AGAIN_MS = 60_000;
 
 export type DataKeyKeeper = {
   /**
-   * Gets the keys of secrets from the other managers; where nobody has any, the leader makes the first.
-   * Nothing is kept of the answers once `isCurrent` is false.
+   * Fetches missing data keys from the other managers. If no manager has any, the leader creates the first. Responses
+   * are discarded once `isCurrent` returns false.
    */
   learn(parts: { manager: Manager; rpc: ManagerRpc }, isCurrent: () => boolean): Promise<void>;
-  /** Seals what lies in clear, and goes on with a rotation; gives how soon to look again. */
+  /** Encrypts plaintext values and advances a rotation. Returns the delay in ms until the next call. */
   follow(manager: Manager): Promise<number>;
 };
 
@@ -45,7 +45,7 @@ export type DataKeyPorts = {
   log: Logger;
 };
 
-/** The manager itself is given with each call: it comes and goes with the node's role. */
+/** Creates the controller. The manager is passed to each call, because it is recreated when the node's role changes. */
 export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
   const { pool, vault, log } = ports;
 
@@ -59,16 +59,19 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
         if (isCurrent() && vault.learn(keys)) rpc.keysLearned();
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        log.warn({ manager: nodeId, err: error.message }, "Keys of secrets not had from a manager");
+        log.warn(
+          { manager: nodeId, err: error.message },
+          "Failed to fetch the data keys from a manager",
+        );
       }
     }
     if (isCurrent() && vault.keys().length === 0 && manager.status().isLeader) {
       vault.make(Date.now());
-      log.info("Key of secrets made");
+      log.info("Created the first data key");
     }
   };
 
-  /** What an older shoal, or a backup of its, has stored in clear. */
+  /** Encrypts values that an older version, or a backup made by one, stored in plaintext. */
   const sealOldSecrets = async (manager: Manager) => {
     if (!manager.status().isLeader || vault.isWanting()) return;
     const inClear = manager.readLocal((view) =>
@@ -80,13 +83,13 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
         await manager.propose([{ type: "update", table: "secret", id, ifVersion: version, set }]);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        log.warn({ secret: id, err: error.message }, "Secret not sealed yet, will try again");
+        log.warn({ secret: id, err: error.message }, "Failed to encrypt a secret; will retry");
       }
     }
     const cluster = manager.readLocal((view) => view.cluster());
     const set = cluster && sealedParts(vault, cluster);
     if (!cluster || !set) return;
-    // With a key that only this manager has, the cluster's CA would be lost with it.
+    // Wait until other managers have the key, or losing this manager would lose the CA key.
     const isKeyEverywhere = vault
       .keys()
       .every((key) => Date.now() - key.createdAtMs > KEY_SPREAD_MS);
@@ -95,9 +98,9 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
     await manager.propose([{ type: "update", table: "cluster", id, ifVersion: version, set }]);
   };
 
-  /** What was looked through last, as the leader, and until when that has to be done again. */
+  /** The key for which this leader finished re-encryption, and the time until which it keeps scanning. */
   let resealed: { keyId: string; untilMs: number } | undefined;
-  /** The steps of data-keys.ts; how soon they are to be looked at again. */
+  /** Runs the next rotation step of data-keys.ts. Returns the delay in ms until the next call. */
   const followDataKeys = async (manager: Manager): Promise<number> => {
     const dataKeys = manager.readLocal((view) => view.cluster()?.dataKeys);
     vault.follow(dataKeys);
@@ -126,11 +129,14 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
       };
       if ((await propose((view) => planReseal(view, vault, fail), "each")) === 0) {
         if (failure) {
-          log.warn({ err: failure.message }, "Something cannot be sealed by the present data key");
+          log.warn(
+            { err: failure.message },
+            "Failed to re-encrypt an object with the current data key",
+          );
         }
         if (resealed?.keyId !== sealingId) {
           resealed = { keyId: sealingId, untilMs: performance.now() + RESEAL_AGAIN_MS };
-          log.info({ key: sealingId }, "Everything is sealed by the present data key");
+          log.info({ key: sealingId }, "Re-encryption with the current data key is complete");
         }
         return IDLE_CHECK_MS;
       }

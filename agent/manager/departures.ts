@@ -1,7 +1,6 @@
 /**
- * Who has left the cluster, or is no manager any more, by what is applied here: a certificate lives for months, and
- * what was opened by it must end when the membership does. A node that was removed stays so, for ids are never given
- * again; a worker may have been promoted since.
+ * Closes the connections of removed nodes and demoted managers, whose certificates stay valid for months. A removal is
+ * final, because node IDs are never reused; a demoted node may be promoted again.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -11,27 +10,27 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 import { strangerError } from "./peer-admission.ts";
 import { createRecent } from "../host/recent.ts";
 
-/** How many removed nodes are remembered at least; of earlier ones the handlers find out. */
+/** Minimum number of removed nodes to remember. The RPC handlers reject those removed earlier. */
 const REMOVED_MIN = 1_000;
 
 type Node = Pick<NodeObject, "id" | "role">;
 
 export type Departures = {
   wasRemoved(nodeId: NodeId): boolean;
-  /** All nodes, at the start and after a snapshot was installed. */
+  /** Loads all nodes, at startup and after a snapshot is installed. */
   seed(nodes: readonly Node[]): void;
-  /** What was applied since. */
+  /** Processes newly applied changes. */
   take(output: StateOutput): void;
-  /** It acts as a manager, which it is not as far as is known here: looked up, and ended if it is so. */
+  /** Checks a node that acts as a manager but is not known to be one, and disconnects it if that is confirmed. */
   doubt(nodeId: NodeId): void;
 };
 
 export function watchDepartures(ports: {
-  /** Ends the connections to this manager that are meant. */
+  /** Closes the inbound connections that match `isMeant`. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
-  /** The connection of the node's session, while this manager holds it. */
+  /** Returns the connection of the node's session, if this manager holds it. */
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
-  /** The node behind a barrier. @throws {ClusterError} when that cannot be passed. */
+  /** Reads the node linearizably. @throws {ClusterError} if there is no leader. */
   find(nodeId: NodeId): Promise<NodeObject | undefined>;
 }): Departures {
   const roles = new Map<NodeId, NodeRole>();
@@ -39,7 +38,7 @@ export function watchDepartures(ports: {
 
   const doubted = new Set<NodeId>();
 
-  /** Not in this turn: it may be writing the answer to the node's own wish to leave. */
+  /** Closes connections on the next tick, so that the response to the node's own leave request is sent first. */
   const endSoon = (isMeant: (connection: RpcConnection) => boolean, reason: ClusterError) =>
     void setImmediate(() => ports.end(isMeant, reason));
   const remove = (nodeId: NodeId) => {
@@ -48,8 +47,8 @@ export function watchDepartures(ports: {
     endSoon(({ peer }) => peer.nodeId === nodeId, strangerError(nodeId));
   };
   const demote = (nodeId: NodeId) => {
-    const reason = new ClusterError("forbidden", `Node ${nodeId} is no manager any more`);
-    // By its session it is told so.
+    const reason = new ClusterError("forbidden", `Node ${nodeId} is no longer a manager`);
+    // Keep the session open, because the node learns of its demotion through it.
     const session = ports.sessionOf(nodeId);
     endSoon((connection) => {
       const { peer } = connection;
@@ -67,7 +66,7 @@ export function watchDepartures(ports: {
       if (!node) remove(nodeId);
       else if (node.role !== "manager") demote(nodeId);
     } catch (error) {
-      // Without a leader nobody can say; it is not heard all the same.
+      // Without a leader the check is impossible. Raft ignores the node in any case.
       if (!(error instanceof ClusterError)) throw error;
     } finally {
       doubted.delete(nodeId);
@@ -83,7 +82,7 @@ export function watchDepartures(ports: {
     },
     take: (output) => {
       if (output.type !== "applied") return;
-      // The last word counts: one that catches up applies years at a time.
+      // Use only each node's final state, because a manager that is catching up applies long histories at once.
       const last = new Map<NodeId, Node | undefined>();
       for (const { table, kind, id, object } of output.changes) {
         if (table === "node") last.set(id, kind === "remove" ? undefined : object);

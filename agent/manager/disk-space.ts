@@ -1,18 +1,14 @@
 /**
- * Watches the free space below a manager's data directory, so that it stops while it still can. A
- * thread that finds the disk full in the middle of a write stands still (core/sqlite-disk-full.ts), and the
- * state is `critical` until it has written.
+ * Monitors the free space of a manager's data directory, so that the manager stops writing before the disk is full. The
+ * state is also `critical` while a thread is blocked on a full disk (core/sqlite-disk-full.ts).
  *
- *   ok        everything
- *   low       nothing is proposed here, a leader hands over; the log of others is still taken
- *   critical  no part in raft: nothing is written for it at all; reads go on, marked stale
+ * - `ok`: normal operation.
+ * - `low`: the manager proposes nothing and gives up leadership, but still replicates the log.
+ * - `critical`: the manager stops participating in Raft. Reads continue and are marked stale.
  *
- * A ballast file of BALLAST_BYTES is removed on entering `critical`, so that SQLite, node.json and the
- * journals of this node have room to finish and the agent can start again; it is made again when there is
- * plenty. Each state is left at a higher mark than it was entered at, so that it does not flap, and so
- * that the ballast's own space is not taken for room.
- *
- * Decides nothing about the cluster: manager-disk.ts and manager.ts act on the state.
+ * On entering `critical`, a ballast file is deleted so that pending writes can finish and the agent can restart. It is
+ * recreated when there is ample space. The thresholds have hysteresis, so that the state does not flap and the freed
+ * ballast does not count as recovery. manager-disk.ts and manager.ts act on the state.
  */
 import { randomBytes } from "node:crypto";
 import { existsSync, rmSync, statfsSync, writeFileSync } from "node:fs";
@@ -25,7 +21,7 @@ export const LOW_UNTIL_BYTES = 80 * MIB;
 export const CRITICAL_BYTES = 16 * MIB;
 export const CRITICAL_UNTIL_BYTES = 48 * MIB;
 export const BALLAST_BYTES = 16 * MIB;
-/** How much space must be free to make the ballast: with it made, still above LOW_UNTIL_BYTES. */
+/** Free space required to create the ballast, so that more than LOW_UNTIL_BYTES remains afterwards. */
 const BALLAST_FROM_BYTES = 112 * MIB;
 const PERIOD_MS = 1_000;
 const BALLAST_NAME = "ballast";
@@ -33,26 +29,26 @@ const BALLAST_NAME = "ballast";
 export type DiskSpace = {
   state: "ok" | "low" | "critical";
   freeBytes: number;
-  /** For messages: how much is left, where, and how much is needed. */
+  /** For messages: the directory, its free space and the required space. */
   text: string;
 };
 
 export type DiskWatch = {
-  /** As measured last. */
+  /** Returns the last measurement. */
   space(): DiskSpace;
-  /** Measures now. */
+  /** Measures the free space now. */
   check(): DiskSpace;
-  /** A thread has found the disk full in the middle of a write, or has written at last. */
+  /** Reports that a thread is blocked on a full disk, or that it has resumed. */
   writerWaits(isWaiting: boolean): void;
   stop(): void;
 };
 
-/** What may be removed to finish a write with. */
+/** Returns the path of the ballast file, which may be deleted to complete a write. */
 export function ballastPathOf(ballastDir: string): string {
   return join(ballastDir, BALLAST_NAME);
 }
 
-/** The state at `freeBytes`, coming from `before`. */
+/** Returns the state for `freeBytes`, applying hysteresis based on the previous state. */
 export function nextDiskState(before: DiskSpace["state"], freeBytes: number): DiskSpace["state"] {
   const criticalBelow = before === "critical" ? CRITICAL_UNTIL_BYTES : CRITICAL_BYTES;
   if (freeBytes < criticalBelow) return "critical";
@@ -60,16 +56,16 @@ export function nextDiskState(before: DiskSpace["state"], freeBytes: number): Di
 }
 
 /**
- * Measures once at once and then each second. `onSpace` is called when the state has changed, first
- * before this returns when it is not ok.
+ * Measures immediately and then every second. `onSpace` is called on each state change, and before this function
+ * returns if the initial state is not `ok`.
  */
 export function watchDiskSpace(options: {
-  /** Measured, and named in texts. */
+  /** The directory to measure. */
   dir: string;
-  /** Where the ballast lies; on the same file system. */
+  /** Directory of the ballast file, on the same file system as `dir`. */
   ballastDir: string;
   onSpace?: (space: DiskSpace, wasBallastRemoved: boolean) => void;
-  /** After each measuring but the first. */
+  /** Called after each periodic measurement. */
   onCheck?: () => void;
   /** @default true */
   mayMakeBallast?: boolean;
@@ -77,12 +73,12 @@ export function watchDiskSpace(options: {
 }): DiskWatch {
   const { dir, freeBytes = freeBytesOf } = options;
   const ballastPath = ballastPathOf(options.ballastDir);
-  /** Threads that stand still: whatever is measured (a quota may be full), nothing can be promised. */
+  /** Threads blocked on a full disk. They override the measurement, which misses an exhausted quota. */
   let waitingCount = 0;
   const describe = (state: DiskSpace["state"], free: number): DiskSpace => ({
     state,
     freeBytes: free,
-    text: `${waitingCount > 0 ? "a write found no room, " : ""}the file system of ${dir} has ${Math.floor(free / MIB)} MiB left, ${LOW_UNTIL_BYTES / MIB} MiB are needed`,
+    text: `${waitingCount > 0 ? "a write failed because the disk is full; " : ""}the file system of ${dir} has ${Math.floor(free / MIB)} MiB left, ${LOW_UNTIL_BYTES / MIB} MiB are needed`,
   });
 
   let space = describe("ok", freeBytes(dir));
@@ -120,13 +116,13 @@ function freeBytesOf(dir: string): number {
   return bavail * bsize;
 }
 
-/** Random bytes, since file systems that compress or know holes would keep nothing free for zeros. */
+/** Creates the ballast from random bytes, because zeros take no space on compressing or sparse file systems. */
 function makeBallast(path: string): void {
   if (existsSync(path)) return;
   try {
     writeFileSync(path, randomBytes(BALLAST_BYTES), { mode: 0o600 });
   } catch (error) {
-    // Filled up by somebody at this moment: the next check says so.
+    // The disk has just filled up; the next check reports it.
     rmSync(path, { force: true });
     if (!isOutOfRoom(error)) throw error;
   }

@@ -1,36 +1,40 @@
 /**
- * What a manager knows of its group when nobody leads: since when, which managers it hears, and what
- * to tell the user. Owns the bounds after which reads are answered stale and writes refused.
+ * Tracks how long this manager has been without a leader and which managers it can reach, and builds the no-quorum
+ * error. Defines when reads become stale and writes are rejected.
  *
- * 1. "A leader is known" is consensus's word. While one is known nothing is answered stale.
- * 2. Time is monotonic and begins with the start of the manager: one that has just started waits as
- *    long as one that has just lost its leader.
+ * No read is stale while Raft knows a leader. The timer starts with the manager, so a manager that has just started
+ * waits as long as one that has just lost its leader.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 
-/** Without a leader for so long, reads are answered from what is applied here, marked stale. */
+/** After this long without a leader, reads are served from the local state and marked stale. */
 export const STALE_AFTER_MS = 2_000;
-/** Without a leader for so long, writes are refused at once: an election with a quorum is over by then. */
+/**
+ * After this long without a leader, writes fail immediately. With a quorum, an election would have finished by then.
+ */
 export const REFUSE_AFTER_MS = 10_000;
-/** How long a manager may be silent: without a leader they speak at least once in two election timeouts. */
+/**
+ * A manager counts as unreachable after this long. Without a leader, each one sends a message at least every two
+ * election timeouts.
+ */
 const SILENT_AFTER_MS = 5_000;
 
 export type LeaderWatch = {
-  /** Each status of consensus. */
+  /** Call with every Raft status update. */
   observe(status: RaftStatus): void;
-  /** A message of consensus came from there. */
+  /** Records that a Raft message arrived from that manager. */
   hear(from: NodeId): void;
-  /** How long no leader has been known; undefined while one is. */
+  /** Returns how long there has been no leader, or undefined if there is one. */
   lostMs(): number | undefined;
   isHeard(nodeId: NodeId): boolean;
-  /** Which managers are missed and what to do, in Docker's first words. */
+  /** Creates Docker's no-leader error, extended with the missing managers and a remedy. */
   error(): ClusterError;
 };
 
-/** @param nameOf a manager's host name, where it is known. */
+/** @param nameOf returns a manager's host name, if known. */
 export function createLeaderWatch(options: {
   nodeId: NodeId;
   nameOf: (nodeId: NodeId) => string | undefined;
@@ -38,7 +42,7 @@ export function createLeaderWatch(options: {
 }): LeaderWatch {
   const { nodeId, nameOf, nowMs = () => performance.now() } = options;
   const startedAtMs = nowMs();
-  /** Only of members, so it is as small as the group. */
+  /** Time of the last message from each Raft member. Non-members are not tracked, which bounds the map. */
   const heardAtMs = new Map<NodeId, number>();
   let lostAtMs: number | undefined = startedAtMs;
   let members: RaftStatus["members"] = [];
@@ -50,8 +54,8 @@ export function createLeaderWatch(options: {
     const heard = heardAtMs.get(id);
     const since =
       heard === undefined
-        ? "not heard since this agent started"
-        : `last heard ${Math.round((nowMs() - heard) / 1_000)} s ago`;
+        ? "not seen since this agent started"
+        : `last seen ${Math.round((nowMs() - heard) / 1_000)} s ago`;
     const name = nameOf(id);
     return `${name === undefined ? id : `${name} (${id})`} at ${addr}, ${since}`;
   };
@@ -78,10 +82,10 @@ export function createLeaderWatch(options: {
       const remedy =
         missing.length > 0
           ? 'Start them again; if they are lost for good, run "docker swarm init --force-new-cluster" on one survivor'
-          : "They are there and elect a leader: try again in a moment";
+          : "All managers are reachable and an election is in progress: try again in a moment";
       return new ClusterError(
         "no-quorum",
-        `The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online: ${needed} of ${voters.length} are needed, ${voters.length - missing.length} answer; missing: ${list || "none"}. ${remedy}`,
+        `The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online: ${needed} of ${voters.length} are needed, ${voters.length - missing.length} reachable; missing: ${list || "none"}. ${remedy}`,
         { retry: "later" },
       );
     },

@@ -1,6 +1,6 @@
 /**
- * Raises the cluster's feature level (core/store/levels.ts), on the leader: once every manager has one in common
- * that is higher, and has had it for a while. Until then the last upgraded host may go back to the version before.
+ * Runs on the leader and raises the cluster's feature level (core/store/levels.ts) once all managers have supported a
+ * higher level for a minute. Until then, the last upgraded host can still be rolled back.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { clusterLevel, commonLevel, OWN_LEVEL } from "../../core/store/levels.ts";
@@ -13,16 +13,16 @@ export const RAISE_AFTER_MS = 60_000;
 export function startLevelKeeper(options: {
   manager: Pick<Manager, "status" | "readLocal" | "propose">;
   log: Logger;
-  /** As of the manager. */
+  /** The feature level that this manager supports. */
   ownLevel?: number;
   /** @default RAISE_AFTER_MS */
   raiseAfterMs?: number;
-  /** Monotonic. */
+  /** A monotonic clock. */
   nowMs?: () => number;
 }): { stop(): void; look(): Promise<void> } {
   const { manager, log, ownLevel = OWN_LEVEL, raiseAfterMs = RAISE_AFTER_MS } = options;
   const { nowMs = () => performance.now() } = options;
-  /** The common level seen last, and since when. */
+  /** The highest level that all managers support, and since when. */
   let common: { level: number; sinceMs: number } | undefined;
 
   const look = async () => {
@@ -41,12 +41,12 @@ export function startLevelKeeper(options: {
     await manager.propose([
       { type: "update", table: "cluster", id, ifVersion: version, set: { level } },
     ]);
-    log.info({ was: known, is: level }, "Feature level raised: all managers can");
+    log.info({ was: known, is: level }, "Feature level raised: all managers support it");
   };
 
   const timer = setInterval(() => {
     look().catch((error: unknown) => {
-      // Leadership moved or the cluster object changed: the next round looks again.
+      // Leadership moved or the cluster object changed; the next round retries.
       if (!(error instanceof ClusterError)) throw error;
       log.debug({ err: error.message }, "Feature level not raised yet");
     });

@@ -1,21 +1,21 @@
-/** Room on disk in a manager's life: to start in, and to lead with (disk-space.ts measures it). */
+/** Acts on low disk space: delays a manager's start, and transfers its leadership. disk-space.ts does the measuring. */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { type DiskWatch, watchDiskSpace } from "./disk-space.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "./manager.ts";
 
-/** How often a leader without room on disk tries to hand over. */
+/** Interval between attempts of a leader with low disk space to transfer leadership. */
 const HANDOVER_RETRY_MS = 5_000;
-/** How much room on disk a manager needs to start; SQLite recovers its files into it. */
+/** Free space that a manager needs to start, for SQLite's recovery. */
 const START_BYTES_MIN = 4 * 1024 * 1024;
 const START_SPACE_LOG_MS = 30_000;
 const RETRY_MS = 500;
 
-/** Tells the manager of its disk, and lets another one lead while there is no room. */
+/** Reports the disk state to the manager, and transfers leadership while space is low. */
 export function watchManagerDisk(options: {
   dataDir: string;
-  /** Undefined until it has started. */
+  /** Returns undefined until the manager has started. */
   manager: () => Manager | undefined;
   log: Logger;
 }): DiskWatch {
@@ -30,8 +30,9 @@ export function watchManagerDisk(options: {
     if (!isLeader || members.filter((m) => !m.isLearner).length < 2) return;
     handOverAtMs = performance.now() + HANDOVER_RETRY_MS;
     manager.transferLeadership().then(
-      () => log.info("Leadership handed over for want of space"),
-      (error: unknown) => log.warn({ err: String(error) }, "Leadership not handed over"),
+      () => log.info("Transferred leadership because disk space is low"),
+      (error: unknown) =>
+        log.warn({ err: String(error) }, "Failed to transfer leadership while disk space is low"),
     );
   };
   const disk: DiskWatch = watchDiskSpace({
@@ -39,8 +40,9 @@ export function watchManagerDisk(options: {
     ballastDir: raftDir,
     onSpace: (space, wasBallastRemoved) => {
       const details = { ...space, wasBallastRemoved };
-      if (space.state === "ok") log.info(details, "There is room on disk again");
-      else log.error(details, "Not enough room on disk: this manager takes no changes");
+      if (space.state === "ok") log.info(details, "Disk space has recovered");
+      else
+        log.error(details, "Disk space is low: this manager rejects changes until space is freed");
       options.manager()?.useDisk(space);
     },
     onCheck: handOver,
@@ -49,9 +51,8 @@ export function watchManagerDisk(options: {
 }
 
 /**
- * Returns once there is room to start in, with a manager's ballast given up for it if need be: to fail
- * and be started again for ever would help nobody, and what runs on this host runs meanwhile.
- * `onTrouble` is told what is waited for, and `undefined` at the end.
+ * Waits until there is enough disk space to start, deleting the ballast if necessary. Waiting avoids a restart loop,
+ * and containers keep running meanwhile. `onTrouble` receives the reason for the wait, and `undefined` when it is over.
  */
 export async function waitForRoom(options: {
   dataDir: string;
@@ -67,7 +68,7 @@ export async function waitForRoom(options: {
     mayMakeBallast: false,
   });
   while (disk.check().freeBytes < START_BYTES_MIN && !options.isStopping()) {
-    const text = `This node waits for room on disk: ${disk.space().text}: free space there`;
+    const text = `This node is waiting for disk space: ${disk.space().text}: free space there`;
     options.onTrouble(text);
     if (performance.now() - saidAtMs >= START_SPACE_LOG_MS) {
       saidAtMs = performance.now();

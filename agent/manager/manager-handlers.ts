@@ -1,4 +1,4 @@
-/** What other nodes may ask of a manager by RPC; who asks is looked at in callers.ts. */
+/** Assembles a manager's RPC handlers. callers.ts authorizes the callers. */
 import type { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
@@ -18,9 +18,9 @@ import { type HeldSessions, holdSessions } from "./session-handlers.ts";
 export type ManagerRpc = Omit<HeldSessions, "handlers"> & {
   handlers: RpcHandlers;
   onRaftNote(connection: RpcConnection, data: Uint8Array): void;
-  /** @throws {ClusterError} forbidden for a caller that is no manager of the cluster any more. */
+  /** @throws {ClusterError} forbidden if the caller is no longer a manager. */
   admitManager(connection: RpcConnection): void;
-  /** With the leader, as far as one is known. */
+  /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;
 };
 
@@ -29,13 +29,13 @@ export function managerRpc(options: {
   nodeId: NodeId;
   log: Logger;
   random: Random;
-  /** Absent where nothing is sealed (the simulator). */
+  /** Absent in the simulator, which encrypts nothing. */
   vault?: Vault;
-  /** @default by the cluster's own key */
+  /** @default signs with the cluster's CA key */
   sign?: SignCertificate;
-  /** Absent: this host was given no secret for it. */
+  /** Absent if this host has no bootstrap secret. */
   form?: AnswerForming;
-  /** This leader has all nodes look at their network; absent in the simulator. */
+  /** Runs the network checks on all nodes. Absent in the simulator. */
   netDoctor?(ref?: string): Promise<NetReport>;
 }): ManagerRpc {
   const { manager, nodeId, log, random, vault, form, netDoctor } = options;

@@ -1,7 +1,7 @@
 /**
- * A manager's main thread: the consensus and state workers, and what is done over them. Proposals are proposer.ts's,
- * linearizable reads read-barrier.ts's, and who is heard membership-status.ts's. What others may ask of a manager by
- * RPC is in manager-handlers.ts; who becomes a manager, in role-manager.ts.
+ * The main-thread side of a manager: starts the Raft and state workers and exposes operations on them. See proposer.ts
+ * for writes, read-barrier.ts for linearizable reads, membership-status.ts for leadership, manager-handlers.ts for RPC
+ * and role-manager.ts for promotions.
  */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -40,11 +40,11 @@ import { createReadBarrier } from "./read-barrier.ts";
 import type { Staleness } from "./stale.ts";
 import { createStanding, type Standing } from "./membership-status.ts";
 
-/** How often the log tells of the same broken manager. */
+/** Minimum interval between log messages about the same faulty manager. */
 const FAULT_LOG_MS = 60_000;
 const STATUS_TIMEOUT_MS = 2_000;
 const HANDOVER_TIMEOUT_MS = 5_000;
-/** How long a backup may take: the cluster may be big, and the disk slow. */
+/** Timeout for a backup snapshot, allowing for a large cluster on a slow disk. */
 const SNAPSHOT_TIMEOUT_MS = 60_000;
 
 export type ManagerOptions = {
@@ -54,46 +54,48 @@ export type ManagerOptions = {
   forceNewCluster?: { addr: string };
   log: Logger;
   random: Random;
-  /** Seals raft.db and state.db. */
+  /** Encrypts raft.db and state.db. */
   storageKey?: Uint8Array;
-  /** What the consensus thread shows to peers; absent, all that it sends goes by sendRaft. */
+  /** The identity for the Raft thread's own peer connections. If absent, all messages go through `sendRaft`. */
   tls?: TlsIdentity;
-  /** Brings consensus bytes to a peer to which that thread has no line; false when they were dropped. */
+  /** Sends Raft data to a peer that the Raft thread has no connection to. Returns false if the data was dropped. */
   sendRaft(to: NodeId, addr: string, data: Uint8Array): boolean;
   /**
-   * Former members that consensus hears nothing of any more: they were cut off by force, do not know
-   * it, and would go on as if they could outvote this node.
+   * Whether a node was evicted by `--force-new-cluster`. Raft ignores such nodes, which are unaware of their eviction
+   * and could otherwise outvote this one.
    */
   isOutcast?(nodeId: NodeId): boolean;
-  /** Where a node was known to be, for one that is not in the own configuration (yet): a joining
-   * node answers a leader of whose membership it has no entry. */
+  /**
+   * Returns the address of a node that is not in the local Raft configuration. A joining node needs it to respond to
+   * the leader before it has received the membership.
+   */
   lastKnownAddr(nodeId: NodeId): string | undefined;
-  /** The managers as a leader has named them last, over this node's session. */
+  /** Returns the managers that the leader last listed over this node's session. */
   namedManagers(): NamedManagers;
-  /** Consensus has heard from a node that takes no part in it, as far as is known here. */
+  /** Called when Raft receives a message from a node that is not a known member. */
   onStranger(nodeId: NodeId): void;
-  /** Brings an encoded proposal to the leader of that term; resolves when it is committed there. */
+  /** Forwards an encoded proposal to the leader of that term. Resolves when it is committed there. */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
   onStateOutput(output: StateOutput): void;
   onStatus(status: RaftStatus): void;
-  /** This node was taken out of the membership. */
+  /** Called when this node has been removed from the Raft membership. */
   onRemoved(): void;
-  /** A thread stands still for want of room on disk, or goes on. */
+  /** Called when a thread blocks on a full disk, and when it resumes. */
   onDiskFull?(isFull: boolean): void;
-  /** May be removed when a write finds the disk full. */
+  /** A file that may be deleted when a write finds the disk full. */
   ballastPath?: string;
-  /** As consensus's: this node is the only manager, and takes what is left of its log. */
+  /** Start from the readable part of a corrupt log. Only for a cluster's sole manager. */
   acceptLoss?: boolean;
-  /** A worker ended unasked. */
+  /** Called when a worker thread exits unexpectedly. */
   onCrash(name: string, code: number, error: Error | undefined): void;
 };
 
 export type Manager = {
-  /** Without a leader, `isReachable` is whether this manager hears the member itself. */
+  /** Returns the Raft status. Without a leader, `isReachable` reflects this manager's own contact with each member. */
   status(): RaftStatus;
-  /** From the consensus worker itself, with reachability on the leader. */
+  /** Queries the Raft worker for its current status, which on the leader includes reachability. */
   freshStatus(): Promise<RaftStatus>;
-  /** `by`: whose wish it is, for the journals. */
+  /** Proposes store actions. `by` names the requesting user for the event log. */
   propose(
     actions: StoreAction[],
     mode?: Proposal["mode"],
@@ -101,53 +103,53 @@ export type Manager = {
   ): Promise<{ index: RaftIndex }>;
   proposeRaw(proposal: Proposal): Promise<{ index: RaftIndex }>;
   /**
-   * Appends encoded bytes as the leader of `term` (the one known here, when undefined); resolves when
-   * committed. @throws {ClusterError} not-leader (also in another term), proposal-dropped, busy.
+   * Appends an encoded proposal as the leader of `term` (by default the current term). Resolves when it is committed.
+   * @throws {ClusterError} not-leader (also if the term differs), proposal-dropped or busy.
    */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
   /**
-   * Linearizable. With `onStale` a read that finds no leader for STALE_AFTER_MS is answered all the
-   * same, and `onStale` is called; without, it fails.
-   * @throws {ClusterError} no-quorum, naming the managers missed; deadline.
+   * Reads linearizably. After STALE_AFTER_MS without a leader, the read is served from the local state if `onStale` is
+   * given, which is then called; otherwise it fails.
+   * @throws {ClusterError} no-quorum, naming the missing managers; deadline.
    */
   read<T>(read: (view: ClusterView) => T, onStale?: (staleness: Staleness) => void): Promise<T>;
-  /** Why there is no leader, and since when; undefined while one is known or for a short moment. */
+  /** Returns how long there has been no leader, and why. Undefined if there is a leader or the gap is still short. */
   leaderLost(): { lostMs: number; error: ClusterError } | undefined;
-  /** Why this manager takes no part any more, with what to do; undefined while it does. */
+  /** Returns why this manager has withdrawn from Raft, or undefined if it participates. */
   aside(): ClusterError | undefined;
-  /** From now on it takes no part, and answers with that error. */
+  /** Withdraws from Raft and rejects further requests with this error. */
   standAside(why: ClusterError): void;
-  /** Everything at one applied index; linearizable unless `onStale` was called. */
+  /** Returns a snapshot of the whole state. It is linearizable unless `onStale` was called. */
   snapshot(
     onStale: (staleness: Staleness) => void,
   ): Promise<{ index: RaftIndex; data: Uint8Array }>;
-  /** `namedManagers` gives others now. */
+  /** Call when the result of `namedManagers` has changed. */
   managersNamed(): void;
-  /** Called when the free space has changed its kind. */
+  /** Call when the disk space state has changed. */
   useDisk(space: DiskSpace): void;
-  /** The node's certificate is another one now. */
+  /** Call when the node's certificate has changed. */
   setTls(tls: TlsIdentity): void;
-  /** Without a barrier: what this node has applied. For checks that may be stale. */
+  /** Reads the locally applied state, which may be stale. */
   readLocal<T>(read: (view: ClusterView) => T): T;
   changeMembership(change: MembershipChange): Promise<void>;
   transferLeadership(to?: NodeId): Promise<void>;
-  /** `fromHost`: the address that the peer's connection came from. */
+  /** Passes a peer's message to Raft. `fromHost` is the source address of its connection. */
   receiveRaft(from: NodeId, data: Uint8Array, fromHost?: string): void;
-  /** The transport could not reach this peer. */
+  /** Tells Raft that the transport failed to reach a peer. */
   reportUnreachable(nodeId: NodeId): void;
   state: WorkerClient<StateInput, StateAnswer, StateOutput>;
   stop(): Promise<void>;
 };
 
-/** The two threads behind a manager, and the way to the state beside them. */
+/** A manager's two worker threads, and the main thread's reader of the state database. */
 export type ManagerWorkers = {
   consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
   state: WorkerClient<StateInput, StateAnswer, StateOutput>;
-  /** The line between the two, one end for each; given to them in `init`. */
+  /** The channel between the two threads. Each receives its port in `init`. */
   line: { state: MessagePort; consensus: MessagePort };
   raftDir: string;
   stateDir: string;
-  /** Called once both are ready. */
+  /** Called once both threads are ready. */
   openReader(): StateReader;
 };
 
@@ -172,14 +174,14 @@ export function startManager(options: ManagerOptions, spawn: SpawnWorker): Promi
   });
 }
 
-/** A manager over threads that exist already; the simulator has its own. */
+/** Starts a manager on existing worker threads. The simulator supplies its own. */
 export async function startManagerOver(
   options: ManagerOptions,
   workers: ManagerWorkers,
 ): Promise<Manager> {
   const { nodeId, log } = options;
   const { consensus, state } = workers;
-  /** Open from the end of the start to that of the manager. */
+  /** Set only between the end of startup and `stop`. */
   let reader: StateReader | undefined;
   const readIfOpen = <T>(read: (view: ClusterView) => T) => reader?.read(read);
   const standing = createStanding({
@@ -234,7 +236,7 @@ export async function startManagerOver(
 
   const ready = await initThreads(options, workers);
   applied.begin(ready.appliedIndex);
-  // A status-changed that came before the answer is newer.
+  // Keep the status from a `status-changed` event that arrived before the response, because it is newer.
   if (standing.status().members.length === 0) standing.begin(ready.status);
   const tellNamed = () => consensus.notify({ type: "named", managers: options.namedManagers() });
   tellNamed();
@@ -280,7 +282,7 @@ export async function startManagerOver(
     snapshot: async (onStale) => {
       const leaderLostMs = await barrier.pass(true);
       const answer = await state.request({ type: "snapshot" }, { timeoutMs: SNAPSHOT_TIMEOUT_MS });
-      assert(answer.type === "snapshot", "snapshot is answered by snapshot");
+      assert(answer.type === "snapshot", "unexpected response to snapshot");
       const { index, data } = answer;
       if (leaderLostMs !== undefined) onStale({ index, leaderLostMs });
       return { index, data };
@@ -312,21 +314,21 @@ export async function startManagerOver(
       await consensus.stop({ type: "stop" });
       await state.stop({ type: "stop" });
       barrier.stop();
-      // Names for messages are still asked for by calls that end now.
+      // Calls that are still finishing look up node names for their errors, so clear the reader before closing it.
       reader = undefined;
       stateReader.close();
     },
   };
 }
 
-/** What is asked of consensus as it is. */
+/** The operations that are passed straight to the Raft worker. */
 function overConsensus(
   consensus: ManagerWorkers["consensus"],
 ): Pick<Manager, "freshStatus" | "changeMembership" | "transferLeadership"> {
   return {
     freshStatus: async () => {
       const answer = await consensus.request({ type: "status" }, { timeoutMs: STATUS_TIMEOUT_MS });
-      assert(answer.type === "status", "status is answered by status");
+      assert(answer.type === "status", "unexpected response to status");
       return answer.status;
     },
     changeMembership: async (change) => {
@@ -342,7 +344,7 @@ function overConsensus(
   };
 }
 
-/** Passes on what the state thread says, but for what concerns its host alone. */
+/** Handles the state thread's exit, disk and warning events, and passes all other output to `hear`. */
 function hearState(
   options: ManagerOptions,
   { state }: ManagerWorkers,
@@ -395,22 +397,22 @@ function hearConsensus(
   });
 }
 
-/** Each faulty manager now and then. */
+/** Returns a rate-limited logger for protocol violations by other managers. */
 function faultLog(log: Logger) {
   const toldAtMs = new Map<NodeId, number>();
   return (peer: NodeId, fault: string): void => {
     const nowMs = performance.now();
     if (nowMs - (toldAtMs.get(peer) ?? Number.NEGATIVE_INFINITY) < FAULT_LOG_MS) return;
-    // Only members can be at fault: as small as the group.
+    // Only Raft members are reported, which bounds the map.
     toldAtMs.set(peer, nowMs);
     log.error(
       { peer, fault },
-      "A manager sends what no manager may: refused. Look at that host's memory and disk, then remove and join it again",
+      "Rejected an invalid Raft message from a manager. Check that host's memory and disk, then remove the node and join it again",
     );
   };
 }
 
-/** The log follows the cluster's spec (`docker swarm update --snapshot-interval`). */
+/** Applies the cluster's log compaction settings (`docker swarm update --snapshot-interval`). */
 function setCompaction(
   consensus: ManagerWorkers["consensus"],
   read: <T>(read: (view: ClusterView) => T) => T | undefined,
@@ -424,7 +426,7 @@ function setCompaction(
   });
 }
 
-/** @throws {ClusterError} what keeps one of them from starting; both have ended then. */
+/** Initializes both threads. @throws {ClusterError} if either fails to start; both are then stopped. */
 async function initThreads(
   options: ManagerOptions,
   { consensus, state, line, raftDir, stateDir }: ManagerWorkers,
@@ -451,24 +453,24 @@ async function initThreads(
       { port: line.consensus },
     ),
   ]).catch(async (error: unknown) => {
-    // Whoever starts this manager again (rebuild.ts) must find the files free.
+    // Stop both threads, so that their files are closed when rebuild.ts restarts the manager.
     await Promise.all([consensus.stop({ type: "stop" }), state.stop({ type: "stop" })]);
     throw error;
   });
   assert(
     stateReady.type === "ready" && consensusReady.type === "ready",
-    "workers answer init with ready",
+    "unexpected response to init",
   );
   const { status, lost } = consensusReady;
   const { appliedIndex, rebuiltBecause } = stateReady;
   if (lost !== undefined) {
-    log.error({ lost }, "The log had rotted: acknowledged changes may be gone");
+    log.error({ lost }, "The Raft log was corrupt: acknowledged changes may have been lost");
   }
   const { commitIndex } = status;
   if (rebuiltBecause !== undefined || (appliedIndex === 0 && commitIndex > 1)) {
     log.warn(
       { because: rebuiltBecause ?? "it was empty or missing", commitIndex },
-      "state.db is rebuilt from snapshot and log",
+      "Rebuilding state.db from the Raft snapshot and log",
     );
   }
   return { appliedIndex, status };

@@ -1,4 +1,4 @@
-/** Who is a manager of the cluster, and what only managers may ask of each other. */
+/** RPC handlers for Raft membership, leaving the cluster and other manager-only requests. */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import { hasLeft, NODE_LEFT_MESSAGE } from "../../core/objects/node.ts";
@@ -11,7 +11,7 @@ import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { strangerError } from "./peer-admission.ts";
 
-/** How long a learner may take to catch up; then it is told so, stays a learner and asks again. */
+/** Time for a learner to catch up. After that its request fails, and it stays a learner and retries. */
 const RAFT_JOIN_TIMEOUT_MS = 20_000;
 const RETRY_MS = 100;
 
@@ -37,10 +37,10 @@ export function membershipHandlers(
       const nodeId = callers.idOf(connection);
       const caller = await manager.read((view) => view.node(nodeId));
       if (!caller) throw strangerError(nodeId);
-      // The answer to the first call was lost.
+      // This is a retry whose first response was lost.
       if (hasLeft(caller)) return {};
       if (nodeId === options.nodeId) {
-        // The caller hands over and asks the next leader.
+        // The leader itself is leaving: transfer leadership, so that it retries with the next leader.
         await manager.transferLeadership();
         throw callers.notLeader();
       }
@@ -60,7 +60,10 @@ export function membershipHandlers(
       // A demoted manager's certificate still says manager until it is renewed.
       const caller = await callers.node(connection, ({ role }) => role === "manager");
       if (caller.role !== "manager") {
-        throw new ClusterError("forbidden", "Only managers propose: this node is a worker");
+        throw new ClusterError(
+          "forbidden",
+          "Only managers can propose changes, and this node is a worker",
+        );
       }
       return { index: await manager.proposeAsLeader(data, term) };
     },
@@ -73,7 +76,7 @@ export function membershipHandlers(
       mustLead();
       const caller = await callers.manager(connection);
       await removeFromRaft(options, caller.id, false);
-      log.warn({ member: caller.id }, "Member taken out of raft: it has lost its log");
+      log.warn({ member: caller.id }, "Removed a member from Raft because it lost its log");
       return {};
     },
     "data-keys": async (_params, connection) => {
@@ -88,7 +91,9 @@ export function membershipHandlers(
   };
 }
 
-/** First as a learner, then, once it has caught up, as a voter; under its new address when that has changed. */
+/**
+ * Adds a node as a learner, and promotes it to voter once it has caught up. Updates the address of an existing member.
+ */
 async function addToRaft(
   { manager, callers }: MembershipOptions,
   nodeId: NodeId,
@@ -96,7 +101,7 @@ async function addToRaft(
 ): Promise<RpcMethods["raft-join"]["result"]> {
   const member = () => manager.status().members.find((one) => one.nodeId === nodeId);
   const deadlineMs = performance.now() + RAFT_JOIN_TIMEOUT_MS;
-  /** One membership change at a time: another one may be under way, or a learner still catching up. */
+  /** Applies one membership change, retrying while another change is in progress or the learner is catching up. */
   const change = async (wish: () => Parameters<Manager["changeMembership"]>[0] | undefined) => {
     for (;;) {
       try {
@@ -124,7 +129,7 @@ async function addToRaft(
   return { members: manager.status().members };
 }
 
-/** Takes a manager out of raft when the rest keeps a majority, or by force. */
+/** Removes a manager from Raft. Without `force`, a majority of the remaining voters must be reachable. */
 async function removeFromRaft(
   { manager, nodeId: ownId }: MembershipOptions,
   nodeId: NodeId,

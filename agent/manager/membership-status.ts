@@ -1,7 +1,7 @@
 /**
- * What this manager is in its group at the moment: who leads, since when nobody does, and whether it takes part itself.
- * It does not once it stands aside (its program is older than the cluster, its state is wrong), nor without room on its
- * disk; then it answers what it is asked with the reason.
+ * This manager's view of its Raft group: the leader, the time without one, and whether the manager itself participates.
+ * It withdraws ("stands aside") if its binary is older than the cluster or its state has diverged, and pauses while its
+ * disk is full. Requests are then rejected with the reason.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -10,40 +10,43 @@ import type { Logger } from "../host/logger.ts";
 import type { DiskSpace } from "./disk-space.ts";
 import { createLeaderWatch, type LeaderWatch, STALE_AFTER_MS } from "./leader-watch.ts";
 
-/** `details.reason` of a refusal for want of space on the manager's disk. */
+/** The `details.reason` of errors caused by low disk space on a manager. */
 export const NO_SPACE = "no-space";
 
 export type Standing = {
   readonly watch: LeaderWatch;
-  /** As consensus has said last; without a leader for one that stands aside. */
+  /** Returns the last Raft status. A withdrawn manager reports no leader. */
   status(): RaftStatus;
-  /** Of `status()`, `isReachable` is whether this manager hears the member itself, once there is no leader. */
+  /** Like `status()`, but without a leader `isReachable` reflects this manager's own contact with each member. */
   shownStatus(): RaftStatus;
-  /** What consensus knew as it started; nobody is called back. */
+  /** Sets the initial Raft status without notifying listeners. */
   begin(status: RaftStatus): void;
-  /** What consensus says. */
+  /** Records a Raft status update and notifies listeners. */
   take(status: RaftStatus): void;
-  /** Calls back after each change; gives the way to stop it. */
+  /** Subscribes to status changes and returns a function that unsubscribes. */
   listen(handler: () => void): () => void;
-  /** Resolves with the next change, or after that time. */
+  /** Resolves at the next status change or at the timeout. */
   waitForChange(timeoutMs: number): Promise<void>;
   standAside(why: ClusterError): void;
   aside(): ClusterError | undefined;
   useDisk(space: DiskSpace): void;
-  /** Consensus of that peer is to be heard, and answered. */
+  /** Whether Raft messages may be exchanged with that peer. */
   takesPartWith(peer: NodeId): boolean;
-  /** Nothing is answered from what may be long over. @throws {ClusterError} why it stands aside. */
+  /** @throws {ClusterError} the reason for the withdrawal, if this manager has withdrawn; its state may be outdated. */
   refuseAside(): void;
-  /** @throws {ClusterError} unavailable with NO_SPACE while it proposes nothing. */
+  /** @throws {ClusterError} unavailable, with reason NO_SPACE, while disk space is low or critical. */
   refuseWithoutSpace(): void;
-  /** With a full disk it hears no leader: said at once, not after the wait for one. @throws {ClusterError} as both. */
+  /**
+   * Fails immediately if this manager has withdrawn or its disk is full, instead of waiting for a leader that it cannot
+   * hear from. @throws {ClusterError}
+   */
   refuseOutsideOfRaft(): void;
 };
 
 export function createStanding(options: {
   nodeId: NodeId;
   nameOf: (nodeId: NodeId) => string | undefined;
-  /** As ManagerOptions.isOutcast. */
+  /** See `ManagerOptions.isOutcast`. */
   isOutcast?: ((nodeId: NodeId) => boolean) | undefined;
   log: Logger;
 }): Standing {
@@ -76,7 +79,7 @@ export function createStanding(options: {
     if (!space || space.state === "ok") return;
     throw new ClusterError(
       "unavailable",
-      `Manager ${nodeId} takes no changes: ${space.text}: free space there, or let another manager lead`,
+      `Manager ${nodeId} rejects changes: ${space.text}: free space there, or let another manager become the leader`,
       { details: { reason: NO_SPACE }, retry: "later" },
     );
   };
@@ -84,7 +87,7 @@ export function createStanding(options: {
     watch,
     status: () => status,
     shownStatus: () => {
-      // Until then the others may just not have spoken yet.
+      // Before that, the other managers may simply not have sent anything yet.
       if ((watch.lostMs() ?? 0) < STALE_AFTER_MS) return status;
       const members = status.members.map((m) => ({ ...m, isReachable: watch.isHeard(m.nodeId) }));
       return { ...status, members };
@@ -111,7 +114,7 @@ export function createStanding(options: {
     standAside: (why) => {
       if (aside?.message === why.message) return;
       aside = why;
-      log.error({ err: why.message }, "This manager takes no part any more");
+      log.error({ err: why.message }, "This manager has withdrawn from Raft");
       change(status);
     },
     aside: () => aside,
@@ -131,7 +134,7 @@ export function createStanding(options: {
   };
 }
 
-/** As a manager sees its group that takes no part in it. */
+/** Returns the status as a withdrawn manager reports it. */
 function withoutLeader(status: RaftStatus): RaftStatus {
   const { leaderId: _, ...rest } = status;
   return { ...rest, isLeader: false };

@@ -1,6 +1,6 @@
 /**
- * Runs on the leader: makes and drops the keys of encrypted networks when core/encryption/mesh-keys.ts says
- * so. The bytes are made here, and sealed by the data keys before they are proposed.
+ * Runs on the leader and creates or drops the keys of encrypted networks, as planned by core/encryption/mesh-keys.ts.
+ * New keys are encrypted with the data key before they are proposed.
  */
 import { planMeshKeys } from "../../core/encryption/mesh-keys.ts";
 import { withFreeTurn } from "../../core/encryption/key-epochs.ts";
@@ -17,7 +17,7 @@ const PERIOD_MS = 5_000;
 const KEY_BYTES = 32;
 
 export type MeshKeysKeeper = {
-  /** Looks at once when it may have something to do. */
+  /** Checks the keys immediately when a network has changed. */
   take(output: StateOutput): void;
   stop(): void;
 };
@@ -58,8 +58,8 @@ export function startMeshKeys(options: {
     log.info(
       { keys: meshKeys.map((key) => key.id) },
       meshKeys.length === 0
-        ? "Keys of encrypted networks dropped: there is none any more"
-        : "Keys of encrypted networks changed",
+        ? "Dropped the network encryption keys: no encrypted network is left"
+        : "Network encryption keys changed",
     );
   };
   const run = () => {
@@ -67,9 +67,12 @@ export function startMeshKeys(options: {
     isRunning = true;
     step()
       .catch((error: unknown) => {
-        // Leadership moved, another change of the cluster came first, no data key yet: the next look.
+        // Leadership moved, the cluster object changed or there is no data key yet; the next round retries.
         if (!(error instanceof ClusterError)) throw error;
-        log.debug({ err: error.message, code: error.code }, "Mesh keys not changed yet");
+        log.debug(
+          { err: error.message, code: error.code },
+          "Failed to update the network encryption keys; will retry",
+        );
       })
       .finally(() => {
         isRunning = false;

@@ -1,4 +1,6 @@
-/** What nodes ask of the leader about the cluster's networks: addresses for users' containers, and what theirs does. */
+/**
+ * The leader's RPC handlers for networks: addresses of standalone containers, network lookup, mesh state and diagnosis.
+ */
 import { isDeepStrictEqual } from "node:util";
 import { findForWorker, planAttachment } from "../../core/allocator/attachments.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -14,7 +16,7 @@ import type { Manager } from "./manager.ts";
 export function networkHandlers(options: {
   manager: Manager;
   callers: Callers;
-  /** This leader has all nodes look at their network; absent in the simulator. */
+  /** Runs the network checks on all nodes. Absent in the simulator. */
   netDoctor: ((ref?: string) => Promise<NetReport>) | undefined;
   random: Random;
 }): Pick<
@@ -80,7 +82,11 @@ export function networkHandlers(options: {
     "net-doctor": async ({ node }, connection) => {
       callers.mustLead();
       await callers.manager(connection);
-      if (!options.netDoctor) throw new ClusterError("not-implemented", "There is no doctor here");
+      if (!options.netDoctor)
+        throw new ClusterError(
+          "not-implemented",
+          "Network diagnosis is not available on this manager",
+        );
       return { report: await options.netDoctor(node) };
     },
   };

@@ -1,7 +1,6 @@
 /**
- * Nodes that join get their numbers and addresses in the mesh, and are written down. Those that come while others are
- * being written down wait and go together in the next proposal: a thousand hosts at once take as many turns of
- * consensus as a few dozen one by one, and none is refused for what another has chosen.
+ * Allocates a mesh index and address for each joining node, and creates its node object. Joins that arrive during a
+ * proposal are batched into the next one, so a thousand concurrent joins need few Raft rounds and do not conflict.
  */
 import { assert } from "../../core/assert.ts";
 import type { Draft } from "../../core/store/action.ts";
@@ -13,7 +12,10 @@ const NODES_PER_PROPOSAL_MAX = 200;
 export type NewNode = Omit<Draft<"node">, "index" | "meshAddress">;
 type Waiter = { node: NewNode; resolve(): void; reject(error: unknown): void };
 
-/** Gives what resolves once the node is in the state. @throws {ClusterError} failed-precondition for a full cluster. */
+/**
+ * Returns a function that resolves once the node is stored. @throws {ClusterError} failed-precondition if the cluster
+ * is full.
+ */
 export function createNodeEntry(
   manager: Pick<Manager, "state" | "propose">,
 ): (node: NewNode) => Promise<void> {
@@ -21,15 +23,15 @@ export function createNodeEntry(
   let isRunning = false;
 
   /**
-   * What is free the state thread says, which has all nodes at hand. It may be behind; then the proposal is refused,
-   * and that it has applied when it is asked again.
+   * Asks the state thread for free indexes and addresses. If its state is behind, the proposal is rejected, and the
+   * thread has caught up by the retry.
    */
   const choose = async (count: number) => {
     const answer = await manager.state.request({ type: "choose-places", count });
-    assert(answer.type === "places", "choose-places is answered by places");
+    assert(answer.type === "places", "unexpected response to choose-places");
     return answer.places;
   };
-  /** Gives how many of them there was room for. */
+  /** Creates as many of the nodes as there are free indexes for, and returns that number. */
   const enter = (nodes: readonly NewNode[]): Promise<number> =>
     chooseFree(
       () => choose(nodes.length),

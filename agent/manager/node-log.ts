@@ -1,11 +1,11 @@
-/** The leader's log of nodes that go and return: made of the cluster's events, which tell each change of state. */
+/** Logs node state changes on the leader. */
 import type { ClusterView } from "../../core/store/view.ts";
 import type { ClusterEvents } from "./cluster-events.ts";
 import type { Logger } from "../host/logger.ts";
 
 export function logNodeStates(options: {
   events: ClusterEvents;
-  /** Absent unless this manager leads. */
+  /** Returns the manager only while it is the leader. */
   leading(): { readLocal<T>(read: (view: ClusterView) => T): T } | undefined;
   log: Logger;
 }): void {

@@ -1,11 +1,11 @@
 /**
- * How consensus reaches its peers: the consensus thread has lines of its own to those that it is told of; what it
- * cannot send over them comes here, and goes through the node's connections.
+ * Routes Raft messages. The Raft thread connects directly to the peers that it is configured with; its other messages
+ * come here and use the node's connection pool.
  *
- * Peers are found by who they are when their address has changed: each is certified, so where its connection comes from
- * is where it is. That address is used in turn with the known one while the known one fails; the peer itself then makes
- * the new one known (raft-join). One that is in nothing that is known here is answered there, on the usual port: it may
- * lead a cluster whose managers have all changed since this one was last in it (core/raft/peer-filter.ts, S5).
+ * Peers are authenticated by certificate, so the source address of a peer's connection reveals a changed address. While
+ * the known address fails, the two are tried alternately, until the peer announces the new one with `raft-join`. An
+ * entirely unknown peer is dialed at its source address on the default port, because it may lead a cluster whose
+ * managers have all been replaced (core/raft/peer-filter.ts, S5).
  */
 import type { NodeId } from "../../core/ids.ts";
 import type {
@@ -19,14 +19,14 @@ import type { WorkerClient } from "../host/worker-client.ts";
 import type { Standing } from "./membership-status.ts";
 
 export type PeerRoutes = {
-  /** Tells the thread whom it reaches itself, when that has changed. */
+  /** Sends the Raft thread its peer list and credentials if they have changed. */
   tell(): void;
   setTls(tls: TlsIdentity): void;
-  /** What the thread has no line for. */
+  /** Sends a message for which the Raft thread has no connection. */
   send(to: NodeId, data: Uint8Array): void;
-  /** A connection to the peer could not be made, or has ended. */
+  /** Records that a connection to the peer failed or closed. */
   failed(peer: NodeId): void;
-  /** The peer has spoken from there. */
+  /** Records the source address of a peer's message. */
   seen(peer: NodeId, host: string): void;
 };
 
@@ -34,11 +34,11 @@ export function createPeerRoutes(options: {
   nodeId: NodeId;
   consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
   standing: Standing;
-  /** As ManagerOptions. */
+  /** See `ManagerOptions`. */
   tls: TlsIdentity | undefined;
   lastKnownAddr(nodeId: NodeId): string | undefined;
   sendRaft(to: NodeId, addr: string, data: Uint8Array): boolean;
-  /** The cluster's feature level: whoever is below it is not spoken with. */
+  /** Returns the cluster's feature level. Peers below it are not contacted. */
   level(): number;
 }): PeerRoutes {
   const { nodeId, consensus, standing } = options;
@@ -87,7 +87,7 @@ export function createPeerRoutes(options: {
 }
 
 function createRoaming() {
-  /** As many as there are managers that have spoken to this one. */
+  /** One entry for each manager that has contacted this one. */
   const peers = new Map<NodeId, { host: string; isTried: boolean }>();
   return {
     seen: (nodeId: NodeId, host: string) => {

@@ -1,9 +1,9 @@
 /**
- * Managers dial each other: one that they cannot reach would be told of nothing, and never take part. So a host that
- * joins as a manager is dialled first, by the leader, and refused before anything is written down.
+ * Checks that the leader can dial a host that joins as a manager, before anything is stored. Managers dial each other,
+ * so an unreachable one could never participate.
  *
- * The host listens for as long as its join is under way, and says a word to whoever calls: at a private address another
- * machine may answer. One of the first release does not know the question, and joins unasked.
+ * The host listens during its join and sends a random token to each caller, because a private address may lead to a
+ * different machine. Version 0.1.0 does not support the probe and joins without it.
  */
 import { connect, type Socket } from "node:net";
 import { z } from "zod";
@@ -13,9 +13,9 @@ import { describe } from "../../net/rpc/connection.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 
 export type Patience = {
-  /** In all. The server ends a connection without certificate after 10 s, and the answer must come before. */
+  /** Total timeout. It must be below the 10 s after which the server closes an unauthenticated connection. */
   withinMs: number;
-  /** Until the host is dialled once more, beside the calls under way: a lost packet refuses nobody. */
+  /** Interval between additional, concurrent dials, so that a lost packet does not fail the join. */
   againMs: number;
 };
 const PATIENCE: Patience = { withinMs: 5_000, againMs: 1_000 };
@@ -28,9 +28,8 @@ const placeSchema = z.object({
 type Place = z.infer<typeof placeSchema>;
 
 /**
- * Resolves once the joining host was reached.
- * @throws {ClusterError} failed-precondition when it was not, with what to do; not-leader with the manager to ask; why
- * the host cannot listen.
+ * Resolves once the joining host has been reached.
+ * @throws {ClusterError} failed-precondition if it is unreachable; not-leader; or the host's error if it cannot listen.
  */
 export async function reachJoiner(
   joiner: RpcConnection,
@@ -44,23 +43,26 @@ export async function reachJoiner(
   if (trouble !== undefined) throw unreached(place, joiner.peer.address, trouble);
 }
 
-/** Undefined for a host of the first release. */
+/** Asks the joining host to listen. Returns undefined if it runs version 0.1.0. */
 async function askWhere(joiner: RpcConnection, timeoutMs: number): Promise<Place | undefined> {
   try {
     return placeSchema.parse(await joiner.request("join-listen", {}, { timeoutMs }));
   } catch (error) {
     if (error instanceof ClusterError && error.code === "not-implemented") return undefined;
     if (!(error instanceof z.ZodError)) throw error;
-    throw new ClusterError("invalid-argument", "Cannot read where the joining host listens");
+    throw new ClusterError(
+      "invalid-argument",
+      "The joining host sent an invalid join-listen response",
+    );
   }
 }
 
-/** What the last call has met, when none was answered by the word. */
+/** Dials the host until it sends the token. Returns undefined on success, or else the last failure. */
 async function call({ addr, word }: Place, patience: Patience): Promise<string | undefined> {
   const { host, port } = splitAddress(addr);
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
   const sockets: Socket[] = [];
-  let trouble = "no answer";
+  let trouble = "no response";
   const dial = () => {
     const socket = connect({ host, port });
     sockets.push(socket);
@@ -69,7 +71,7 @@ async function call({ addr, word }: Place, patience: Patience): Promise<string |
       heard += chunk.toString("latin1");
       if (heard === word) resolve(undefined);
       if (word.startsWith(heard)) return;
-      trouble = "another host answers there";
+      trouble = "a different host responds at that address";
       socket.destroy();
     });
     socket.on("error", (error) => {
@@ -91,14 +93,14 @@ async function call({ addr, word }: Place, patience: Patience): Promise<string |
 function unreached({ addr, dialsFrom }: Place, seen: string, trouble: string): ClusterError {
   const isTranslated = dialsFrom !== undefined && dialsFrom !== seen;
   const where = isTranslated
-    ? `it is behind address translation (its own address is ${dialsFrom}, others see ${seen}), and the managers`
+    ? `it is behind NAT (its own address is ${dialsFrom}, others see ${seen}), and the managers`
     : "the managers";
   const { port } = splitAddress(addr);
   const cure = isTranslated
-    ? `let ${port}/tcp through to it and join with --advertise-addr ${seen} --data-path-addr ${dialsFrom}`
-    : `let ${port}/tcp through to it, and see that --advertise-addr is an address at which they reach it`;
+    ? `forward ${port}/tcp to this host and join with --advertise-addr ${seen} --data-path-addr ${dialsFrom}`
+    : `open ${port}/tcp to this host and check that the managers can reach its --advertise-addr`;
   return new ClusterError(
     "failed-precondition",
-    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${trouble}). Join as a worker, by the token of "docker swarm join-token worker", or ${cure}`,
+    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${trouble}). Join as a worker, with the token from "docker swarm join-token worker", or ${cure}`,
   );
 }

@@ -1,19 +1,17 @@
 /**
- * Proposals, from this manager to the leader and back to their outcome.
+ * Sends proposals to the leader and waits for their outcome.
  *
- * A proposal's outcome is learnt where it is applied: its id is registered, the bytes are brought to the leader, and
- * then this node's own state thread reports the id. When the way to the leader breaks in between, whether it was
- * appended is unknown; then
- *   1. a ReadIndex barrier is passed (a leader of a later term has committed an entry of its own, so
- *      whatever the old leader appended is now either committed or gone for ever);
- *   2. if the outcome has been seen by then, it is the answer; if not, the same proposal is sent
- *      again: a leader of a later term has never had it, and the same leader, which may still be
- *      about to commit it, knows it by its id and appends it once (proposeAsLeader). Each attempt is
- *      for one term, so that one that was long under way is not appended later. Only when a
- *      snapshot was installed meanwhile is the outcome unknown for good (it may lie inside), and the
- *      caller is told so.
+ * The proposal's ID is registered, the proposal is sent to the leader, and this node's state thread reports the outcome
+ * when it applies it. If the connection to the leader fails in between, the proposal may or may not have been appended.
+ * Then:
+ * 1. Pass a ReadIndex barrier. A leader of a later term has committed an entry of its own, so anything that the old
+ *    leader appended is now either committed or discarded.
+ * 2. If the outcome has been seen, return it. Otherwise resend the proposal: a new leader has never seen it, and the
+ *    same leader deduplicates it by ID (`proposeAsLeader`). Each attempt is bound to one term, so a delayed attempt is
+ *    not appended later.
+ * 3. If a snapshot was installed meanwhile, it may contain the proposal, so report the outcome as unknown.
  *
- * A proposal that nobody can have appended is refused when there is no leader, or no room on this manager's disk.
+ * A proposal that cannot have been appended is rejected if there is no leader or this manager's disk is full.
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -33,24 +31,24 @@ import { type LeaderWatch, REFUSE_AFTER_MS } from "./leader-watch.ts";
 import type { ReadBarrier } from "./read-barrier.ts";
 import { NO_SPACE, type Standing } from "./membership-status.ts";
 
-/** How long a proposal may take, as stock Swarm's swarmRequestTimeout. */
+/** Timeout of a proposal, equal to Docker's swarmRequestTimeout. */
 export const PROPOSE_TIMEOUT_MS = 20_000;
 /** How long to wait for a leader before trying again. */
 const LEADER_POLL_MS = 50;
-/** How long a proposal waits for the next leader, when one without room on disk hands over. */
+/** How long a proposal waits for a new leader while a leader with low disk space transfers leadership. */
 const HANDOVER_WAIT_MS = 5_000;
 const FORWARD_TIMEOUT_MS = 5_000;
-/** How many proposals a leader remembers at least, to know them when they come a second time. */
+/** Minimum number of proposal IDs that a leader remembers for deduplication. */
 const TAKEN_MIN = 20_000;
 
 export type Leader = { nodeId: NodeId; addr: string; term: number };
 
 export type Proposer = {
-  /** As Manager.proposeRaw. */
+  /** See `Manager.proposeRaw`. */
   propose(proposal: Proposal): Promise<{ index: RaftIndex }>;
-  /** As Manager.proposeAsLeader. */
+  /** See `Manager.proposeAsLeader`. */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
-  /** Proposals under way are told that their outcome is unknown. */
+  /** Fails pending proposals with an error saying that their outcome is unknown. */
   stop(): void;
 };
 
@@ -60,19 +58,19 @@ type ProposerOptions = {
   standing: Standing;
   applied: Applied;
   barrier: ReadBarrier;
-  /** As ManagerOptions. */
+  /** See `ManagerOptions.forwardProposal`. */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
 };
 
-/** One proposal on its way. */
+/** The state of one proposal in flight. */
 type Attempt = {
   data: Uint8Array;
   expected: ExpectedOutcome;
   deadlineMs: number;
-  /** A leader without room is waited for until then. */
+  /** Deadline for retrying a leader that is out of disk space. */
   refusedUntilMs: number;
   restoredBefore: number;
-  /** Somebody may have appended it. */
+  /** A leader may have appended the proposal. */
   isUncertain: boolean;
 };
 
@@ -103,7 +101,10 @@ export function createProposer(options: ProposerOptions): Proposer {
     await whileLeading(standing, nodeId, forwarding);
   };
 
-  /** True once a barrier has been passed: one that fails settles nothing, and to send again could apply it twice. */
+  /**
+   * Retries a read barrier until it succeeds or the deadline passes. Resending without a barrier could apply the
+   * proposal twice.
+   */
   const settleBy = async (deadlineMs: number): Promise<boolean> => {
     while (performance.now() < deadlineMs) {
       try {
@@ -117,23 +118,23 @@ export function createProposer(options: ProposerOptions): Proposer {
     return false;
   };
 
-  /** Returns when it may be tried again. @throws {ClusterError} what the user is to know. */
+  /** Handles a failed attempt, and returns when it is safe to retry. @throws {ClusterError} if the failure is final. */
   const recover = async (attempt: Attempt, error: ClusterError): Promise<void> => {
     if (error.code === "not-leader" || error.code === "busy") {
       await standing.waitForChange(LEADER_POLL_MS);
       return;
     }
     if (error.details["reason"] === NO_SPACE) {
-      // Refused before it was appended. The leader hands over if it can.
+      // The proposal was not appended. The leader is transferring leadership, so wait for the next one.
       if (performance.now() >= attempt.refusedUntilMs) throw error;
       await standing.waitForChange(LEADER_POLL_MS);
       return;
     }
     if (!["proposal-dropped", "unavailable", "deadline"].includes(error.code)) {
-      // A refusal of this attempt says nothing of an earlier one (demoted in between, say).
+      // This rejection, for example after a demotion, does not rule out that an earlier attempt was appended.
       throw attempt.isUncertain ? giveUp(watch, true) : error;
     }
-    // Unknown whether it was appended: see the head of this file.
+    // The proposal may have been appended; see the file header.
     attempt.isUncertain = true;
     const settled = settleBy(attempt.deadlineMs).then((isSettled) => {
       attempt.isUncertain = !isSettled;
@@ -142,7 +143,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.restoredBefore) {
       throw new ClusterError(
         "deadline",
-        "It is unknown whether the change was made: this manager caught up by a snapshot meanwhile; look, and repeat it if it was not",
+        "It is unknown whether the change was made, because this manager installed a snapshot meanwhile; check, and retry if necessary",
         { retry: "later" },
       );
     }
@@ -197,8 +198,8 @@ export function createProposer(options: ProposerOptions): Proposer {
 }
 
 /**
- * Gives proposals to consensus, and remembers for which term. One whose answer was lost comes again, and must not be
- * appended beside itself: a barrier of the same term does not tell what became of it.
+ * Appends proposals, deduplicating them by ID within a term. A proposal is resent if its response is lost, and a
+ * barrier in the same term cannot tell whether it will still commit.
  */
 function takeOnce({ consensus, standing }: ProposerOptions): Proposer["proposeAsLeader"] {
   const taken = createRecent<{ term: number; work: Promise<RaftIndex> }>(TAKEN_MIN);
@@ -206,7 +207,7 @@ function takeOnce({ consensus, standing }: ProposerOptions): Proposer["proposeAs
     standing.refuseWithoutSpace();
     const limits = { timeoutMs: PROPOSE_TIMEOUT_MS };
     const answer = await consensus.request({ type: "propose", data, term }, limits);
-    assert(answer.type === "committed", "propose is answered by committed");
+    assert(answer.type === "committed", "unexpected response to propose");
     return answer.index;
   };
   return (data, term = standing.status().term) => {
@@ -214,11 +215,11 @@ function takeOnce({ consensus, standing }: ProposerOptions): Proposer["proposeAs
     const known = taken.get(id);
     if (known?.term === term) return known.work;
     const work = append(data, term);
-    // One that was long under way: consensus refuses it, and what is known of a later term stays.
+    // This is a delayed attempt for an old term. Raft rejects it, and the record of the later term must stay.
     if (known && known.term > term) return work;
     taken.set(id, { term, work });
     work.catch((error: unknown) => {
-      // It was not appended; whoever waits for it is told so.
+      // Forget a proposal that was definitely not appended, so that it can be retried.
       const isUntaken =
         error instanceof ClusterError &&
         (["not-leader", "busy"].includes(error.code) || error.details["reason"] === NO_SPACE);
@@ -228,20 +229,20 @@ function takeOnce({ consensus, standing }: ProposerOptions): Proposer["proposeAs
   };
 }
 
-/** The id in an encoded proposal, which JSON.stringify wrote first. */
+/** Extracts the ID from an encoded proposal, usually without parsing it, because the ID is the first JSON field. */
 function proposalIdOf(data: Uint8Array): string {
   const start = new TextDecoder().decode(data.subarray(0, PROPOSAL_ID_BYTES));
   return /^\{"id":"([^"\\]+)"/.exec(start)?.[1] ?? decodeProposal(data).id;
 }
 const PROPOSAL_ID_BYTES = 64;
 
-/** Rejects as soon as another leads: a leader that stands still answers nothing until it wakes. */
+/** Awaits `work`, but rejects as soon as the leader changes, because a stalled leader may never respond. */
 async function whileLeading(standing: Standing, leaderId: NodeId, work: Promise<void>) {
   const { promise: deposed, reject } = Promise.withResolvers<never>();
   const end = standing.listen(() => {
     const now = standing.status().leaderId;
     if (now === undefined || now === leaderId) return;
-    reject(new ClusterError("unavailable", `Manager ${leaderId} does not lead any more`));
+    reject(new ClusterError("unavailable", `Manager ${leaderId} is no longer the leader`));
   });
   try {
     await Promise.race([work, deposed]);
@@ -253,7 +254,7 @@ async function whileLeading(standing: Standing, leaderId: NodeId, work: Promise<
 function stoppedError(): ClusterError {
   return new ClusterError(
     "unavailable",
-    "This node stopped being a manager, or its agent stops. It is unknown whether the change was made: look, and repeat it if it was not",
+    "This node is no longer a manager, or its agent is stopping. It is unknown whether the change was made: check, and retry if necessary",
     { retry: "later" },
   );
 }
@@ -263,6 +264,6 @@ const notApplied = () => new ClusterError("deadline", "The proposal was not appl
 function giveUp(watch: LeaderWatch, isUncertain: boolean): ClusterError {
   const error = watch.error();
   if (!isUncertain) return error;
-  const text = `${error.message}. It is unknown whether the change was made: look, and repeat it if it was not`;
+  const text = `${error.message}. It is unknown whether the change was made: check, and retry if necessary`;
   return new ClusterError("no-quorum", text, { retry: "later" });
 }

@@ -1,7 +1,4 @@
-/**
- * Keeps a manager in raft for as long as it manages: joins it, again when the others have taken it out, and under its
- * new address when that has changed.
- */
+/** Keeps a manager in the Raft group: joins it, rejoins after a removal, and announces a changed address. */
 import { ClusterError, isSystemError } from "../../core/errors.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { Logger } from "../host/logger.ts";
@@ -11,10 +8,13 @@ import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
 export const RAFT_JOIN_TIMEOUT_MS = 25_000;
-/** How long telling a new address may take: there is nothing to catch up with, and this node may lead by then. */
+/**
+ * Timeout for announcing a new address. It is short, because there is no log to catch up on and this node may become
+ * the leader meanwhile.
+ */
 const SET_ADDRESS_TIMEOUT_MS = 3_000;
 const RETRY_MS = 500;
-/** How soon a manager that the others have taken out asks to be let in again. */
+/** Interval at which a manager checks that it is still a Raft member. */
 const RAFT_CHECK_MS = 5_000;
 
 type Parts = { manager: Manager; rpc: ManagerRpc };
@@ -23,31 +23,33 @@ export type RaftMemberPorts = {
   me: () => { nodeId: string; advertiseAddr: string };
   otherManagers: () => ManagerAddress[];
   ask: AskManagers;
-  /** Absent where nothing is sealed (the simulator). */
+  /** Absent in the simulator, which encrypts nothing. */
   keys?: DataKeyKeeper;
   log: Logger;
 };
 
 export type RaftMember = {
   /**
-   * Gets the keys of secrets, and becomes a member of raft at this node's address, unless it is one.
-   * @throws {ClusterError} when it could not in that time.
+   * Fetches the data keys and joins Raft at this node's address, unless it is already a member.
+   * @throws {ClusterError} if that fails within the timeout.
    */
   join(parts: Parts, timeoutMs: number, isCurrent: () => boolean): Promise<void>;
-  /** Joins, and looks after this manager until `isCurrent` is false. */
+  /** Joins Raft, then maintains the membership and data keys until `isCurrent` returns false. */
   keep(parts: Parts, isCurrent: () => boolean): Promise<void>;
-  /** The cluster object may have changed. */
+  /** Runs the next check immediately. Call when the cluster object may have changed. */
   wake(): void;
 };
 
-/** The manager itself is given with each call: it comes and goes with the node's role. */
+/**
+ * Creates the membership keeper. The manager is passed to each call, because it is recreated when the node's role
+ * changes.
+ */
 export function createRaftMember(ports: RaftMemberPorts): RaftMember {
   const { keys, log } = ports;
 
   /**
-   * Whether the others see this node as the manager that it is. What the own log says of it may be
-   * over: it was taken out and promoted again while it was away, or before it noticed. And a join may
-   * have ended half way.
+   * Whether this node is a voter at its current address, with a leader. The local log alone is not enough: the node may
+   * have been removed and promoted again while offline, or a join may have been interrupted.
    */
   const isInRaft = (manager: Manager): boolean => {
     const me = ports.me();
@@ -63,7 +65,7 @@ export function createRaftMember(ports: RaftMemberPorts): RaftMember {
     if (isInRaft(manager)) return;
     const self = manager.status().members.find((m) => m.nodeId === me.nodeId);
     if (self && manager.status().isLeader) {
-      // Its address has changed: nobody else can say so.
+      // This node is the leader, so it must record its own address change.
       if (self.addr !== me.advertiseAddr) {
         const { nodeId, advertiseAddr: addr } = me;
         await manager.changeMembership({ type: "set-addr", nodeId, addr });
@@ -73,8 +75,8 @@ export function createRaftMember(ports: RaftMemberPorts): RaftMember {
       return;
     }
     if (ports.otherManagers().length === 0) {
-      // The only one, and about to lead.
-      throw new ClusterError("not-leader", "This manager does not lead yet");
+      // This is the only manager, and it is about to elect itself.
+      throw new ClusterError("not-leader", "This manager is not the leader yet");
     }
     await ports.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, ports.otherManagers());
   };
@@ -100,10 +102,10 @@ export function createRaftMember(ports: RaftMemberPorts): RaftMember {
         await joinRaft(manager, isVoter ? SET_ADDRESS_TIMEOUT_MS : RAFT_JOIN_TIMEOUT_MS);
         if (keys) waitMs = await keys.follow(manager);
       } catch (error) {
-        // What it worked with went meanwhile, as the node left or manages no more.
+        // The failure is expected if the node has left or been demoted meanwhile.
         if (!isCurrent()) return;
         if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-        log.warn({ err: error.message }, "Cannot join raft yet");
+        log.warn({ err: error.message }, "Failed to join Raft; will retry");
         waitMs = RETRY_MS;
       }
       await pause(waitMs);

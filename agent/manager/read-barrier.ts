@@ -1,6 +1,6 @@
 /**
- * The ReadIndex barrier: whoever has passed it sees all that was acknowledged before. Without a leader (leader-watch.ts
- * has the bounds) a read that may be stale passes all the same, and any other one is refused.
+ * The ReadIndex barrier: a read that has passed it sees every write acknowledged earlier. Without a leader, reads that
+ * may be stale pass anyway and all others are rejected (leader-watch.ts has the timeouts).
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -14,15 +14,16 @@ import type { Applied } from "./applied.ts";
 import { REFUSE_AFTER_MS, STALE_AFTER_MS } from "./leader-watch.ts";
 import type { Standing } from "./membership-status.ts";
 
-/** How long one ReadIndex round may take; a new leader is normally there in less than half of it. */
+/** Timeout of one ReadIndex round. An election normally takes less than half of it. */
 const READ_TIMEOUT_MS = 10_000;
 
 export type ReadBarrier = {
-  /** One round. @throws {ClusterError} what keeps it from ending. */
+  /** Runs one ReadIndex round and waits until its index is applied. @throws {ClusterError} if the round fails. */
   round(): Promise<void>;
   /**
-   * Passes when everything acknowledged before is applied here. Gives how long there was no leader when that may not
-   * be so. @throws {ClusterError} no-quorum, unavailable.
+   * Resolves once all previously acknowledged writes are applied here. For a stale read, returns how long there has
+   * been no leader.
+   * @throws {ClusterError} no-quorum, unavailable.
    */
   pass(mayBeStale: boolean): Promise<number | undefined>;
   stop(): void;
@@ -37,12 +38,12 @@ export function createReadBarrier(options: {
   const { watch } = standing;
   const round = sharedRounds(async () => {
     const answer = await consensus.request({ type: "read-index" }, { timeoutMs: READ_TIMEOUT_MS });
-    assert(answer.type === "read-ready", "read-index is answered by read-ready");
+    assert(answer.type === "read-ready", "unexpected response to read-index");
     await applied.wait(answer.index, READ_TIMEOUT_MS);
   });
   const leaderless = watchLeaderless(standing);
 
-  /** Rounds until one has ended well. */
+  /** Retries rounds until one succeeds. */
   const attempt = async (isOver: () => boolean): Promise<undefined> => {
     const deadlineMs = performance.now() + READ_TIMEOUT_MS;
     for (;;) {
@@ -67,7 +68,7 @@ export function createReadBarrier(options: {
       const lost = leaderless.wait(mayBeStale ? STALE_AFTER_MS : REFUSE_AFTER_MS);
       let isOver = false;
       const attempted = attempt(() => isOver);
-      // Its failure is of no interest once the other has answered.
+      // Avoid an unhandled rejection if the leaderless timeout wins the race.
       attempted.catch(() => undefined);
       try {
         const lostMs = await Promise.race([attempted, lost.promise]);
@@ -82,7 +83,10 @@ export function createReadBarrier(options: {
   };
 }
 
-/** Who asks while a round is under way shares the next one: it begins after they came. */
+/**
+ * Batches concurrent callers. Callers that arrive during a round share the next one, because a round must start after
+ * the call.
+ */
 function sharedRounds(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined;
   let next: Promise<void> | undefined;
@@ -104,7 +108,7 @@ function sharedRounds(run: () => Promise<void>): () => Promise<void> {
   return round;
 }
 
-/** Reads that give up on a leader once none has been known for some time. */
+/** Provides timeouts that fire once there has been no leader for a given time. */
 function watchLeaderless({ watch, listen }: Standing) {
   const waiters = new Set<{ afterMs: number; resolve(lostMs: number): void }>();
   let timer: Timer | undefined;
@@ -121,7 +125,7 @@ function watchLeaderless({ watch, listen }: Standing) {
   };
   const endListening = listen(look);
   return {
-    /** Resolves with how long there was no leader, once that is `afterMs` at least. */
+    /** Resolves with the time without a leader, once it reaches `afterMs`. */
     wait: (afterMs: number) => {
       const { promise, resolve } = Promise.withResolvers<number>();
       const waiter = { afterMs, resolve };

@@ -1,9 +1,8 @@
 /**
- * Which manager a node's session goes through. The leader takes the first ones itself; of more it sends nodes to the
- * other managers, who bring them (net/rpc/relay.ts): so handshakes, connections and the copies of what all nodes are
- * told are shared out. In small clusters all nodes speak with the leader itself, and no manager relays.
+ * Spreads node sessions over the managers. In a large cluster the leader redirects nodes to followers, which relay
+ * their sessions (net/rpc/relay.ts). This distributes TLS handshakes, connections and the fan-out of shared updates.
  *
- * Managers' own nodes always do: consensus tells them who leads.
+ * In small clusters every node connects to the leader. Managers always do, because Raft tells them who it is.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -15,22 +14,22 @@ import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
-/** Sessions that the leader holds itself in any case. */
+/** Number of sessions that the leader always holds directly. */
 export const DIRECT_MIN = 64;
-/** A cluster that had more nodes is large until it has so few: it may change from one to the other every minute. */
+/** A large cluster counts as small again at this many nodes. The hysteresis prevents flapping. */
 const LARGE_AGAIN_BELOW = 48;
-/** How often is looked whether the cluster has become large. */
+/** Interval between checks of the cluster size. */
 const LOOK_PERIOD_MS = 5_000;
 
 type OpenSession = NonNullable<RpcHandlers["session-open"]>;
 type IssueCertificate = NonNullable<RpcHandlers["issue-certificate"]>;
 
 export type Relays = Pick<Relayed, "notes" | "end"> & {
-  /** What a manager serves, with the word about where sessions go. */
+  /** Wraps a manager's handlers so that sessions and joins are spread over the managers. */
   handlers(own: RpcHandlers): RpcHandlers;
-  /** To be called when another manager may lead. */
+  /** Call when the leader may have changed. */
   leaderChanged(): void;
-  /** To be called when there may be more nodes or fewer: they are counted at the next look, and not at each. */
+  /** Call when nodes may have been added or removed. They are recounted at the next check. */
   nodesChanged(): void;
   stop(): void;
 };
@@ -38,7 +37,7 @@ export type Relays = Pick<Relayed, "notes" | "end"> & {
 export type RelaysOptions = {
   ownId: NodeId;
   connect(addr: string): Promise<RpcConnection>;
-  /** What this manager serves to all. */
+  /** Returns the manager's own handlers, which also serve relayed nodes. */
   serving: Parameters<typeof createRelayed>[0]["serving"];
 };
 
@@ -59,16 +58,16 @@ export function relaysOf(manager: Manager, rpc: ManagerRpc, options: RelaysOptio
 export function createRelays(
   options: RelaysOptions & {
     status(): RaftStatus;
-    /** As applied here. It reads all of them. */
+    /** Counts the nodes in the local state. Expensive, because it reads all of them. */
     nodeCount(): number;
-    /** Whether this manager's own host is behind address translation. */
+    /** Whether this manager's host is behind NAT. */
     isBehind(): boolean;
-    /** Sessions that this leader holds, relayed ones too. */
+    /** Number of sessions that this leader holds, including relayed ones. */
     sessionCount(): number;
-    /** @throws {ClusterError} forbidden for a caller that is no manager of the cluster any more. */
+    /** @throws {ClusterError} forbidden if the caller is no longer a manager. */
     admitManager(connection: RpcConnection): void;
     notLeader(): ClusterError;
-    /** Their silence is not their own. */
+    /** Credits a heartbeat to nodes whose relay has stalled, so that they are not marked down. */
     countAsHeard(nodes: RpcConnection[]): void;
   },
 ): Relays {
@@ -82,7 +81,7 @@ export function createRelays(
     serving: options.serving,
     onSilent: options.countAsHeard,
   });
-  /** The manager that brings the fewest nodes, if they are fewer than are here. */
+  /** Returns the follower with the fewest relayed sessions, if it has fewer than the leader holds directly. */
   const lighter = () => {
     const loads = relayed.loads();
     const ownCount = options.sessionCount() - loads.reduce((sum, { count }) => sum + count, 0);
@@ -101,7 +100,7 @@ export function createRelays(
     if (!isCounted) isLarge = options.nodeCount() > (isLarge ? LARGE_AGAIN_BELOW : DIRECT_MIN);
     isCounted = true;
     const { isLeader, leaderId, members } = status();
-    // A manager behind address translation sees nodes by other addresses than the leader does.
+    // A manager behind NAT does not relay, because it sees different source addresses than the leader.
     if (isLeader || !isLarge || options.isBehind()) {
       relay.rest();
       return;
@@ -110,7 +109,7 @@ export function createRelays(
     if (leader) relay.follow({ nodeId: leader.nodeId, addr: leader.addr });
   };
   const timer = setInterval(follow, LOOK_PERIOD_MS);
-  /** Decides for each session where it goes; `open` opens it here. */
+  /** Wraps `open` so that a session is opened here, relayed or redirected. */
   const spread =
     (open: OpenSession): OpenSession =>
     async (params, connection) => {
@@ -120,12 +119,16 @@ export function createRelays(
       const manager = lighter();
       if (!manager) return open(params, connection);
       const { nodeId, addr } = manager;
-      throw new ClusterError("not-leader", `Manager ${nodeId} brings this node to the leader`, {
-        details: { leader: { nodeId, addr }, isRelay: true },
-        retry: "later",
-      });
+      throw new ClusterError(
+        "not-leader",
+        `Connect to manager ${nodeId}, which relays this node's session to the leader`,
+        {
+          details: { leader: { nodeId, addr }, isRelay: true },
+          retry: "later",
+        },
+      );
     };
-  /** A node that has joined asks the first of the managers that it is told of: not always the same. */
+  /** Rotates the manager list in join responses, because a new node connects to the first entry. */
   const spreadJoins =
     (issue: IssueCertificate): IssueCertificate =>
     async (params, connection) => {

@@ -1,8 +1,9 @@
 /**
- * Runs on the leader: brings each node's certified role (`role`) and the raft membership to what
- * its spec asks for (`spec.Role`). Level-based: one look at nodes and members, at most one change,
- * then again. Promotion only sets the role; the node renews its certificate and asks to join raft
- * itself. Demotion takes the member out first, so that a worker never has a vote.
+ * Runs on the leader and reconciles each node's effective role (`role`) and the Raft membership with `spec.Role`. Each
+ * round makes at most one change.
+ *
+ * Promotion only sets the role; the node then renews its certificate and joins Raft itself. Demotion removes the member
+ * from Raft first, so that a worker never has a vote.
  * Source: SwarmKit manager/role_manager.go (order of steps).
  */
 import { ClusterError } from "../../core/errors.ts";
@@ -59,7 +60,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
     }
     const known = new Set(nodes.map((n) => n.id));
     for (const member of status.members) {
-      // A removed node's membership; the founder's own object may not be applied yet.
+      // Remove members whose node was deleted. Skip this node, whose object may not be applied yet after an init.
       if (known.has(member.nodeId) || member.nodeId === options.nodeId || nodes.length === 0)
         continue;
       await removeMember(member.nodeId);
@@ -73,7 +74,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
       if (isVoter && reachable < majority(rest.length)) {
         log.warn(
           { member: nodeId, reachable, voters: voters.length },
-          "Cannot take the member out of raft: the rest would have no majority",
+          "Cannot remove the member from Raft: the remaining managers would have no quorum",
         );
         return false;
       }
@@ -82,7 +83,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
         return false;
       }
       await manager.changeMembership({ type: "remove", nodeId });
-      log.info({ member: nodeId }, "Member taken out of raft");
+      log.info({ member: nodeId }, "Removed a member from Raft");
       return true;
     }
   };
@@ -92,9 +93,12 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
     isRunning = true;
     step()
       .catch((error: unknown) => {
-        // Leadership moved, another change under way, or a stale version: the next round looks again.
+        // Leadership moved, another change is in progress or a version is stale; the next round retries.
         if (error instanceof ClusterError)
-          log.debug({ err: error.message, code: error.code }, "Role round not finished");
+          log.debug(
+            { err: error.message, code: error.code },
+            "Failed to reconcile node roles; will retry",
+          );
         else throw error;
       })
       .finally(() => {

@@ -1,4 +1,4 @@
-/** The sessions that nodes hold with the leader: what they say over them, and what they are told. */
+/** The leader's side of node sessions: handles heartbeats and status reports, and sends assignments. */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -22,11 +22,11 @@ const REPORT_TIMEOUT_MS = 10_000;
 type HeldSession = {
   nodeId: NodeId;
   connection: RpcConnection;
-  /** Of what was sent to it last: a node that does not get there has lost something. */
+  /** The generation last sent. A node that does not reach it has lost a message. */
   generation: number;
-  /** What its node was told of the managers, once it needs no repetition. */
+  /** The manager list last sent, as JSON. Set only for quiet sessions, whose heartbeats omit an unchanged list. */
   toldManagers?: string;
-  /** Something could not be opened for it. */
+  /** An assignment was withheld because it could not be decrypted. */
   isPartial?: boolean;
 };
 
@@ -38,37 +38,37 @@ export type HeldSessions = {
   ): void;
   /** Routes the state worker's session outputs to their connections. */
   onStateOutput(output: StateOutput): void;
-  /** New keys are there: nodes that could not be sent everything open a new session. */
+  /** Call after fetching data keys. Closes the sessions with withheld assignments, so that they reopen. */
   keysLearned(): void;
-  /** The connection of the node's session, while this manager holds it. */
+  /** Returns the connection of the node's session, if this manager holds it. */
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
   count(): number;
-  /** As if these nodes had sent a heartbeat: what they say does not come here, and it is not their fault. */
+  /** Credits a heartbeat to these nodes, whose own heartbeats are stuck at a relay. */
   countAsHeard(connections: readonly RpcConnection[]): void;
 };
 
 export function holdSessions(options: {
   manager: Manager;
   callers: Callers;
-  /** Whom a node may turn to. */
+  /** Returns the managers that a node may connect to. */
   namedManagers(): RpcMethods["heartbeat"]["result"];
   vault: Vault | undefined;
   random: Random;
   log: Logger;
 }): HeldSessions {
   const { manager, callers, namedManagers, vault, log } = options;
-  /** On the leader. Bounded by the connection limit of the server. */
+  /** Open sessions by ID. Bounded by the server's connection limit. */
   const sessions = new Map<string, HeldSession>();
   const forgetOf = (nodeId: NodeId) => {
     for (const [id, held] of sessions) if (held.nodeId === nodeId) sessions.delete(id);
   };
-  /** @throws {ClusterError} not-found for a session that is another's, or over. */
+  /** @throws {ClusterError} not-found if the session has ended or belongs to another node. */
   const mustHold = (sessionId: string, connection: RpcConnection): HeldSession => {
     callers.mustLead();
     const nodeId = callers.idOf(connection);
     const held = sessions.get(sessionId);
     if (held?.nodeId === nodeId) return held;
-    throw new ClusterError("not-found", `Session ${sessionId} is not held here: open a new one`);
+    throw new ClusterError("not-found", `Unknown session ${sessionId}: open a new one`);
   };
   const sendAssignments = (output: Extract<StateOutput, { type: "assignments" }>) => {
     const { sessionId } = output;
@@ -82,11 +82,14 @@ export function holdSessions(options: {
     }
     const message = vault
       ? openAssignments(vault, output.message, (error) => {
-          log.error({ node: held.nodeId, err: error.message }, "Not sent to a node");
+          log.error(
+            { node: held.nodeId, err: error.message },
+            "Failed to decrypt an assignment; it was not sent to the node",
+          );
           held.isPartial = true;
         })
       : output.message;
-    // A dropped increment would show as a gap only with the next one, which may never come.
+    // Close the connection if the message was dropped, because the node would notice the gap only at the next update.
     if (!held.connection.note("assignments", { sessionId, message })) held.connection.close();
   };
   const sendShared = ({ steps, sessionIds }: Extract<StateOutput, { type: "shared" }>) => {
@@ -94,7 +97,7 @@ export function holdSessions(options: {
     const connections = all.map(({ connection }) => connection);
     for (const step of steps) {
       for (const held of all) held.generation += 1;
-      // One object for all, which is encoded once.
+      // Send one object to all connections, so that it is encoded only once.
       for (const failed of noteToAll(connections, "shared", { step })) failed.close();
     }
   };
@@ -115,7 +118,7 @@ export function holdSessions(options: {
         const { peer, level, peerAheadMs } = connection;
         const sessionId = Buffer.from(options.random.bytes(16)).toString("hex");
         forgetOf(nodeId);
-        // Registered first: the complete set follows the answer closely.
+        // Register the session first, because the complete assignment set follows the response immediately.
         sessions.set(sessionId, { nodeId, connection, generation: 0 });
         connection.onClose(() => {
           if (!sessions.delete(sessionId)) return;
@@ -134,7 +137,7 @@ export function holdSessions(options: {
           ...(peerAheadMs === undefined ? {} : { clockAheadMs: peerAheadMs }),
           nowMs: Date.now(),
         });
-        assert(answer.type === "session", "session-open is answered by session");
+        assert(answer.type === "session", "unexpected response to session-open");
         const { heartbeatPeriodMs } = answer;
         const managers = namedManagers();
         const opened = sessions.get(sessionId);
@@ -175,7 +178,7 @@ export function holdSessions(options: {
         const { id: nodeId } = await callers.node(connection);
         forgetOf(nodeId);
         await manager.state.request({ type: "farewell", nodeId, farewell });
-        log.info({ node: nodeId, farewell }, "An agent is being stopped");
+        log.info({ node: nodeId, farewell }, "A node's agent is shutting down");
         return {};
       },
     },
@@ -204,7 +207,10 @@ export function holdSessions(options: {
   };
 }
 
-/** A node that is seen by another address than it dials from is behind address translation: nobody else can tell it. */
+/**
+ * Marks a node as behind NAT if its connection arrives from another address than it dialed from. Only the manager can
+ * observe this, so the node's own claim is dropped.
+ */
 function seenFrom(
   { behind: _claimed, isLetThrough: _claimedToo, ...description }: NodeDescription,
   by: { seen: string; dialsFrom: string | undefined; advertiseAddr: string },

@@ -1,10 +1,9 @@
 /**
- * Since which version the spec of a node, or of the cluster, is as it is now. Managers write these objects
- * too: where a node is reached, its role, its keys; right after a join several times a second. A client that
- * reads one, changes its spec and gives the version that it read must not be refused for that; it is when
- * somebody else has changed the spec meanwhile. (A service carries this version itself, as `specVersion`.)
+ * Tracks the object version at which each node's spec, and the cluster's, last changed. Managers also write these
+ * objects (address, role, keys), several times a second after a join. A client's update must conflict only if the spec
+ * itself changed since the client read it. Services store this version as `specVersion`.
  *
- * What this manager has applied since its start is known; before that the version alone counts.
+ * Only changes since this manager started are known; for older versions the object's version must match exactly.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
@@ -14,16 +13,16 @@ import type { ClusterView } from "../../core/store/view.ts";
 
 export type SpecVersions = {
   /**
-   * The version under which the object is changed, given the one that the client saw.
+   * Returns the version to use for an update, given the version that the client read.
    * @throws {ClusterError} version-conflict
    */
   seen(object: NodeObject | Cluster, version: number): number;
 };
 export type SpecVersionsSink = SpecVersions & {
-  /** What is there when this manager starts, or after a snapshot. */
+  /** Loads the existing objects, at startup or after a snapshot. */
   seed(view: ClusterView): void;
   take(changes: readonly Change[]): void;
-  /** This node is no manager any more. */
+  /** Drops all state when this node stops being a manager. */
   clear(): void;
 };
 

@@ -1,34 +1,34 @@
 /**
- * Whether the request being handled may be answered without a leader, and whether it was. Reads (GET,
- * HEAD) may; what writes must see the cluster as it is. The mark travels beside the handlers, which
- * need not know: app.ts opens the scope and writes the header, the node's `read` looks at it.
+ * Tracks whether the current HTTP request may be served without a leader, and whether it was. Only GET and HEAD may.
+ * The flag is kept in async-local storage, so handlers need not pass it: the API opens the scope and sets the header,
+ * and the node's `read` consults it.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { RaftIndex } from "../../core/ids.ts";
 
 export type Staleness = {
-  /** What was read contains every change up to this one. */
+  /** The response reflects every change up to this index. */
   index: RaftIndex;
-  /** For so long this manager has known no leader. */
+  /** How long this manager has had no leader. */
   leaderLostMs: number;
 };
 export type ReadMark = { stale?: Staleness };
 
 const scope = new AsyncLocalStorage<ReadMark>();
 
-/** Runs a request that may be answered stale; `mark.stale` tells afterwards if it was. */
+/** Runs a request that may be served stale. Afterwards `mark.stale` is set if it was. */
 export function runMayBeStale<T>(mark: ReadMark, run: () => T): T {
   return scope.run(mark, run);
 }
 
-/** The mark of the request that this code runs for; undefined when it must not be stale. */
+/** Returns the current request's mark, or undefined if the request must not be stale. */
 export function currentReadMark(): ReadMark | undefined {
   return scope.getStore();
 }
 
 export const STALE_HEADER = "Shoal-Stale";
 
-/** `index=…, leader-lost-ms=…` */
+/** Formats the header value: `index=…, leader-lost-ms=…`. */
 export function staleHeader({ index, leaderLostMs }: Staleness): string {
   return `index=${index}, leader-lost-ms=${Math.round(leaderLostMs)}`;
 }

@@ -1,10 +1,9 @@
 /**
- * Managers apply the same log, so their states are equal; this sees to it that they are. Now and then the leader
- * proposes an entry after which every manager computes a digest of its state, asks the others for theirs, and tells
- * whoever differs. That one takes no part any more until it has been rebuilt from the others.
+ * Detects diverged state among managers. The leader periodically proposes a check entry, at which every manager hashes
+ * its state, and then compares the digests. A manager that differs withdraws until it has been rebuilt from the others.
  *
- * The state of most managers is the right one; where no state has a majority, the leader's, which is what users saw.
- * Managers of the first release have no digests and are not asked again before the next time.
+ * The majority's state is taken as correct; without a majority, the leader's, because that is what users saw. Managers
+ * of version 0.1.0 have no digests and are skipped.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex } from "../../core/ids.ts";
@@ -16,12 +15,15 @@ import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "./manager.ts";
 
-/** How often states are compared. An idle cluster is not written to for it: something must have been applied since. */
+/**
+ * Interval between comparisons. A check is skipped if nothing was applied since the last, so an idle cluster sees no
+ * writes.
+ */
 const PERIOD_MS = 10 * 60_000;
 const FIRST_AFTER_MS = 60_000;
-/** How long another manager's question waits until this one has applied the entry that it asks about. */
+/** How long a digest request waits for this manager to apply the check entry. */
 const DIGEST_WAIT_MS = 10_000;
-/** How many digests are kept for managers that ask late. */
+/** Number of digests kept for late requests. */
 const DIGESTS_MAX = 4;
 
 export type StateCheckOptions = {
@@ -33,7 +35,7 @@ export type StateCheckOptions = {
     method: M,
     params: RpcMethods[M]["params"],
   ): Promise<RpcMethods[M]["result"]>;
-  /** This manager's state is wrong: it is to be rebuilt. */
+  /** Called when this manager's state has diverged and must be rebuilt. */
   onDiffers(index: RaftIndex): void;
   log: Logger;
 };
@@ -42,8 +44,8 @@ export type StateCheck = {
   handlers: Pick<RpcHandlers, "state-digest" | "state-differs">;
   take(output: StateOutput): void;
   /**
-   * Compares now, as the leader; gives who differs.
-   * @throws {ClusterError} not-leader and what proposeRaw throws.
+   * Compares the states now and returns the managers that differ. Only the leader can do this.
+   * @throws {ClusterError} not-leader, or an error of `proposeRaw`.
    */
   compare(): Promise<{ index: RaftIndex; compared: NodeId[]; differing: NodeId[] }>;
   stop(): void;
@@ -62,7 +64,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
       if (known !== undefined) return known;
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) {
-        const text = `This manager has no digest of its state at ${index}`;
+        const text = `This manager has no state digest for index ${index}`;
         throw new ClusterError("deadline", text, { retry: "later" });
       }
       const { promise, resolve } = Promise.withResolvers<void>();
@@ -76,7 +78,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
 
   const compare = async () => {
     const status = manager.status();
-    if (!status.isLeader) throw new ClusterError("not-leader", "This manager does not lead");
+    if (!status.isLeader) throw new ClusterError("not-leader", "This manager is not the leader");
     const { index } = await manager.proposeRaw({
       id: newId(options.random),
       atMs: Date.now(),
@@ -92,7 +94,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
         try {
           return { peer, ...(await options.ask(peer, "state-digest", { index })) };
         } catch (error) {
-          // Away, behind, or of the first release.
+          // The manager is offline, lagging or runs version 0.1.0.
           if (!(error instanceof ClusterError)) throw error;
           return undefined;
         }
@@ -160,13 +162,13 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
   };
 }
 
-/** The digest of more than half of them, else the leader's. */
+/** Returns the majority's digest, or the leader's if there is no majority. */
 function prevailing(leaders: string, all: readonly string[]): string {
   const most = all.find((digest) => all.filter((it) => it === digest).length > all.length / 2);
   return most ?? leaders;
 }
 
-/** It is compared again, and what was not told is found again. */
+/** Ignores expected failures, because the next comparison finds the same difference. */
 function ignoreRefusal(error: unknown): void {
   if (!(error instanceof ClusterError)) throw error;
 }

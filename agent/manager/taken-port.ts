@@ -1,11 +1,13 @@
-/** Why a manager cannot listen, where the reason is the engine: a stray `docker swarm init` on its own socket. */
+/**
+ * Explains a manager port that is in use because `docker swarm init` was run directly on the Docker Engine's socket.
+ */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { createEngine } from "../engine/client.ts";
 
 const infoSchema = z.object({ Swarm: z.object({ LocalNodeState: z.string() }) });
 
-/** The error with its cure when that is it; else as it is. */
+/** Adds a remedy to the error if the engine's own swarm holds the port. Returns other errors unchanged. */
 export async function explainTakenPort(error: unknown, engineSocket: string): Promise<unknown> {
   if (!(error instanceof ClusterError) || !error.message.includes("EADDRINUSE")) return error;
   const info = await createEngine(engineSocket, () => Date.now())
@@ -15,7 +17,7 @@ export async function explainTakenPort(error: unknown, engineSocket: string): Pr
   if (state === "inactive") return error;
   return new ClusterError(
     error.code,
-    `${error.message}. The Docker Engine of this host is in a swarm of its own, which uses the port. To end that swarm here, with its services: docker -H unix://${engineSocket} swarm leave --force`,
+    `${error.message}. This host's Docker Engine is in a swarm of its own, which uses the port. To leave that swarm and stop its services on this host, run: docker -H unix://${engineSocket} swarm leave --force`,
     { cause: error },
   );
 }

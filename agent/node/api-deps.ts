@@ -1,4 +1,4 @@
-/** What the HTTP faces see of the node (lifecycle/node-api.ts). The life steps it asks for run in their turn. */
+/** Implements the node interface that the HTTP API uses (lifecycle/node-api.ts). */
 import { ClusterError } from "../../core/errors.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
@@ -18,13 +18,13 @@ import type { ApiPorts, LocalNode } from "./lifecycle/node-api.ts";
 import { IS_PREPARING, IS_WORKER, NOT_IN_SWARM } from "./lifecycle/errors.ts";
 import { identityOf, type ManagerParts, managerOf, type Member } from "./lifecycle/state.ts";
 
-/** How long a call waits for a life step under way (start, promotion). */
+/** How long a request waits for a lifecycle step in progress, such as startup or promotion. */
 const START_WAIT_MS = 5_000;
 const ASK_TIMEOUT_MS = 2_000;
 const FIND_TIMEOUT_MS = 3_000;
 const CONNECTIONS_TIMEOUT_MS = 6_000;
 
-/** Calls that change what the node is. */
+/** The calls that change the node's cluster membership or lock state. */
 export type LifeSteps = Pick<ApiPorts, "init" | "join" | "leave" | "unlock" | "restore">;
 
 export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): ApiPorts {
@@ -78,7 +78,7 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);
-      const why = host.lock.isLocked() ? "this manager is locked" : "this node is no manager";
+      const why = host.lock.isLocked() ? "this manager is locked" : "this node is not a manager";
       const parts = managerOf(state);
       const manager = state.type === "member" && parts ? { ...parts, pool: state.pool } : { why };
       const { nodeId } = state.identity;
@@ -118,8 +118,8 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
 type Managing = { member: Member; parts: ManagerParts };
 
 /**
- * An agent that has just started answers when its manager does, instead of refusing.
- * @throws {ClusterError} unavailable in stock's words.
+ * Returns this node's running manager, waiting briefly if the agent is still starting.
+ * @throws {ClusterError} unavailable, with Docker's message, if the node is not a running manager.
  */
 async function managingMember({ now, ports, exclusive }: Life, host: NodeHost): Promise<Managing> {
   const found = (): Managing | undefined => {
@@ -133,7 +133,7 @@ async function managingMember({ now, ports, exclusive }: Life, host: NodeHost): 
   const managing = found();
   if (managing) return managing;
   const { state, isEntering, trouble } = now;
-  // Its start waits, for room on disk or for the program that can read its files.
+  // Startup is blocked, either by a full disk or by files that need another version.
   if (trouble && !isEntering && state.type !== "member") {
     throw new ClusterError("unavailable", trouble);
   }
@@ -146,12 +146,12 @@ async function managingMember({ now, ports, exclusive }: Life, host: NodeHost): 
   throw new ClusterError("unavailable", trouble ? `${IS_PREPARING} ${trouble}` : IS_PREPARING);
 }
 
-/** As the leader sees it; while none can be asked, as this manager does. */
+/** Returns the leader's Raft status, or this manager's own if the leader is unreachable. */
 async function clusterStatus({ member, parts: { manager } }: Managing): Promise<RaftStatus> {
   const status = await manager.freshStatus();
   if (status.isLeader) return status;
   const leader = status.members.find((one) => one.nodeId === status.leaderId);
-  // Without one: whom this manager hears itself.
+  // Without a leader, report which managers this one can reach.
   if (!leader) return manager.status();
   try {
     const { nodeId, addr } = leader;
@@ -251,7 +251,7 @@ async function metrics({ now }: Life, { options }: NodeHost, node: LocalNode): P
   const local = localPartsOf(now);
   const manager = managerOf(now.state)?.manager;
   const meshStatus = await local?.askMesh("status", ASK_TIMEOUT_MS);
-  // Of the kernel; where it cannot be read in time the other metrics are worth more.
+  // Reading the kernel's counters may time out; serve the other metrics anyway.
   const connections = await local
     ?.askMesh("connections", ASK_TIMEOUT_MS)
     .catch((error: unknown) => {

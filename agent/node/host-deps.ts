@@ -1,4 +1,4 @@
-/** The ports of a node's life (lifecycle/context.ts) on a real host; those of a manager are in manager-deps.ts. */
+/** The lifecycle's dependencies (lifecycle/context.ts) on a real host. Those of a manager are in manager-deps.ts. */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { boundDescription } from "../../core/objects/node-description.ts";
@@ -26,11 +26,11 @@ import type { NodeHost } from "./lifecycle/node-host.ts";
 import { managerOf, type Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
 
-/** How long a manager may take to accept a connection; short, for the next one may be the one that lives. */
+/** Initial timeout for connecting to a manager. It is short, so that a dead manager is skipped quickly. */
 export const CONNECT_TIMEOUT_MS = 2_000;
-/** What one gets that did not in that time: by satellite it takes three times there and back, 600 ms each. */
+/** Maximum connect timeout. Over a satellite link the handshake takes three round trips of 600 ms each. */
 const CONNECT_TIMEOUT_MS_MAX = 8_000;
-/** Addresses remembered; managers are few. */
+/** Maximum number of addresses with a raised timeout. */
 const SLOW_MAX = 64;
 
 export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
@@ -44,7 +44,7 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
     log,
     nowMs: () => clusterTimeMs(tls()?.clock),
   });
-  /** Loaded with the first start of a manager's threads, which come before all else of it: a worker never needs it. */
+  /** Imported when a manager's threads first start, so that workers never load the module. */
   let managerPorts: ManagerPorts | undefined;
   const ofManager = (): ManagerPorts => {
     assert(managerPorts !== undefined, "A manager's threads start before its other parts");
@@ -65,7 +65,7 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
           tls: member.tls,
           timeoutMs,
           expectRole: "manager",
-          // It may bring other nodes' sessions to the leader.
+          // A manager's connection may relay other nodes' sessions, so it needs a larger queue.
           ...(managerOf(member) ? { queueBytesMax: RELAY_QUEUE_BYTES_MAX } : {}),
           handlers: sessionHandlers(host, member),
           onHandlerError: (where, error) => reportBug(host, where, error),
@@ -91,7 +91,7 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
   };
 }
 
-/** Gives an address twice the time whenever it was too short. */
+/** Returns a connect wrapper that doubles an address's timeout each time it expires. */
 export function createPatience() {
   const timeouts = new Map<string, number>();
   return async <T>(addr: string, connect: (timeoutMs: number) => Promise<T>): Promise<T> => {
@@ -108,7 +108,7 @@ export function createPatience() {
   };
 }
 
-/** What the leader may ask over the node's session. */
+/** Returns the RPC handlers that the leader can call over the node's session. */
 function sessionHandlers(host: NodeHost, member: Member) {
   return {
     ...serveQueries(queryHandlers(host, member)),
@@ -121,9 +121,9 @@ function sessionHandlers(host: NodeHost, member: Member) {
   };
 }
 
-/** A handler failed in a way that nobody foresaw. */
+/** Logs an unexpected exception from a handler. */
 export function reportBug({ options }: NodeHost, where: string, error: unknown): void {
-  options.log.error({ where, err: textOf(error) }, "Bug in a handler");
+  options.log.error({ where, err: textOf(error) }, "Unexpected error in a handler");
 }
 
 export function textOf(error: unknown): string | undefined {
@@ -151,7 +151,7 @@ async function describe({ options: { log } }: NodeHost, { local, tls }: Member) 
   if (!addresses) {
     throw new ClusterError(
       "unavailable",
-      "Cannot read this host's addresses, mostly for want of open files: raise the agent's LimitNOFILE",
+      "Cannot read this host's addresses, probably because of too many open files: raise the agent's LimitNOFILE",
     );
   }
   const bounded = boundDescription({
@@ -161,6 +161,6 @@ async function describe({ options: { log } }: NodeHost, { local, tls }: Member) 
     ...addresses,
   });
   if (bounded.firewall !== undefined) log.warn(bounded.firewall);
-  if (bounded.cut !== undefined) log.warn(`This node's description was cut: ${bounded.cut}`);
+  if (bounded.cut !== undefined) log.warn(`This node's description was truncated: ${bounded.cut}`);
   return bounded;
 }

@@ -1,6 +1,6 @@
 /**
- * The ports of a manager's life (lifecycle/context.ts) on a real host: its threads, the port on which it is heard, and
- * what works beside it.
+ * A manager's lifecycle dependencies (lifecycle/context.ts) on a real host: its threads, RPC port and background
+ * services.
  */
 import { join } from "node:path";
 import { startRpcServer } from "../../net/rpc/server.ts";
@@ -58,7 +58,7 @@ export function createManagerPorts(host: NodeHost, sign: SignCertificate): Manag
           port,
           tls,
           clusterId: identity.clusterId,
-          onError: (where, error) => log.warn({ where, err: textOf(error) }, "RPC"),
+          onError: (where, error) => log.warn({ where, err: textOf(error) }, "RPC server error"),
         });
       } catch (error) {
         throw await explainTakenPort(error, options.engineSocket);
@@ -72,7 +72,7 @@ async function startThreads(host: NodeHost, member: Member, ports: ThreadsOption
   const { log } = options;
   lock.settle(() => reseal(member.tls));
   let manager: Manager | undefined;
-  // Before the threads: they may find the disk full as they begin.
+  // Start the disk monitor first, because the threads may hit a full disk during startup.
   const disk = watchManagerDisk({ dataDir, manager: () => manager, log });
   try {
     manager = await startManager(
@@ -85,7 +85,10 @@ async function startThreads(host: NodeHost, member: Member, ports: ThreadsOption
         onDiskFull: disk.writerWaits,
         ballastPath: ballastPathOf(join(dataDir, "raft")),
         onCrash: (name, code, error) =>
-          options.fatal(`The ${name} worker ended unasked`, { code, err: error?.stack }),
+          options.fatal(`The ${name} worker thread exited unexpectedly`, {
+            code,
+            err: error?.stack,
+          }),
       },
       options.spawn,
     );

@@ -1,4 +1,7 @@
-/** What works beside a manager on a real host: its lock, its keys, the check of its state, and what the API hears. */
+/**
+ * Starts a manager's background services: autolock, network keys, feature level, state check, event log and the API's
+ * change feeds.
+ */
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
@@ -17,7 +20,7 @@ import { rebuildState } from "./lifecycle/rebuilding.ts";
 import type { Beside, ManagerMethods, Member } from "./lifecycle/state.ts";
 import { managerMethods } from "./manager-methods.ts";
 
-/** How long another manager may take to give its digest: it may have to apply much before. */
+/** Timeout for another manager's state digest. It may first have to apply a long backlog. */
 const DIGEST_TIMEOUT_MS = 15_000;
 
 export function startBeside(

@@ -1,6 +1,6 @@
 /**
- * The node's metrics as Prometheus text (exposition format 0.0.4). Base units are in the names.
- * Gathered from what the parts know anyway: asking costs nothing in between, and needs no quorum.
+ * Renders the node's metrics in the Prometheus text format 0.0.4. They are collected on request from local state, so
+ * they need no quorum.
  */
 import { nodesInWave } from "../../core/dispatcher/absence.ts";
 import type { NodeState } from "../../core/objects/node.ts";
@@ -12,13 +12,13 @@ export type NodeMetrics = {
   version: string;
   node: LocalNode;
   isSessionOpen: boolean;
-  /** On managers; with progress and reachability on the leader only. */
+  /** Managers only. Only the leader has replication progress and reachability. */
   raft?: RaftStatus;
-  /** On managers, as far as they have applied. */
+  /** Managers only: node counts from the locally applied state. */
   nodes?: NodeCounts;
-  /** While the node is in a cluster: kernel objects mended since the start, by kind. */
+  /** Kernel objects repaired since the agent started, by kind. Absent outside a cluster. */
   meshRepairs?: Record<string, number>;
-  /** New connections that this node has balanced, by service and by its address or published port. */
+  /** New connections that this node has load-balanced, by service and by virtual IP or published port. */
   connections?: { serviceName: string; family: string; face: string; connections: number }[];
   residentBytes: number;
   uptimeSeconds: number;
@@ -35,7 +35,7 @@ export function nodeCounts(view: ClusterView): NodeCounts {
 type Labels = Record<string, string>;
 type Sample = { labels?: Labels; value: number };
 
-/** One metric a paragraph: HELP, TYPE, samples. */
+/** Renders each metric as its HELP line, its TYPE line and its samples. */
 export function renderMetrics(metrics: NodeMetrics): string {
   const parts: string[] = [];
   const add = (name: string, type: "gauge" | "counter", help: string, samples: Sample[]) => {
@@ -46,13 +46,13 @@ export function renderMetrics(metrics: NodeMetrics): string {
     parts.push(`# HELP ${name} ${help}`, `# TYPE ${name} ${type}`, ...lines);
   };
   const { node, raft } = metrics;
-  add("shoal_info", "gauge", "Always 1; the labels say what this is.", [
+  add("shoal_info", "gauge", "Always 1; the labels give the version, node ID and cluster ID.", [
     {
       labels: { version: metrics.version, node: node.nodeId ?? "", cluster: node.clusterId ?? "" },
       value: 1,
     },
   ]);
-  add("shoal_node_state", "gauge", "1 for the state that the node is in.", [
+  add("shoal_node_state", "gauge", "Always 1; the label gives the node's current state.", [
     { labels: { state: node.state }, value: 1 },
   ]);
   add("shoal_session_open", "gauge", "Whether the session with the leader is open.", [
@@ -61,18 +61,18 @@ export function renderMetrics(metrics: NodeMetrics): string {
   add("shoal_process_resident_bytes", "gauge", "Resident memory of the agent.", [
     { value: metrics.residentBytes },
   ]);
-  add("shoal_process_uptime_seconds", "gauge", "Since the agent was started.", [
+  add("shoal_process_uptime_seconds", "gauge", "Time since the agent started.", [
     { value: metrics.uptimeSeconds },
   ]);
   const { certificate } = node;
   if (certificate) {
-    add("shoal_certificate_end_seconds", "gauge", "Unix time of the certificate's end.", [
+    add("shoal_certificate_end_seconds", "gauge", "Expiry of the node certificate, as Unix time.", [
       { value: Math.floor(certificate.notAfterMs / 1_000) },
     ]);
     add(
       "shoal_certificate_renewal_failures_total",
       "counter",
-      "Attempts to have the certificate renewed that failed.",
+      "Failed attempts to renew the node certificate.",
       [{ value: certificate.failureCount }],
     );
   }
@@ -80,26 +80,26 @@ export function renderMetrics(metrics: NodeMetrics): string {
     add(
       "shoal_api_certificate_end_seconds",
       "gauge",
-      "Unix time from which other machines cannot use the API, unless its certificate is replaced.",
+      "Expiry of the API's TLS certificate, as Unix time.",
       [{ value: Math.floor(node.apiCertificate.notAfterMs / 1_000) }],
     );
   }
   if (raft) {
     const voters = raft.members.filter((member) => !member.isLearner);
-    add("shoal_raft_term", "gauge", "Current term.", [{ value: raft.term }]);
-    add("shoal_raft_is_leader", "gauge", "Whether this manager leads.", [
+    add("shoal_raft_term", "gauge", "Current Raft term.", [{ value: raft.term }]);
+    add("shoal_raft_is_leader", "gauge", "Whether this manager is the leader.", [
       { value: Number(raft.isLeader) },
     ]);
     add("shoal_raft_has_leader", "gauge", "Whether this manager knows of a leader.", [
       { value: Number(raft.leaderId !== undefined) },
     ]);
-    add("shoal_raft_commit_index", "gauge", "Last entry known to be committed.", [
+    add("shoal_raft_commit_index", "gauge", "Index of the last Raft entry known to be committed.", [
       { value: raft.commitIndex },
     ]);
-    add("shoal_raft_applied_index", "gauge", "Last entry applied to the state.", [
+    add("shoal_raft_applied_index", "gauge", "Index of the last Raft entry applied to the state.", [
       { value: raft.appliedIndex },
     ]);
-    add("shoal_raft_voters", "gauge", "Managers with a vote.", [{ value: voters.length }]);
+    add("shoal_raft_voters", "gauge", "Number of voting managers.", [{ value: voters.length }]);
     const labelsOf = (member: { nodeId: string; addr: string }) => ({
       member: member.nodeId,
       addr: member.addr,
@@ -107,7 +107,7 @@ export function renderMetrics(metrics: NodeMetrics): string {
     add(
       "shoal_raft_member_reachable",
       "gauge",
-      "Leader only: whether the member answered within an election timeout.",
+      "Leader only: whether the member responded within an election timeout.",
       raft.members.flatMap((member) =>
         member.isReachable === undefined
           ? []
@@ -141,20 +141,20 @@ export function renderMetrics(metrics: NodeMetrics): string {
     add(
       "shoal_cluster_nodes_silent_at_once",
       "gauge",
-      "Nodes that fell silent with a large part of the others, and whose tasks are therefore not made elsewhere yet.",
+      "Nodes that became unreachable together with many others, and whose tasks are therefore not rescheduled yet.",
       [{ value: inWave }],
     );
   }
   add(
     "shoal_mesh_repairs_total",
     "counter",
-    "Kernel objects that were found changed and mended, by kind.",
+    "Kernel objects that had drifted and were repaired, by kind.",
     Object.entries(metrics.meshRepairs ?? {}).map(([kind, value]) => ({ labels: { kind }, value })),
   );
   add(
     "shoal_service_connections_total",
     "counter",
-    "New connections that this node has balanced, by service address and published port.",
+    "New connections that this node has load-balanced, by virtual IP and published port.",
     (metrics.connections ?? []).map(({ serviceName, family, face, connections }) => ({
       labels: { service: serviceName, family, face },
       value: connections,

@@ -1,12 +1,10 @@
 /**
- * This node's life in a cluster: which steps there are, and in which state each may be taken. What a step does is in a
- * file of its own: lifecycle/init.ts, lifecycle/join.ts, lifecycle/leave.ts, lifecycle/force.ts, lifecycle/resume.ts;
- * what happens without anybody asking in lifecycle/role.ts and lifecycle/rebuilding.ts.
+ * The node's lifecycle: which operations exist, and in which state each is allowed. The operations are implemented in
+ * lifecycle/.
  *
- * 1. Nothing half made: a step that fails before its commit point undoes what it made (lifecycle/enter.ts).
- * 2. The local parts (reconciler, mesh) run from their own journals from the first moment, whether or not a manager can
- *    be reached.
- * 3. What the node is follows what the managers say of it (`settings.role`), never a local wish.
+ * 1. An operation that fails before its commit point is rolled back (lifecycle/enter.ts).
+ * 2. The local components (reconciler, mesh) start from their local stores, whether or not a manager is reachable.
+ * 3. Only the managers decide the node's role (`settings.role`).
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -43,18 +41,18 @@ import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
   api: ApiPorts;
-  /** Goes on as what node.json says. */
+  /** Resumes the membership that node.json records, if any. */
   start(): Promise<void>;
-  /** `farewell`: absent, the host knows why. */
+  /** Stops the node. If `farewell` is absent, systemd is asked whether the host is shutting down. */
   stop(farewell?: Farewell): Promise<void>;
-  /** What it lacks to take its part in the cluster; undefined while it does, and where people are to act first. */
+  /** Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator. */
   missing(): string | undefined;
 };
 
 export function createNode(options: NodeOptions): Node {
   const core = createLifeCore(options);
   const { now } = core;
-  /** Another version's files, which stay as they are: no step is taken. */
+  /** Set if the files have another version's format. Every operation then fails, so that they stay untouched. */
   let refusal: ClusterError | undefined;
   const exclusive = <T>(step: () => Promise<T>): Promise<T> =>
     core.exclusive(async () => {
@@ -72,7 +70,7 @@ export function createNode(options: NodeOptions): Node {
     log: options.log.child({ component: "nodes" }),
   });
   const addressWatch = watchAddresses(() => sessionOf(now)?.descriptionChanged());
-  // An address that the user has given is the user's to change.
+  // An explicit `--advertise-addr` is never changed automatically.
   const addressFollower = options.advertiseAddr ? undefined : followAddress(life);
   const enter = <T>(step: () => Promise<T>): Promise<T> =>
     exclusive(async () => {
@@ -99,8 +97,11 @@ export function createNode(options: NodeOptions): Node {
           await start(life, host);
         } catch (error) {
           if (!isOtherFormat(error)) throw error;
-          // To end would only have this program started again, and nobody would be told why.
-          refusal = new ClusterError("unavailable", `${error.message}. Its containers go on`);
+          // Keep running and report the reason, because exiting would only cause a restart loop.
+          refusal = new ClusterError(
+            "unavailable",
+            `${error.message}. This node's containers keep running`,
+          );
           now.trouble = refusal.message;
           options.log.error(refusal.message);
         }
@@ -118,7 +119,7 @@ export function createNode(options: NodeOptions): Node {
   };
 }
 
-/** What founds a cluster is loaded by whoever does so: all other nodes never need it. */
+/** Handles `swarm init`. The code is imported on demand, because most nodes never run it. */
 async function init(life: Life, host: NodeHost, request: InitRequest): Promise<string> {
   const { state } = life.now;
   if (state.type === "out") {
@@ -128,7 +129,7 @@ async function init(life: Life, host: NodeHost, request: InitRequest): Promise<s
     }
     throw new ClusterError(
       "failed-precondition",
-      "--force-new-cluster needs a manager's state on this node, and there is none: this node is in no swarm",
+      "--force-new-cluster requires a manager's data, but this node is not part of a swarm",
     );
   }
   if (request.ForceNewCluster && state.type === "member") {
@@ -153,7 +154,7 @@ async function start(life: Life, host: NodeHost): Promise<void> {
   const identity = options.advertiseAddr ? withAddress(rest, options.advertiseAddr) : rest;
   if (identity.advertiseAddr !== rest.advertiseAddr) {
     saveIdentity(dataDir, identity);
-    log.warn({ was: rest.advertiseAddr, is: identity.advertiseAddr }, "Address changed");
+    log.warn({ was: rest.advertiseAddr, is: identity.advertiseAddr }, "Advertised address changed");
   }
   now.state = { type: "idle", identity };
   const tls = lock.isLocked() ? undefined : loadTls(host);
@@ -172,7 +173,7 @@ async function start(life: Life, host: NodeHost): Promise<void> {
   else log.warn({ node: identity.nodeId }, LOCKED);
 }
 
-/** Goes on with all of its parts. When that fails, those that run on this host go on as before. */
+/** Starts the remaining components. If that fails, the local components keep running. */
 async function goOnFrom(life: Life, waiting: Waiting, load: () => TlsIdentity): Promise<void> {
   const { now } = life;
   try {
@@ -184,11 +185,11 @@ async function goOnFrom(life: Life, waiting: Waiting, load: () => TlsIdentity): 
   }
 }
 
-/** After a join or init that did not reach its commit point, or a leave that passed it. */
+/** Cleans up after a join or init that crashed before its commit point, or a leave that crashed after it. */
 async function sweep({ log }: Life, { options, dataDir, vault, lock }: NodeHost): Promise<void> {
   if (existsSync(join(dataDir, "node"))) {
     await sweepNode(options).catch((error: unknown) =>
-      log.warn({ err: String(error) }, "Not all of a leave that was cut off could be done"),
+      log.warn({ err: String(error) }, "Failed to finish cleaning up after an interrupted leave"),
     );
   }
   removeIdentity(dataDir);
@@ -217,7 +218,7 @@ async function unlock(life: Life, host: NodeHost, unlockKey: Uint8Array): Promis
       return loadTls(host);
     });
   } catch (error) {
-    // The key may be given again.
+    // Lock again, so that the unlock can be retried.
     lock.close();
     throw error;
   }

@@ -1,9 +1,9 @@
 /**
- * How a manager signs nodes' certificates: by the key of the root that signs now, or, where external CAs are named
- * for that root, by asking those (core/ca/external-ca.ts, net/pki/external-ca.ts). Any manager signs.
+ * Signs node certificates on any manager, with the current root's key or through the external CAs configured for that
+ * root (core/ca/external-ca.ts, net/pki/external-ca.ts).
  *
- * An external CA that has failed is left alone for a while, and whoever asks meanwhile is told what it failed by:
- * nodes that retry, each on its own, do not add up to a storm. A few requests are under way at once.
+ * Concurrent requests to an external CA are limited. After a failure, requests get the cached error during a back-off,
+ * so that retrying nodes do not overload it.
  */
 import { backOffMs } from "../../core/back-off.ts";
 import { signingUrls } from "../../core/ca/external-ca.ts";
@@ -25,13 +25,13 @@ const PAUSE_MS_MAX = 8_000;
 
 export type CertificateWish = { csrPem: string; nodeId: NodeId; role: NodeRole };
 
-/** A node's certificate of the cluster. @throws {ClusterError} as issueCertificate, signExternally, Vault.open. */
+/** Issues a node certificate. @throws {ClusterError} see `issueCertificate`, `signExternally` and `Vault.open`. */
 export type SignCertificate = (cluster: Cluster, wish: CertificateWish) => Promise<string>;
 
 export function createCertificateSigner(ports: {
-  /** Absent where nothing is sealed. */
+  /** Absent in the simulator, which encrypts nothing. */
   vault?: Pick<Vault, "open">;
-  /** What is shown to an external CA. */
+  /** Returns the client certificate for an external CA. */
   tls?: () => TlsIdentity | undefined;
   log?: Logger;
   nowMs: () => number;
@@ -44,7 +44,7 @@ export function createCertificateSigner(ports: {
   const waiting: (() => void)[] = [];
 
   const inTurn = async <T>(run: () => Promise<T>): Promise<T> => {
-    // Bounded by the requests that the RPC server serves at once.
+    // The queue is bounded by the RPC server's limit on concurrent requests.
     if (underWay >= REQUESTS_MAX) await new Promise<void>((resolve) => waiting.push(resolve));
     else underWay++;
     try {
@@ -77,7 +77,10 @@ export function createCertificateSigner(ports: {
         const count = failed?.key === key ? failed.count + 1 : 1;
         const pauseMs = backOffMs(count - 1, PAUSE_MS_MIN, PAUSE_MS_MAX);
         failed = { key, count, untilMs: nowMs() + pauseMs, error };
-        log?.warn({ err: error.message, pauseMs }, "The external CA does not sign");
+        log?.warn(
+          { err: error.message, pauseMs },
+          "Failed to get a certificate from the external CA",
+        );
         throw error;
       }
     });
@@ -90,7 +93,7 @@ export function createCertificateSigner(ports: {
     if (ca.keyPem === "") {
       throw new ClusterError(
         "failed-precondition",
-        "Nobody signs certificates: the cluster does not have the key of its root CA, and no external CA is named for that root; name one by docker swarm update --external-ca",
+        'Cannot sign certificates: the cluster has neither the key of its root CA nor an external CA for that root; configure one with "docker swarm update --external-ca"',
       );
     }
     return issueCertificate({

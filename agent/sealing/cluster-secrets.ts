@@ -1,10 +1,9 @@
 /**
- * What of the cluster object is secret: the CA's key (also of the root that takes its place), the join tokens, the
- * unlock key. Sealed by the data keys before they are proposed (vault.ts), so that no database holds them in clear;
- * opened where they are used. core/ passes them along, and copies the parts of caRotation to their places in
- * rootCa and joinTokens: both are sealed for the same purpose.
+ * Encrypts the secret fields of the cluster object with the data key (vault.ts): the CA keys, the join tokens and the
+ * unlock key. core/ treats them as opaque. It copies fields from `caRotation` to `rootCa` and `joinTokens`, so both
+ * places use the same encryption contexts.
  *
- * Text in clear (an older shoal's, the simulator's) stays as it is; the leader seals it at the next occasion.
+ * Plaintext values, from an older version or the simulator, are accepted; the leader encrypts them later.
  */
 import { signingCa } from "../../core/ca/root-rotation.ts";
 import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
@@ -30,7 +29,7 @@ function open(vault: Opener | undefined, context: string, stored: string): strin
   return Buffer.from(vault.open(context, stored.slice(PREFIX.length))).toString();
 }
 
-/** What is sealed already stays, and so does no key. @throws {ClusterError} as Vault.seal. */
+/** Encrypts a root's key, unless it is empty or already encrypted. @throws {ClusterError} see `Vault.seal`. */
 export function sealRoot<T extends Root>(vault: Sealer, root: T): T {
   if (root.keyPem === "") return root;
   return { ...root, keyPem: seal(vault, SEAL_CONTEXTS.caKey, root.keyPem) };
@@ -51,13 +50,13 @@ export function sealUnlockKey(vault: Sealer, key: string): string {
   return seal(vault, SEAL_CONTEXTS.unlockKey, key);
 }
 
-/** The root that signs, with its key in clear. @throws {ClusterError} as Vault.open. */
+/** Returns the signing root with its key decrypted. @throws {ClusterError} see `Vault.open`. */
 export function openSigningCa(vault: Opener | undefined, cluster: Cluster): Root {
   const { certificatePem, keyPem } = signingCa(cluster);
   return { certificatePem, keyPem: open(vault, SEAL_CONTEXTS.caKey, keyPem) };
 }
 
-/** @throws {ClusterError} as Vault.open. */
+/** Decrypts the join tokens. @throws {ClusterError} see `Vault.open`. */
 export function openTokens(
   vault: Opener | undefined,
   { joinTokens }: Pick<Cluster, "joinTokens">,
@@ -68,14 +67,14 @@ export function openTokens(
   };
 }
 
-/** `SWMKEY-1-…`; undefined while the cluster is not locked. @throws {ClusterError} as Vault.open. */
+/** Returns the unlock key (`SWMKEY-1-…`), or undefined if autolock is off. @throws {ClusterError} see `Vault.open`. */
 export function openUnlockKey(vault: Opener, cluster: Cluster): string | undefined {
   const { spec, unlockKey } = cluster;
   if (!spec.EncryptionConfig.AutoLockManagers || unlockKey === undefined) return undefined;
   return open(vault, SEAL_CONTEXTS.unlockKey, unlockKey);
 }
 
-/** Its bytes. @throws {ClusterError} as Vault.open. */
+/** Like `openUnlockKey`, but returns the key's bytes. */
 export function unlockKeyOf(vault: Opener, cluster: Cluster): Uint8Array | undefined {
   const text = openUnlockKey(vault, cluster);
   return text === undefined ? undefined : parseUnlockKey(text);
@@ -88,7 +87,7 @@ function secretsOf({ rootCa, joinTokens, caRotation, unlockKey = "" }: Sealed): 
   return [rootCa.keyPem, ...Object.values(joinTokens), ...ofRotation, unlockKey];
 }
 
-/** The cluster's parts with all that is secret sealed; undefined when it is already. */
+/** Encrypts the cluster's plaintext secret fields. Returns undefined if there are none. */
 export function sealedParts(vault: Sealer, parts: Sealed): Sealed | undefined {
   const { caRotation, unlockKey } = parts;
   const isAsIs = (text: string) => text === "" || text.startsWith(PREFIX);
@@ -101,7 +100,10 @@ export function sealedParts(vault: Sealer, parts: Sealed): Sealed | undefined {
   };
 }
 
-/** All that is secret sealed by the key that seals now; undefined when it is. @throws {ClusterError} as Vault.open. */
+/**
+ * Re-encrypts the cluster's secret fields with the current key. Returns undefined if they already use it.
+ * @throws {ClusterError} see `Vault.open`.
+ */
 export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
   const isAsIs = (text: string) => text === "" || vault.isCurrent(text.slice(PREFIX.length));
   if (secretsOf(parts).every(isAsIs)) return undefined;
@@ -122,7 +124,7 @@ export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
   });
 }
 
-/** A founder's proposal with its cluster sealed. @throws {ClusterError} as Vault.seal. */
+/** Encrypts the secret fields in a new cluster's first proposal. @throws {ClusterError} see `Vault.seal`. */
 export function sealFounding(vault: Sealer, proposal: Proposal): Proposal {
   const actions = proposal.actions.map((action) =>
     action.type === "create" && action.table === "cluster"

@@ -1,18 +1,15 @@
 /**
- * The data key changes while the cluster runs (`shoal vault rotate`; also when the lock is switched on or the unlock
- * key rotated, since the old key has lain about since):
+ * Online rotation of the data key. It is started by `shoal vault rotate`, and when autolock is enabled or the unlock
+ * key is rotated, because the old key may have been exposed.
  *
- * 1. Some manager makes a key, keeps it (vault.ts, isNext) and names it in the cluster object (`nextId`).
- * 2. Every manager gets it from the others, as any key that it misses, and says so on its node object once it is on
- *    disk.
- * 3. When all managers that are there have it, and a majority in any case, the leader makes it the one that seals
- *    (`sealingId`). From then on nothing new is sealed by the old one.
- * 4. The leader seals anew what the old keys have sealed, a bounded number of objects a proposal, each only if it has
- *    not changed meanwhile.
+ * 1. A manager creates a key, stores it (`isNext` in vault.ts) and records its ID in the cluster object (`nextId`).
+ * 2. Every manager fetches the key, stores it, and records that on its node object.
+ * 3. Once a majority of the managers, and all that are not down, have the key, the leader activates it (`sealingId`).
+ * 4. The leader re-encrypts existing objects in bounded batches, each conditional on the object's version.
  *
- * Every step is found again from what is stored, whoever leads. Old keys stay in the managers' files: the log, a
- * follower that is behind, and a backup may still hold what they have sealed. A manager that was away gets the new
- * key when it comes back, and until then makes no new secrets.
+ * Every step is derived from the stored state, so any leader can continue. Old keys are kept, because the log, lagging
+ * followers and backups may still need them. A manager that was offline creates no secrets until it has fetched the new
+ * key.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -24,14 +21,14 @@ import type { ClusterView } from "../../core/store/view.ts";
 import { resealedParts } from "./cluster-secrets.ts";
 import { openSecret, resealMeshKeys, resealRegistryAuth, sealSecret, type Vault } from "./vault.ts";
 
-/** How many objects one proposal seals anew. */
+/** Maximum number of objects re-encrypted per proposal. */
 const BATCH_MAX = 50;
 /** The status report stops counting here. */
 const STALE_MAX = 1_000;
 
 type DataKeys = NonNullable<Cluster["dataKeys"]>;
 
-/** This manager says that it has the key that is to seal next. */
+/** Plans the update that records that this manager has the next key. */
 export function planPossession(view: ClusterView, vault: Vault, nodeId: NodeId): StoreAction[] {
   const nextId = view.cluster()?.dataKeys?.nextId;
   const node = view.node(nodeId);
@@ -39,7 +36,7 @@ export function planPossession(view: ClusterView, vault: Vault, nodeId: NodeId):
   return [{ type: "update", table: "node", id: nodeId, set: { dataKeyId: nextId } }];
 }
 
-/** For the leader: the next key seals once the managers have it. */
+/** Plans the activation of the next key, once enough managers have it. Run by the leader. */
 export function planActivation(view: ClusterView): StoreAction[] {
   const cluster = view.cluster();
   const nextId = cluster?.dataKeys?.nextId;
@@ -55,8 +52,8 @@ export function planActivation(view: ClusterView): StoreAction[] {
 }
 
 /**
- * For the leader: the next objects to seal anew, at most `limit`; none when all is sealed by the present key. What
- * cannot be opened stays as it is, and is told.
+ * Plans the re-encryption of up to `limit` objects with the current key. Run by the leader. An object that cannot be
+ * decrypted is skipped and passed to `onFailure`.
  */
 export function planReseal(
   view: ClusterView,
@@ -78,7 +75,7 @@ export function planReseal(
   return actions;
 }
 
-/** One for each object that may have something sealed. */
+/** Yields a planning function for each object that may contain encrypted data. */
 function* candidates(
   view: ClusterView,
   vault: Vault,
@@ -137,16 +134,16 @@ function resealedTemplate(vault: Vault, spec: TaskSpec): TaskSpec | undefined {
 }
 
 export type VaultStatus = {
-  /** The key that seals; absent before the first rotation. */
+  /** The active key. Absent before the first rotation. */
   sealingKeyId?: string;
-  /** The one that is to seal next, and the managers that do not have it yet. */
+  /** The key being distributed. `lateManagers` do not have it yet. */
   nextKeyId?: string;
   lateManagers: NodeId[];
-  /** Objects that are sealed by an older key, up to 1,000. */
+  /** Number of objects encrypted with an older key, capped at 1,000. */
   staleCount: number;
 };
 
-/** What a rotation still waits for. */
+/** Returns the progress of a key rotation. */
 export function vaultStatus(view: ClusterView, vault: Vault): VaultStatus {
   const { sealingId, nextId } = view.cluster()?.dataKeys ?? {};
   const managers = view.nodes().filter((node) => node.managerAddr !== undefined);
@@ -159,7 +156,7 @@ export function vaultStatus(view: ClusterView, vault: Vault): VaultStatus {
   };
 }
 
-/** Begins a rotation: the actions that name the key just made. One under way gives way to it. */
+/** Plans the start of a rotation to key `nextId`, replacing any rotation in progress. */
 export function planRotation(cluster: Cluster, nextId: string): StoreAction[] {
   const dataKeys: DataKeys = { ...cluster.dataKeys, nextId };
   const { id, version } = cluster;

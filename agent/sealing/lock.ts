@@ -1,22 +1,20 @@
 /**
- * A manager's lock. Its private files (`pki/node.key`, `pki/data-keys.json`, `pki/storage-key`) are always sealed by
- * a lock key of this node's own; `pki/lock.json` holds that key: in clear while the cluster is not locked (autolock
- * off), sealed by the cluster's unlock key while it is. Then what lies on this disk opens nothing: neither
- * connections as this node, nor its databases, nor secrets, nor the CA's key, until somebody has given the unlock key
- * (`docker swarm unlock`).
+ * Autolock. A manager's private files (`pki/node.key`, `pki/data-keys.json`, `pki/storage-key`) are always encrypted
+ * with its own lock key. `pki/lock.json` holds that key: in plaintext while autolock is off, and encrypted with the
+ * cluster's unlock key while it is on. The node's identity, databases, secrets and CA key are then unreadable until
+ * `docker swarm unlock`.
  *
- * 1. lock.json is the only file that changes when the lock is switched off or the unlock key rotated: at every
- *    moment exactly one unlock key, the one before or the one after, opens it (or none is needed).
- * 2. When the lock is switched on, a new lock key is made, for the old one has lain in clear: lock.json gets both
- *    (sealed), then the files are sealed anew, then lock.json gets the new one alone. Whatever a crash leaves is
- *    sealed by a key in lock.json; `settle` goes on from there.
- * 3. A manager follows the cluster object (keepLock). Off, or to another key, it goes only by a linearizable read:
- *    a state that is being filled again from an old snapshot is not believed.
- * 4. Workers have no lock.json, and their files lie in clear. A worker's certificate beside a lock.json is a
- *    demotion that a crash cut off.
+ * 1. Disabling autolock or rotating the unlock key changes only lock.json, so exactly one unlock key is valid at any
+ *    time.
+ * 2. Enabling autolock creates a new lock key, because the old one was stored in plaintext. lock.json first gets both
+ *    keys, then the files are re-encrypted, then the old key is dropped. After a crash, `settle` continues from there.
+ * 3. `keepLock` follows the cluster object, and confirms each change with a linearizable read, because the local state
+ *    may be replaying an old snapshot.
+ * 4. Workers have no lock.json and store their files in plaintext. A worker with a lock.json is an interrupted
+ *    demotion.
  *
- * raft.db and state.db are sealed by the storage key (storage-key.ts); what is secret in them also by the data keys,
- * which all managers have (vault.ts, cluster-secrets.ts).
+ * raft.db and state.db are encrypted with the storage key (storage-key.ts), and the secrets in them also with the data
+ * keys (vault.ts).
  */
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
@@ -38,11 +36,11 @@ import { DATA_KEYS_FILE, type Vault } from "./vault.ts";
 
 const FILE = "pki/lock.json";
 const FORMAT_VERSION = 1;
-/** How many keys the lock may have: the old and the new one, while the files change from one to the other. */
+/** Maximum number of lock keys: the old and the new one during re-encryption. */
 const KEYS_MAX = 2;
 const RETRY_MS = 500;
 
-/** What a locked cluster answers. Source: moby daemon/cluster/errors.go, errSwarmLocked. */
+/** Docker's error for a locked manager. Source: moby daemon/cluster/errors.go, errSwarmLocked. */
 export const LOCKED =
   'Swarm is encrypted and needs to be unlocked before it can be used. Please use "docker swarm unlock" to unlock it.';
 export const LOCKED_LEAVE =
@@ -56,42 +54,45 @@ const lockSchema = z.union([
 ]);
 
 export type NodeLock = {
-  /** It waits for the unlock key: nothing that is sealed can be opened. */
+  /** Whether the unlock key is required before anything can be decrypted. */
   isLocked(): boolean;
-  /** For the private files. Without a lock (a worker) they are in clear. */
+  /** Encrypts and decrypts the private files. On a worker, which has no lock, they stay in plaintext. */
   files: FileSealer;
-  /** A lock key, in clear, unless there is one. On disk when it returns. */
+  /** Creates and stores a plaintext lock key, unless one exists. */
   make(): void;
-  /** @throws {ClusterError} unauthenticated in stock's words when it is not the key. */
+  /** @throws {ClusterError} unauthenticated, with Docker's message, for a wrong key. */
   unlock(unlockKey: Uint8Array): void;
-  /** Forgets what unlock() opened. */
+  /** Discards the keys that `unlock` decrypted. */
   close(): void;
   /**
-   * Brings the files to the newest lock key, and lock.json to that key alone; makes one first if there is none.
-   * `reseal` writes all private files by `files`. Whatever of it fails may be repeated.
+   * Re-encrypts the files with the newest lock key and drops older keys, creating a key first if necessary. `reseal`
+   * must rewrite all private files through `files`. Safe to repeat after a failure.
    */
   settle(reseal: () => void): void;
-  /** From now on sealed by that unlock key; in clear when undefined. As settle. */
+  /**
+   * Encrypts lock.json with this unlock key, or stores it in plaintext if the key is undefined. See `settle` for
+   * `reseal`.
+   */
   follow(unlockKey: Uint8Array | undefined, reseal: () => void): void;
-  /** Nothing is left to do for this unlock key. */
+  /** Whether the lock is fully switched to this unlock key. */
   isAt(unlockKey: Uint8Array | undefined): boolean;
-  /** This node is no manager any more: its files are in clear, lock.json goes last. */
+  /** Removes the lock at demotion: rewrites the files in plaintext, then deletes lock.json. */
   drop(reseal: () => void): void;
-  /** The node has left; its files are gone or about to go. */
+  /** Deletes lock.json when the node leaves the cluster. */
   forget(): void;
 };
 
 type Open = { type: "open"; keys: Uint8Array[]; unlockKey: Uint8Array | undefined };
 type State = { type: "none" } | { type: "locked"; sealed: string } | Open;
 
-/** @throws {ClusterError} internal when lock.json is there and cannot be read. */
+/** Loads the lock. @throws {ClusterError} internal if lock.json exists but is unreadable. */
 export function openLock(dataDir: string): NodeLock {
   const path = join(dataDir, FILE);
   const { dir, key: nodeKeyPath } = pkiPaths(dataDir);
   let state = load(path);
   const nodeKey = readText(nodeKeyPath);
   if (state.type === "locked" && nodeKey !== undefined && !isSealed(nodeKey)) {
-    // A demotion that a crash cut off: see (4). A manager's key is never in clear while lock.json is sealed.
+    // This is an interrupted demotion, because a manager's key is never plaintext while lock.json is encrypted.
     rmSync(path, { force: true });
     state = { type: "none" };
   }
@@ -146,7 +147,7 @@ export function openLock(dataDir: string): NodeLock {
     },
     make: () => void mustBeOpen(),
     unlock: (unlockKey) => {
-      assert(state.type === "locked", "only what is locked is unlocked");
+      assert(state.type === "locked", "unlock requires a locked lock");
       const keys = openKeys(unlockKey, state.sealed);
       if (!keys) {
         throw new ClusterError(
@@ -196,7 +197,7 @@ export function openLock(dataDir: string): NodeLock {
   return lock;
 }
 
-/** Names the key without telling it. */
+/** Returns the header of an encrypted file, which identifies the key by its hash. */
 function markOf(key: Uint8Array): string {
   const id = createHash("sha256").update(key).digest("hex").slice(0, 16);
   return `${FORMAT_MARKERS.sealedFile}${id}\n`;
@@ -229,7 +230,7 @@ function load(path: string): State {
   if (!parsed.success) {
     throw new ClusterError(
       "internal",
-      `Cannot read ${path}: it is damaged, or of a newer shoal; restore it, or remove ${join(path, "../../node.json")} and join again`,
+      `Cannot read ${path}: it is damaged, or was written by a newer shoal; restore it, or remove ${join(path, "../../node.json")} and join again`,
     );
   }
   if ("sealed" in parsed.data) return { type: "locked", sealed: parsed.data.sealed };
@@ -238,24 +239,27 @@ function load(path: string): State {
 }
 
 export type LockKeeper = {
-  /** The cluster object may have changed. */
+  /** Call when the cluster object may have changed. */
   wake(): void;
   stop(): void;
 };
 
-/** The state, read from the leader or as it is applied here. */
+/** Linearizable and local reads of the cluster state. */
 type StateReader = {
   read<T>(read: (view: ClusterView) => T): Promise<T>;
   readLocal<T>(read: (view: ClusterView) => T): T;
 };
 
-/** Keeps a manager's lock as the cluster object says, from now on: looks at once and when woken, tries again. */
+/**
+ * Keeps a manager's lock in sync with the cluster's autolock setting. Checks immediately and on `wake`, and retries
+ * failures.
+ */
 export function keepLock(options: {
   lock: NodeLock;
   vault: Vault;
   manager: StateReader;
   reseal(): void;
-  /** Runs a step while no other changes the node's files. */
+  /** Runs a step while nothing else changes the node's files. */
   exclusive(run: () => Promise<void>): Promise<void>;
   log: Logger;
 }): LockKeeper {
@@ -269,7 +273,7 @@ export function keepLock(options: {
   const isThere = (cluster: Cluster | undefined) =>
     !cluster || lock.isAt(unlockKeyOf(vault, cluster));
   const step = async () => {
-    // Nothing is known of the cluster yet, or nothing is to be done.
+    // Skip the linearizable read if the cluster is not known yet or the lock already matches.
     if (isThere(manager.readLocal((view) => view.cluster()))) return;
     const cluster = await manager.read((view) => view.cluster());
     if (!cluster) return;
@@ -277,7 +281,10 @@ export function keepLock(options: {
       if (isStopped || lock.isLocked() || isThere(cluster)) return;
       const unlockKey = unlockKeyOf(vault, cluster);
       lock.follow(unlockKey, options.reseal);
-      log.info({ isLockedAtStart: unlockKey !== undefined }, "This manager's lock has changed");
+      log.info(
+        { isLockedAtStart: unlockKey !== undefined },
+        "Applied the cluster's autolock setting",
+      );
     });
     said = undefined;
   };
@@ -290,9 +297,13 @@ export function keepLock(options: {
     clearTimeout(timer);
     step()
       .catch((error: unknown) => {
-        // No leader, a data key that is not here yet, no room on disk. A bug has no code.
+        // Expected errors have a code: no leader, a missing data key or a full disk. Anything else is a bug.
         if (!(error instanceof Error) || !("code" in error)) throw error;
-        if (said !== error.message) log.warn({ err: error.message }, "Lock not followed yet");
+        if (said !== error.message)
+          log.warn(
+            { err: error.message },
+            "Failed to apply the cluster's autolock setting; will retry",
+          );
         said = error.message;
         timer = setTimeout(run, RETRY_MS);
       })

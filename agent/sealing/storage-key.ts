@@ -1,10 +1,9 @@
 /**
- * The key by which this manager seals raft.db and state.db (core/sqlite-seal.ts): `pki/storage-key` (0600), itself
- * sealed by the manager's lock. So what lies on the disk of a manager that needs its unlock key is opened by that
- * alone: specs, configs and environment variables too.
+ * The key with which this manager encrypts raft.db and state.db (core/sqlite-seal.ts). It is stored in
+ * `pki/storage-key` (0600) and encrypted with the lock key, so autolock also protects specs, configs and environment
+ * variables.
  *
- * Every manager has its own; no other one ever gets it. It is there before the first file that is sealed by it,
- * stays for as long as the node manages, and goes with what it has sealed.
+ * Each manager has its own key and never shares it. It is created before the databases and deleted with them.
  */
 import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
@@ -15,10 +14,10 @@ import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-f
 import { SEAL_KEY_BYTES } from "../../net/pki/seal.ts";
 import type { FileSealer } from "../../net/pki/store.ts";
 
-/** The file with the key, under the data directory. */
+/** Path of the key file, relative to the data directory. */
 export const STORAGE_KEY_FILE = "pki/storage-key";
 
-/** The key; one is made where there is none. @throws {ClusterError} internal when the file cannot be read. */
+/** Loads the key, creating it if necessary. @throws {ClusterError} internal if the file is unreadable. */
 export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);
@@ -31,11 +30,11 @@ export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
   if (key.length === SEAL_KEY_BYTES) return key;
   throw new ClusterError(
     "internal",
-    `Cannot read ${path}: it is damaged; restore it, or let the node leave by force and join again`,
+    `Cannot read ${path}: it is damaged; restore it, or run "docker swarm leave --force" and join again`,
   );
 }
 
-/** Writes the file again, sealed as the lock is now. */
+/** Rewrites the file, encrypted with the current lock key. */
 export function resealStorageKey(dataDir: string, files: FileSealer): void {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);
@@ -43,7 +42,7 @@ export function resealStorageKey(dataDir: string, files: FileSealer): void {
   save(path, Buffer.from(files.open(SEAL_CONTEXTS.storageKeyFile, stored), "base64"), files);
 }
 
-/** What it has sealed is gone. */
+/** Deletes the key. Call only after the databases have been deleted. */
 export function forgetStorageKey(dataDir: string): void {
   rmSync(join(dataDir, STORAGE_KEY_FILE), { force: true });
 }

@@ -1,5 +1,5 @@
 /**
- * Unlock keys as people copy them: `SWMKEY-1-<base64 without padding>` of 32 bytes.
+ * The text form of an unlock key: `SWMKEY-1-` followed by 32 bytes in unpadded base64.
  * Source: SwarmKit manager/encryption.
  */
 import { randomBytes } from "node:crypto";
@@ -12,7 +12,9 @@ export function makeUnlockKey(): string {
   return PREFIX + randomBytes(SEAL_KEY_BYTES).toString("base64").replaceAll("=", "");
 }
 
-/** Its bytes, of any length. @throws {ClusterError} invalid-argument in stock's words. */
+/**
+ * Decodes an unlock key without checking its length. @throws {ClusterError} invalid-argument, with Docker's message.
+ */
 export function parseUnlockKey(text: string): Uint8Array {
   const body = text.slice(PREFIX.length);
   if (!text.startsWith(PREFIX) || !/^[A-Za-z0-9+/]*$/.test(body) || body.length % 4 === 1) {

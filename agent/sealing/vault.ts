@@ -1,18 +1,16 @@
 /**
- * The cluster's data keys: `pki/data-keys.json` (0600) of every manager, and of managers only. With them
- * the data of secrets and the credentials of registries are sealed before they are proposed, so that
- * raft.db, state.db, snapshots and what peers send each other hold them sealed; they are opened at two
- * places: on the leader's way to a node whose task needs them (`openAssignments`), and where an update is
- * compared with what there is (routes/data-objects.ts).
+ * The cluster's data keys, stored in `pki/data-keys.json` (0600) on managers only. They encrypt secrets and registry
+ * credentials before these are proposed, so the Raft log, the state and snapshots never hold plaintext. Values are
+ * decrypted when the leader sends them to a node (`openAssignments`), and when an update is compared with the stored
+ * secret (routes/data-objects.ts).
  *
- * 1. A key is on disk before anything is sealed by it.
- * 2. Keys are never replaced, only added: what an older one has sealed can be opened. The newest seals, until the
- *    cluster object names the one that does (data-keys.ts: rotation).
- * 3. A manager has the keys before it joins raft; it gets them from any other one (RPC data-keys) over mutual TLS.
- *    Where no manager has any (a cluster of an older shoal), the leader makes the first.
- * 4. Sealed text: `<key id>.<base64>`; for registry credentials, which are a text of their own, with a prefix.
+ * 1. A key is on disk before it is used.
+ * 2. Keys are only ever added. The newest one encrypts, unless the cluster object names the active key (data-keys.ts).
+ * 3. A manager fetches the keys from another one (RPC `data-keys`) before it joins Raft. If none has any, the leader
+ *    creates the first.
+ * 4. Ciphertext has the form `<key id>.<base64>`. Registry credentials also get a prefix, to tell them from plaintext.
  *
- * The file itself is sealed by the manager's lock (lock.ts).
+ * The file itself is encrypted with the manager's lock key (lock.ts).
  */
 import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
@@ -30,10 +28,10 @@ import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-f
 import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../net/pki/seal.ts";
 import { CLEAR_FILES, type FileSealer } from "../../net/pki/store.ts";
 
-/** The file with the data keys, under the data directory. */
+/** Path of the data key file, relative to the data directory. */
 export const DATA_KEYS_FILE = "pki/data-keys.json";
 const AUTH_PREFIX = FORMAT_MARKERS.sealedValue;
-/** How many data keys there may be, one each rotation: more is somebody's mistake. */
+/** Sanity limit on the number of data keys. Each rotation adds one. */
 const KEYS_MAX = 1_000;
 
 export const dataKeysSchema = z
@@ -42,50 +40,51 @@ export const dataKeysSchema = z
       id: z.string().min(1),
       createdAtMs: z.number(),
       key: z.string(),
-      /** Made for a rotation: seals only once the cluster object names it. */
+      /** Created by a rotation, and not used until the cluster object activates it. */
       isNext: z.literal(true).exactOptional(),
     }),
   )
   .max(KEYS_MAX);
-/** A key that secrets are sealed by. `key`: base64 of 32 bytes. */
+/** A key that encrypts secrets. `key` is 32 bytes in base64. */
 export type DataKey = z.output<typeof dataKeysSchema>[number];
 
 export type Vault = {
   keys(): readonly DataKey[];
-  /** Adds keys of other managers; true when one was new. On disk when it returns. */
+  /** Stores keys from other managers on disk. Returns true if any was new. */
   learn(keys: readonly DataKey[]): boolean;
   make(nowMs: UnixMs): void;
-  /** A key that is to seal next; its id. On disk when it returns. */
+  /** Creates and stores a key for a rotation, and returns its ID. */
   prepare(nowMs: UnixMs): string;
   has(keyId: string): boolean;
-  /** What the cluster object says of the keys: which one seals, which is to seal next. */
+  /** Sets the active and the next key from the cluster object. */
   follow(dataKeys: Cluster["dataKeys"]): void;
-  /** Sealed by the key that seals now. */
+  /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
-  /** Something could not be opened for want of its key, or there is none at all. */
+  /** Whether a needed key is missing, so that keys should be fetched from other managers. */
   isWanting(): boolean;
-  /** @throws {ClusterError} unavailable while there is no key. */
+  /** Encrypts with the active key. @throws {ClusterError} unavailable if this manager does not have it. */
   seal(context: string, data: Uint8Array): string;
-  /** @throws {ClusterError} unavailable when its key is not here (yet); internal when it is damaged. */
+  /** Decrypts a value. @throws {ClusterError} unavailable if its key is missing; internal if it is corrupt. */
   open(context: string, sealed: string): Uint8Array;
-  /** This node is no manager any more. */
+  /** Deletes the keys when this node stops being a manager. */
   forget(): void;
-  /** Reads the file again, once this manager is unlocked. @throws {ClusterError} internal when it cannot be read. */
+  /** Reloads the file after an unlock. @throws {ClusterError} internal if it is unreadable. */
   load(): void;
-  /** Writes the file again, sealed as the lock is now. */
+  /** Rewrites the file, encrypted with the current lock key. */
   save(): void;
 };
 
 /**
- * For a host that is in no cluster: a leave that was cut off may have left the keys and not the lock that opens them.
+ * Deletes the key file of a host that is in no cluster. An interrupted leave may have left it without the lock that
+ * decrypts it.
  */
 export function removeDataKeys(dataDir: string): void {
   rmSync(join(dataDir, DATA_KEYS_FILE), { force: true });
 }
 
 /**
- * Empty while `isLocked`, until load().
- * @throws {ClusterError} internal when the file is there and cannot be read.
+ * Loads the data keys. If `isLocked`, the vault stays empty until `load()`.
+ * @throws {ClusterError} internal if the file exists but is unreadable.
  */
 export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false): Vault {
   const path = join(dataDir, DATA_KEYS_FILE);
@@ -136,7 +135,7 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
       if (!with_) {
         throw new ClusterError(
           "unavailable",
-          "This manager does not have the key yet by which secrets are sealed: try again in some seconds",
+          "This manager does not have the data key that encrypts secrets yet: try again in a few seconds",
           { retry: "later" },
         );
       }
@@ -166,7 +165,7 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
   return vault;
 }
 
-/** As Vault.open, by keys that are in no vault. */
+/** Like `Vault.open`, but with an explicit list of keys. */
 export function openByKeys(keys: readonly DataKey[], context: string, sealed: string): Uint8Array {
   const [id = "", text = ""] = sealed.split(".", 2);
   const with_ = keys.find((key) => key.id === id);
@@ -193,7 +192,7 @@ function load(path: string, files: FileSealer): DataKey[] {
   if (parsed.success) return parsed.data;
   throw new ClusterError(
     "internal",
-    `Cannot read ${path}: it is damaged; remove it if another manager is there to get it from, else restore it`,
+    `Cannot read ${path}: it is damaged; remove it if another manager can supply the keys, otherwise restore it`,
   );
 }
 
@@ -204,14 +203,14 @@ function save(path: string, keys: readonly DataKey[], files: FileSealer): void {
   syncDirectory(dir);
 }
 
-/** The spec with its data sealed for the secret of this id. */
+/** Returns the spec with its data encrypted and bound to the secret's ID. */
 export function sealSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
   const { Data, ...rest } = spec;
   if (Data === undefined) return spec;
   return { ...rest, Sealed: vault.seal(SEAL_CONTEXTS.secret(id), Uint8Array.fromBase64(Data)) };
 }
 
-/** The spec with its data in clear. @throws {ClusterError} as Vault.open. */
+/** Returns the spec with its data decrypted. @throws {ClusterError} see `Vault.open`. */
 export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
   const { Sealed, ...rest } = spec;
   if (Sealed === undefined) return spec;
@@ -221,7 +220,7 @@ export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSp
   };
 }
 
-/** A key of encrypted networks as it is in the cluster object. @throws {ClusterError} as Vault.seal. */
+/** Encrypts a network encryption key for the cluster object. @throws {ClusterError} see `Vault.seal`. */
 export function sealMeshKey(vault: Vault, id: string, secret: Uint8Array): string {
   return vault.seal(SEAL_CONTEXTS.meshKey(id), secret);
 }
@@ -230,7 +229,10 @@ function openMeshKey(vault: Vault, id: string, sealed: string): Uint8Array {
   return vault.open(SEAL_CONTEXTS.meshKey(id), sealed);
 }
 
-/** The keys sealed by the key that seals now; undefined when they are. @throws {ClusterError} as Vault.open. */
+/**
+ * Re-encrypts the network keys with the active key. Returns undefined if they already use it.
+ * @throws {ClusterError} see `Vault.open`.
+ */
 export function resealMeshKeys(vault: Vault, keys: readonly MeshKey[]): MeshKey[] | undefined {
   if (keys.every(({ secret }) => vault.isCurrent(secret))) return undefined;
   return keys.map((key) => ({
@@ -239,19 +241,22 @@ export function resealMeshKeys(vault: Vault, keys: readonly MeshKey[]): MeshKey[
   }));
 }
 
-/** X-Registry-Auth as it is stored in a spec. */
+/** Encrypts an X-Registry-Auth header for storage in a spec. */
 export function sealRegistryAuth(vault: Vault, auth: string): string {
   return `${AUTH_PREFIX}${vault.seal(SEAL_CONTEXTS.registryAuth, Buffer.from(auth))}`;
 }
 
-/** The header sealed by the key that seals now; undefined when it is. @throws {ClusterError} as Vault.open, seal. */
+/**
+ * Re-encrypts stored credentials with the active key. Returns undefined if they already use it.
+ * @throws {ClusterError} see `Vault.open` and `Vault.seal`.
+ */
 export function resealRegistryAuth(vault: Vault, stored: string): string | undefined {
   if (!stored.startsWith(AUTH_PREFIX)) return sealRegistryAuth(vault, stored);
   if (vault.isCurrent(stored.slice(AUTH_PREFIX.length))) return undefined;
   return sealRegistryAuth(vault, openRegistryAuth(vault, stored));
 }
 
-/** The header again. @throws {ClusterError} as Vault.open. */
+/** Decrypts a stored X-Registry-Auth header. @throws {ClusterError} see `Vault.open`. */
 export function openRegistryAuth(vault: Vault, stored: string): string {
   if (!stored.startsWith(AUTH_PREFIX)) return stored;
   return Buffer.from(
@@ -260,8 +265,8 @@ export function openRegistryAuth(vault: Vault, stored: string): string {
 }
 
 /**
- * The message with what its node needs in clear. What cannot be opened is left out, and told to
- * `onFailure`: a secret as a whole (its tasks wait for it), of a task its credentials.
+ * Decrypts the assignments for a node. On a failure, `onFailure` is called and the secret is omitted, so that its tasks
+ * wait; a task is sent without its registry credentials.
  */
 export function openAssignments(
   vault: Vault,

@@ -54,7 +54,7 @@ describeLab(
       await waitFor("the node", async () => (await stateOf(3)).startsWith("ready:its clock is"));
       expect(await stateOf(3)).toContain(`${words}: synchronize it`);
       expect(await infoOf(3)).toMatch(
-        new RegExp(`Error: This host's clock is .*${words}, by its cluster's time`),
+        new RegExp(`Error: This host's clock is .*${words}, compared with the cluster's time`),
       );
       expect(await containersOf(3)).toEqual(before);
     });

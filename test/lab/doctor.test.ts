@@ -66,7 +66,9 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     ]);
     expect(stdout).toContain("also from inside a container on 1 of 1 networks");
     const alone = await doctor(3);
-    expect(alone.stdout).toStartWith("Note: only this node was checked: this node is no manager");
+    expect(alone.stdout).toStartWith(
+      "Note: only this node was checked: this node is not a manager",
+    );
     expect(alone.code).toBe(0);
     const one = await examine(2, "--node", "h3");
     expect(one.report.nodes.map(({ hostname }) => hostname)).toEqual(["h3"]);

@@ -158,7 +158,7 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
 
     expect(await shoal("why web")).toContain("On h2, the Docker Engine is unreachable");
     expect(await shoal("events")).toContain("engine unreachable");
-    expect(worker().agentLog()).toContain("this node takes no tasks");
+    expect(worker().agentLog()).toContain("this node accepts no tasks");
     const doctor = await shoal("net doctor");
     expect(doctor).toContain("start or restart Docker on h2");
     expect(doctor).not.toContain("0.0.0.0");

@@ -143,7 +143,7 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     await waitFor("host 3 to say so", async () => {
       const { certificate, error } = (await statusOf(3)).node;
       expect(certificate.failure).toContain("The external CA did not sign");
-      expect(error).toContain("was not renewed yet: The external CA did not sign");
+      expect(error).toContain("has not been renewed: The external CA did not sign");
       return true;
     });
     expect(await lab.client.curl(`http://${lab.host(3).address}:8080/`)).not.toBe("");

@@ -21,7 +21,7 @@ describeLab("a new cluster by force, from a damaged log", { hosts: 3, agents: tr
   };
   const waitsForOthers = (host: number) =>
     waitFor(`host ${host} to wait for the others`, async () =>
-      (await logOf(host)).includes("it is rebuilt from the others"),
+      (await logOf(host)).includes("rebuilding it from the other managers"),
     );
 
   beforeAll(async () => {
@@ -54,7 +54,7 @@ describeLab("a new cluster by force, from a damaged log", { hosts: 3, agents: tr
     await lab.host(1).startAgent();
     await waitsForOthers(1);
     expect(await force(1)).toMatchObject({ code: 0 });
-    expect(await logOf(1)).toContain("The log begins anew from state.db");
+    expect(await logOf(1)).toContain("Recreated the Raft log from state.db");
     expect(await docker(1, "service", "ls", "--format", "{{.Name}}")).toBe("web");
     await docker(1, "config", "create", "after", "/etc/hostname");
     await lab.host(1).killAgent("SIGKILL");

@@ -42,13 +42,15 @@ describeLab("formation", { hosts: 4 }, (made) => {
     await waitFor("h1 to say that it waits for h3 only", async () => {
       const { Error: error, LocalNodeState } = await swarmOf(1);
       expect(LocalNodeState).toBe("inactive");
-      return error.includes("the cluster is founded when all answer: h3: Cannot connect to h3");
+      return error.includes(
+        "the cluster will be initialized when all peers respond: h3: Cannot connect to h3",
+      );
     });
     await start(3, "other");
     await waitFor("h1 to say what is wrong with h3", async () =>
-      (await swarmOf(1)).Error.includes("h3: the formation secrets of the two hosts differ"),
+      (await swarmOf(1)).Error.includes("h3: the two hosts have different bootstrap secrets"),
     );
-    expect((await swarmOf(2)).Error).toContain("h1 is to found the cluster");
+    expect((await swarmOf(2)).Error).toContain("h1 will initialize the cluster");
     await lab.host(3).killAgent();
   });
 

@@ -49,7 +49,7 @@ describeLab("a former manager", { hosts: 3, agents: true }, (made) => {
     for (const target of [1, 3]) {
       const { commitIndex, term } = await raftOf(target);
       expect(await speak(2, target, String(commitIndex), String(term))).toMatch(
-        /^open\nNode \S+ is no manager any more$/,
+        /^open\nNode \S+ is no longer a manager$/,
       );
     }
     await docker("service create --detach --name web --replicas 0 lab:latest");

@@ -199,8 +199,8 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
       const lines = lab.host(host).agentLog().split("\n");
       const wrong = lines.filter(
         (line) =>
-          line.includes("Mesh could not be programmed") ||
-          (line.includes("drift mended") && /"(proxy|route|rule|address|neighbour):/.test(line)),
+          line.includes("Failed to program the mesh") ||
+          (line.includes("Repaired drift") && /"(proxy|route|rule|address|neighbour):/.test(line)),
       );
       expect([host, wrong]).toEqual([host, []]);
     }

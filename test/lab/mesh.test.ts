@@ -355,7 +355,7 @@ function describeMesh(title: string, options: LabTestOptions): void {
     test("where nobody touched the rules nothing had to be mended", () => {
       for (const host of [2, 3]) {
         const lines = lab.host(host).agentLog().split("\n");
-        const mended = lines.filter((line) => line.includes("Mesh drift mended"));
+        const mended = lines.filter((line) => line.includes("Repaired drift"));
         expect([host, mended]).toEqual([host, []]);
       }
     });

@@ -114,7 +114,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
       await waitFor("another leader", async () => (await leader(other)) !== full);
       // The others know it sooner than the one that has handed over says so.
       await waitFor("its word of it", () =>
-        lab.host(full).agentLog().includes("Leadership handed over for want of space"),
+        lab.host(full).agentLog().includes("Transferred leadership because disk space is low"),
       );
       await write(full, "while-low");
       expect((await status(full)).node.error).toContain(`the file system of ${DATA_DIR} has`);
@@ -149,7 +149,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
     await waitFor("the ballast", () => existsSync(`/proc/${before}/root${DATA_DIR}/raft/ballast`));
   });
 
-  test("a damaged or lost state.db is rebuilt from snapshot and log at the next start", async () => {
+  test("a damaged or lost Rebuilding state.db from the Raft snapshot and log at the next start", async () => {
     for (const harm of [
       `dd if=/dev/urandom of=${DATA_DIR}/state/state.db bs=1024 seek=6 count=20 conv=notrunc`,
       `rm -f ${DATA_DIR}/state/state.db*`,
@@ -166,7 +166,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
       });
     }
     const log = lab.host(2).agentLog();
-    expect(log).toContain("state.db is rebuilt from snapshot and log");
+    expect(log).toContain("Rebuilding state.db from the Raft snapshot and log");
     expect(log).toContain("it was empty or missing");
   });
 
@@ -277,7 +277,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
     expect(text).toContain("The swarm does not have a leader");
     expect(text).toContain(`at 192.168.77.2:2377`);
     expect(text).toContain(`at ${addressOf(3)}:2377`);
-    expect(text).toContain("2 of 3 are needed, 1 answer");
+    expect(text).toContain("2 of 3 are needed, 1 reachable");
     expect(text).toContain("--force-new-cluster");
     const { node, raft } = await status(1);
     expect(node.leaderLostMs).toBeGreaterThan(2_000);
@@ -337,7 +337,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
       );
     await waitFor("h3 as a manager", async () => (await nodeLs(1)).includes("h3 Ready Reachable"));
     expect(await refusal(1, "docker", "swarm", "init", "--force-new-cluster")).toContain(
-      "this one has a leader and a quorum",
+      "the current one has a leader and a quorum",
     );
     await answers(HOSTS);
   });
@@ -437,7 +437,7 @@ describeLab("recovery from a backup", { hosts: 4 }, (made) => {
     bytes[bytes.length >> 1]! ^= 1;
     writeFileSync(damaged, bytes);
     expect(await refusal(1, "shoal", "restore", damaged, ...passphrase)).toContain(
-      "its checksum differs",
+      "its checksum does not match",
     );
     rmSync(damaged);
     expect(await sh(1, `find ${DATA_DIR} -type f`)).toBe("");
@@ -500,13 +500,13 @@ describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
         const result = await lab
           .host(1)
           .tryRun(["docker", "network", "create", "-d", "overlay", name]);
-        return result.stderr.includes("takes no changes") ? result.stderr : undefined;
+        return result.stderr.includes("rejects changes") ? result.stderr : undefined;
       });
     } finally {
       isOver = true;
       await writer;
     }
-    expect(text).toContain(`takes no changes: the file system of ${DATA_DIR} has`);
+    expect(text).toContain(`rejects changes: the file system of ${DATA_DIR} has`);
     expect(text).toContain("MiB left");
     await diskState(1, "critical");
     expect(lines(await lab.host(1).docker("service", "ls", "-q"))).toHaveLength(1);
@@ -524,7 +524,7 @@ describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
     await lab.host(1).startAgent();
     await waitFor("the node to say so", async () =>
       (await lab.host(1).docker("info", "--format", "{{.Swarm.Error}}")).startsWith(
-        "This node waits for room on disk",
+        "This node is waiting for disk space",
       ),
     );
     const pid = lab.host(1).pid("agent");

@@ -73,7 +73,9 @@ describeLab(
     test("without managers the hosts find each other, also after a power cut", async () => {
       await lab.host(1).cutOff();
       await waitFor("the hosts to be on their own", async () =>
-        SITE.every((host) => lab.host(host).agentLog().includes("neighbours are told what serves")),
+        SITE.every((host) =>
+          lab.host(host).agentLog().includes("exchanging task health with peers"),
+        ),
       );
       const before = await running("web");
       // One of them has what was another's.
@@ -186,7 +188,9 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
   test("a device that somebody has removed is made anew", async () => {
     for (const host of [2, 4]) await lab.host(host).run(["ip", "link", "del", "viashoal"]);
     await waitFor("the device", async () =>
-      [2, 4].every((host) => lab.host(host).agentLog().includes("was gone, and is made anew")),
+      [2, 4].every((host) =>
+        lab.host(host).agentLog().includes("was missing and has been recreated"),
+      ),
     );
     await waitFor("all answers", () => areAllReached([2, 4], [4, 2], [4, 3]));
   });
@@ -213,7 +217,9 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     const before = await containers();
     await lab.setNatLink("down");
     await waitFor("the hosts to be on their own", async () =>
-      [2, 3].every((host) => lab.host(host).agentLog().includes("neighbours are told what serves")),
+      [2, 3].every((host) =>
+        lab.host(host).agentLog().includes("exchanging task health with peers"),
+      ),
     );
     expect(await areAllReached([2, 3], [3, 2])).toBe(true);
     await lab.host(3).setAddress("10.77.0.33");
@@ -239,10 +245,10 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     await lab.host(4).run(["iptables", "-I", ...rule]);
     const [translated, walled] = await Promise.all([join(3, 1), join(4, 1)]);
     expect(translated.stderr).toContain(
-      `cannot join as a manager: it is behind address translation (its own address is ${lab.host(3).address}, others see ${NAT_ADDRESS})`,
+      `cannot join as a manager: it is behind NAT (its own address is ${lab.host(3).address}, others see ${NAT_ADDRESS})`,
     );
     expect(walled.stderr).toContain(
-      `cannot join as a manager: the managers cannot reach this host at ${lab.host(4).address}:2377 (no answer)`,
+      `cannot join as a manager: the managers cannot reach this host at ${lab.host(4).address}:2377 (no response)`,
     );
     expect(await nodes()).toBe(before);
     for (const host of [3, 4]) {

@@ -111,7 +111,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     const before = await running("web");
     await lab.host(1).cutOff();
     await waitFor("the hosts to be on their own", async () =>
-      SITE.every((host) => lab.host(host).agentLog().includes("neighbours are told what serves")),
+      SITE.every((host) => lab.host(host).agentLog().includes("exchanging task health with peers")),
     );
     expect(await areAllAnswered(SITE, 10)).toBe(true);
     const [victim = ""] = await containersOn(2, "web");
@@ -175,7 +175,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     expect(await running("web")).toEqual(before);
     await waitFor("the tasks of before", async () => Bun.deepEquals(await tasksOf("web"), tasks));
     const events = await lab.host(1).run([DEFAULT_BINARY, "events", "--since", "1h"]);
-    expect(events).toContain("by its node, as no manager was in reach");
+    expect(events).toContain("by its node while no manager was reachable");
     expect(await areAllAnswered([1, ...SITE], 10)).toBe(true);
   });
 });

@@ -1,19 +1,15 @@
 /**
- * The backup file: one cluster's whole state at one applied index, in one file that proves itself.
+ * Encodes and decodes the backup file: a cluster's whole state at one applied index.
  *
- *   line 1   `shoal-backup 1`                     magic and format version
- *   line 2   JSON: BackupHeader                   readable without the passphrase
- *   then     the body, or AES-256-GCM of it followed by the tag
- *              line 1   JSON: the keys by which secrets are sealed (vault.ts); not in format 1
- *              then     the snapshot (core/store/sqlite-snapshot.ts)
- *   end      SHA-256 of all bytes before          finds damage before anything is tried
+ * 1. A line `shoal-backup <format version>`.
+ * 2. A line of JSON (`BackupHeader`), readable without the passphrase.
+ * 3. The body: a line of JSON with the data keys (not in format 1), then the snapshot (core/store/sqlite-snapshot.ts).
+ *    With a passphrase, the body is encrypted with AES-256-GCM and followed by the tag.
+ * 4. The SHA-256 of all preceding bytes.
  *
- * With a passphrase the key is scrypt's, and both lines are authenticated with the body. The header
- * tells what the backup is (cluster, index, time), never what is in it. Everything else is in the
- * body: the CA's private key, the join tokens, all secrets, and the keys that open them. Whoever reads
- * an unencrypted backup can become any node of the cluster.
- *
- * Pure but for randomness; files and sockets are the callers' (cli/backup.ts, node/api-deps.ts, lifecycle/init.ts).
+ * The key is derived with scrypt, and the first two lines are authenticated with the body. The header holds only
+ * metadata. The body holds the CA key, the join tokens, all secrets and the keys that decrypt them, so an unencrypted
+ * backup allows impersonating any node.
  */
 import { createCipheriv, createDecipheriv, createHash, randomBytes, scryptSync } from "node:crypto";
 import { z } from "zod";
@@ -26,29 +22,29 @@ import { type DataKey, dataKeysSchema, openByKeys } from "../../sealing/vault.ts
 
 const MAGIC = FORMAT_MARKERS.backup;
 const FORMAT_VERSION = 2;
-/** The first format that has the data keys. Before, the body was the snapshot alone, with secrets in clear. */
+/** The first format that includes the data keys. In format 1 the body is only the snapshot, with plaintext secrets. */
 const FORMAT_WITH_KEYS = 2;
 const DIGEST_BYTES = 32;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
-/** The longest header: it has some hundred bytes, so a longer line is another file. */
+/** Maximum header length. Real headers have a few hundred bytes. */
 const HEADER_BYTES_MAX = 4_096;
-/** What deriving a key costs, by OWASP's figure for scrypt (2^17, 8, 1): about 128 MiB and half a second. */
+/** OWASP's recommended scrypt parameters (2^17, 8, 1), which cost about 128 MiB and half a second. */
 const SCRYPT = { N: 131_072, r: 8, p: 1 } as const;
-/** How much memory a header may ask scrypt to take: somebody may have written it to use up the host's. */
+/** Limit on the scrypt memory that a header may request, so that a crafted file cannot exhaust the host. */
 const SCRYPT_BYTES_MAX = 512 * 1024 * 1024;
 export const PASSPHRASE_LENGTH_MIN = 8;
 
 const headerSchema = z.object({
   createdAt: z.string(),
-  /** The shoal that wrote it. */
+  /** The shoal version that wrote the backup. */
   shoalVersion: z.string(),
   clusterId: z.string(),
-  /** The node that wrote it. */
+  /** The node that wrote the backup. */
   nodeId: z.string(),
-  /** Every change up to this raft index is in it, and none after. */
+  /** The backup contains exactly the changes up to this Raft index. */
   index: z.number().int().nonnegative(),
-  /** Made without a leader: acknowledged changes may be missing. */
+  /** The backup was taken without a leader, so acknowledged changes may be missing. */
   isStale: z.boolean(),
   encryption: z
     .object({
@@ -66,13 +62,13 @@ const headerSchema = z.object({
 export type BackupHeader = z.output<typeof headerSchema>;
 export type Backup = {
   header: BackupHeader;
-  /** As `encodeSnapshot` makes it. */
+  /** The output of `encodeSnapshot`. */
   snapshot: Uint8Array;
-  /** Of the secrets in it; none in a file of format 1. */
+  /** The keys that decrypt the snapshot's secrets. Empty for format 1. */
   dataKeys: readonly DataKey[];
 };
 
-/** The file's bytes. @throws {ClusterError} invalid-argument for a passphrase that is too short. */
+/** Encodes a backup file. @throws {ClusterError} invalid-argument if the passphrase is too short. */
 export function encodeBackup(
   backup: Omit<Backup, "header"> & { header: Omit<BackupHeader, "encryption"> },
   passphrase?: string,
@@ -103,15 +99,15 @@ export function encodeBackup(
   return sealed(head, [...body, cipher.getAuthTag()]);
 }
 
-/** The header of whole and undamaged bytes. @throws {ClusterError} invalid-argument, failed-precondition. */
+/** Verifies the checksum and returns the header. @throws {ClusterError} invalid-argument, failed-precondition. */
 export function readBackupHeader(data: Uint8Array): BackupHeader {
   return split(data).header;
 }
 
 /**
- * The backup in the bytes, proved: checksum, passphrase, and that the snapshot can be read.
- * @throws {ClusterError} invalid-argument when it is no backup, damaged, or the passphrase is missing
- * or wrong; failed-precondition for a newer format.
+ * Verifies and decodes a backup file.
+ * @throws {ClusterError} invalid-argument if the file is not a backup or is corrupt, or if the passphrase is missing or
+ * wrong; failed-precondition for a newer format.
  */
 export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
   const { header, head, body, format } = split(data);
@@ -124,11 +120,12 @@ export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
     if (!(cause instanceof ClusterError)) throw cause;
     throw damaged(cause.message, cause);
   }
-  if (index !== header.index) throw damaged(`it says index ${header.index} and holds ${index}`);
+  if (index !== header.index)
+    throw damaged(`its header has index ${header.index}, but its snapshot has index ${index}`);
   return { header, snapshot, dataKeys };
 }
 
-/** The unlock key of the cluster in the backup; undefined when it is not locked. @throws {ClusterError} */
+/** Returns the unlock key stored in the backup, or undefined if autolock is off. @throws {ClusterError} */
 export function unlockKeyIn({ snapshot, dataKeys }: Backup): string | undefined {
   const { index, rows: bodies } = decodeSnapshot(snapshot);
   const rows = createMemoryRows();
@@ -146,7 +143,7 @@ function splitBody(body: Uint8Array, format: number): Omit<Backup, "header"> {
   const end = body.indexOf(0x0a);
   const line = new TextDecoder().decode(body.subarray(0, Math.max(0, end)));
   const dataKeys = dataKeysSchema.safeParse(parsed(line));
-  if (end < 0 || !dataKeys.success) throw damaged("the keys of its secrets cannot be read");
+  if (end < 0 || !dataKeys.success) throw damaged("its data keys are unreadable");
   return { dataKeys: dataKeys.data, snapshot: body.subarray(end + 1) };
 }
 
@@ -188,7 +185,7 @@ function split(data: Uint8Array) {
     .update(data.subarray(0, Math.max(0, end)))
     .digest();
   if (end < afterMagic || !digest.equals(data.subarray(end))) {
-    throw damaged("its checksum differs: it was changed, or not copied whole");
+    throw damaged("its checksum does not match, so it was modified or truncated");
   }
   const [line, afterHead] = lineAt(data, afterMagic);
   const header = headerSchema.safeParse(parsed(line));
@@ -225,22 +222,23 @@ function decrypt(
   if (passphrase === undefined) {
     throw new ClusterError(
       "invalid-argument",
-      "Cannot read the backup: it is encrypted; give its passphrase by --passphrase-file",
+      "Cannot read the backup: it is encrypted; pass its passphrase with --passphrase-file",
     );
   }
   const { N, r, p } = encryption;
-  if (128 * N * r * p > SCRYPT_BYTES_MAX) throw damaged("its key derivation would take too much");
+  if (128 * N * r * p > SCRYPT_BYTES_MAX)
+    throw damaged("its key derivation would need too much memory");
   const key = deriveKey(passphrase, Buffer.from(encryption.salt, "base64"), { N, r, p });
   const nonce = Buffer.from(encryption.nonce, "base64");
   const at = body.length - TAG_BYTES;
-  if (nonce.length !== 12 || at < 0) throw damaged("its encryption header does not fit its body");
+  if (nonce.length !== 12 || at < 0) throw damaged("its encryption header does not match its body");
   const decipher = createDecipheriv("aes-256-gcm", key, nonce);
   decipher.setAAD(head);
   decipher.setAuthTag(body.subarray(at));
   try {
     return Buffer.concat([decipher.update(body.subarray(0, at)), decipher.final()]);
   } catch (cause) {
-    // The checksum has shown that the file is as it was written.
+    // The checksum has ruled out corruption, so the passphrase must be wrong.
     throw new ClusterError("invalid-argument", "Cannot read the backup: the passphrase is wrong", {
       cause,
     });

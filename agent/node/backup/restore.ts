@@ -1,17 +1,14 @@
 /**
- * From a backup to the disk of a new cluster's only manager: the same cluster id, CA, services,
- * networks, secrets and worker nodes, one new manager node, and a raft log that begins with all of
- * it as its snapshot. state.db is filled from there at the first start, as after its loss.
+ * Turns a backup into the files of a cluster's only manager. The cluster ID, CA, services, networks, secrets and
+ * workers are kept, and form the initial snapshot of a new Raft log. state.db is rebuilt from that at the first start.
  *
- * 1. The restored log begins INDEX_GAP above the backup: versions that the old cluster gave out after
- *    the backup are never given out again for something else, so a client that remembers one gets
- *    "update out of sequence" and not somebody else's object. Source: etcdutl restore --bump-revision.
- * 2. The manager is a node with a new id and key. A manager of the old cluster that comes back finds no
- *    member of its id at any known address, and that its node is a worker.
- * 3. The old managers' nodes stay as workers that are down: their tasks run elsewhere, their owners
- *    remove them or find them taking part again.
+ * 1. The log starts INDEX_GAP above the backup's index, so that object versions issued after the backup are never
+ *    reused. A client that holds one gets "update out of sequence". Source: etcdutl restore --bump-revision.
+ * 2. The manager is a new node with a new ID and key. An old manager that returns is no longer a Raft member, and
+ *    learns that it is a worker.
+ * 3. The old managers remain as down workers, so their tasks are rescheduled.
  *
- * Nothing here is in force before node.json is written (lifecycle/enter.ts).
+ * Nothing takes effect until node.json is written (lifecycle/enter.ts).
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
@@ -36,7 +33,7 @@ import type { Backup } from "./backup.ts";
 import { createCertificateSigner } from "../../sealing/certificate-signer.ts";
 import { openByKeys } from "../../sealing/vault.ts";
 
-/** How far a restored log's index jumps: more changes than any cluster makes between its last backup and its end. */
+/** Index jump of a restored log. It exceeds the number of changes that any cluster makes after its last backup. */
 const INDEX_GAP = 1_000_000;
 const SNAPSHOT_PIECE_BYTES = 512 * 1024;
 const FIRST_TERM = 1;
@@ -46,14 +43,16 @@ export type Restored = {
   clusterId: string;
   tls: TlsIdentity;
   index: RaftIndex;
-  /** The state that the new cluster begins with. */
+  /** The initial state of the restored cluster. */
   snapshot: Uint8Array;
-  /** Nodes of the old cluster that stay: workers, and managers that are workers now. */
+  /** Number of workers in the backup, not counting the demoted managers. */
   workerCount: number;
   formerManagerCount: number;
 };
 
-/** @throws {ClusterError} failed-precondition when the backup holds no cluster; nothing has been made then. */
+/**
+ * Builds the restored state in memory. @throws {ClusterError} failed-precondition if the backup has no cluster object.
+ */
 export async function restoreCluster(input: {
   backup: Backup;
   addresses: NodeAddresses;
@@ -70,13 +69,13 @@ export async function restoreCluster(input: {
   if (!cluster) {
     throw new ClusterError(
       "failed-precondition",
-      "Cannot restore: the backup was made before its cluster was complete; use another one",
+      "Cannot restore: the backup was taken before its cluster finished initializing; use another backup",
     );
   }
   rows.put("cluster", withKnownKeys(cluster, input.backup));
   const nodes = rows.nodes();
   const managers = nodes.filter((node) => node.role === "manager" || node.spec.Role === "manager");
-  // A worker that had this host's address was this machine: its tasks and its address would else be waited for.
+  // A node with this host's address was this machine. Mark it down, so that its tasks and address are released.
   const isHere = (node: NodeObject) => node.dataPathAddr === addresses.dataPath;
   for (const node of nodes) {
     if (managers.includes(node) || isHere(node)) rows.put("node", demoted(node, index, nowMs));
@@ -86,7 +85,7 @@ export async function restoreCluster(input: {
   const { keyPem, csrPem } = await createKeyAndCsr();
   const { dataKeys } = input.backup;
   const keys = { open: (context: string, text: string) => openByKeys(dataKeys, context, text) };
-  // An external CA is asked without a certificate: there is none yet.
+  // An external CA is called without a client certificate, because the node has none yet.
   const sign = createCertificateSigner({ vault: keys, nowMs: () => nowMs });
   const certificatePem = await sign(cluster, { csrPem, nodeId, role: "manager" });
   rows.put("node", {
@@ -112,7 +111,7 @@ export async function restoreCluster(input: {
   };
 }
 
-/** A rotation of the data key that the backup does not have the key of is over, for nobody else has it either. */
+/** Drops references to data keys that the backup lacks, which abandons a rotation in progress. */
 function withKnownKeys({ dataKeys, ...cluster }: Cluster, backup: Backup): Cluster {
   const isKnown = (id: string | undefined) => backup.dataKeys.some((key) => key.id === id);
   if (!dataKeys) return cluster;
@@ -139,8 +138,8 @@ function demoted(node: NodeObject, index: RaftIndex, nowMs: UnixMs): NodeObject 
 }
 
 /**
- * raft.db of a cluster's only manager whose log is lost, from its state.db: what was applied to that is what is left.
- * @throws {ClusterError} failed-precondition when it holds no cluster; what is wrong with it.
+ * Recreates raft.db from state.db for a sole manager that has lost its log. Returns the last applied index.
+ * @throws {ClusterError} failed-precondition if state.db has no cluster object; other codes if it is corrupt.
  */
 export function writeLogFromState(
   dataDir: string,
@@ -157,9 +156,9 @@ export function writeLogFromState(
   }
   const { index, rows } = decodeSnapshot(data);
   if (!rows.some(({ table }) => table === "cluster")) {
-    throw new ClusterError("failed-precondition", "its state.db holds no cluster");
+    throw new ClusterError("failed-precondition", "its state.db contains no cluster");
   }
-  // Above whatever the lost part of the log had given out.
+  // Skip past any versions that the lost part of the log had issued.
   const next = index + INDEX_GAP;
   const bodies = rows.map(({ table, object }) => ({ table, body: JSON.stringify(object) }));
   const snapshot = encodeSnapshot(next, bodies);
@@ -172,7 +171,7 @@ export function writeLogFromState(
   return index;
 }
 
-/** Writes raft.db of the restored cluster's only member. What was in `raftDir` is removed. */
+/** Replaces `raftDir` with a raft.db that has the snapshot as its base and this node as its only member. */
 export function writeRestoredLog(
   raftDir: string,
   addr: string,

@@ -1,11 +1,9 @@
 /**
- * Keeps this node's certificate good: a new one when half to four fifths of its life are over, and when the
- * managers want it of another root; trusts the roots that they name (core/ca/root-rotation.ts).
+ * Schedules the renewal of this node's certificate: between 50% and 80% of its lifetime, and when the root CA is
+ * rotated. Also updates the trusted roots (core/ca/root-rotation.ts).
  *
- * The certificate itself and who uses it belong to the node; here is only when a new one is asked for. What fails
- * (no manager in reach, an external CA that does not answer) breaks nothing before the certificate's end, is
- * tried again with a back-off, and is told by status(). An expired certificate still asks for its successor
- * (net/rpc/tls.ts).
+ * A failed renewal is retried with back-off, is reported by `status()`, and has no effect until the certificate
+ * expires. An expired certificate can still be used to request its replacement (net/rpc/tls.ts).
  */
 import { X509Certificate } from "node:crypto";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -23,50 +21,50 @@ import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import { clusterTimeMs, type TlsIdentity } from "../../../net/pki/identity.ts";
 import type { Logger } from "../../host/logger.ts";
 
-/** How often the time is looked at again: the clock may be set. */
+/** Interval for rechecking the renewal time, because the clock may be adjusted. */
 const RENEW_CHECK_MS = 60_000;
 const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 300_000;
-/** The first pause after a failure while the roots change: everybody waits for this node. */
+/** Initial back-off during a root rotation. It is short, because the rotation waits for every node. */
 const FOLLOW_RETRY_MS_MIN = 500;
 const FOLLOW_RETRY_MS_MAX = 10_000;
-/** The time over which nodes spread their renewals when the root CA changes. */
+/** Window over which nodes spread their renewals when the root CA changes. */
 const CA_SPREAD_MS = 1_000;
 
 export type CertificateStatus = {
   notAfterMs: UnixMs;
-  /** The last attempts failed. */
+  /** The last renewal error. Absent after a success. */
   failure?: string;
-  /** Since the start. */
+  /** Failed renewals since the agent started. */
   failureCount: number;
 };
 
 export type CertificateKeeper = {
   /**
-   * A new key with a new certificate, in use when this resolves; gives its role.
-   * @throws {ClusterError} as the managers answer.
+   * Gets a new key and certificate, starts using them, and returns the certificate's role.
+   * @throws {ClusterError} the managers' error.
    */
   renew(): Promise<NodeRole>;
-  /** Renews the present certificate when its time comes; instead of what was armed before. */
+  /** Schedules the renewal of the current certificate, replacing any earlier schedule. */
   arm(): void;
   disarm(): void;
-  /** Trusts the roots that the managers name, with a certificate of the one that they want. */
+  /** Trusts the roots in `settings`, and renews the certificate if another root should have issued it. */
   followCa(settings: NodeSettings): void;
-  /** Undefined while the node has none. */
+  /** Returns undefined while the node has no certificate. */
   status(): CertificateStatus | undefined;
 };
 
 export type CertificatePorts = {
-  /** Undefined while the node is in no cluster, and once it stops. */
+  /** Returns undefined while the node is in no cluster or is stopping. */
   tls: () => TlsIdentity | undefined;
   ask: (
     params: RpcMethods["renew-certificate"]["params"],
   ) => Promise<RpcMethods["renew-certificate"]["result"]>;
-  /** Saves it and hands it to all who use it. */
+  /** Saves the identity and passes it to all of its users. */
   use(next: TlsIdentity, role: NodeRole): void;
   /**
-   * It is in use. The managers go by what the node shows them: a rotation of the root goes on by that, and they
-   * remember which certificate is its last one.
+   * Called once the new identity is in use. The node must then reconnect, because managers track root rotation and each
+   * node's latest certificate by what it presents.
    */
   onChanged(): void;
   exclusive<T>(run: () => Promise<T>): Promise<T>;
@@ -80,7 +78,7 @@ export function createCertificateKeeper(ports: CertificatePorts): CertificateKee
   let wantedCa: NodeSettings | undefined;
   let failure: string | undefined;
   let failureCount = 0;
-  /** What was last read of the certificate in use: each call of the API asks for it. */
+  /** Caches the parsed expiry time, because every API request asks for it. */
   let shown: { pem: string; notAfterMs: UnixMs } | undefined;
 
   const renew = async () => {
@@ -109,12 +107,12 @@ export function createCertificateKeeper(ports: CertificatePorts): CertificateKee
     const { notBeforeMs, notAfterMs } = readCertificate(tls.certificatePem);
     const atMs = renewAtMs({ notBeforeMs, notAfterMs }, random.next());
     const nowMs = () => clusterTimeMs(ports.tls()?.clock);
-    // One that begins later than now was given by a wrong clock, and would not be renewed for as long.
+    // A certificate that is not valid yet was issued under a wrong clock, so renew it immediately.
     const dueInMs = () => (nowMs() < notBeforeMs - CLOCK_TOLERANCE_MS ? 0 : atMs - nowMs());
     const attempt = (failures = 0) => {
       ports.exclusive(renew).catch((error: unknown) => {
         const retryMs = backOffMs(failures, RETRY_MS_MIN, RETRY_MS_MAX);
-        log.warn({ err: String(error), retryMs }, "Certificate not renewed, will try again");
+        log.warn({ err: String(error), retryMs }, "Failed to renew the certificate; will retry");
         if (!ports.tls()) return;
         clearTimeout(timer);
         timer = setTimeout(() => attempt(failures + 1), retryMs);
@@ -144,7 +142,7 @@ export function createCertificateKeeper(ports: CertificatePorts): CertificateKee
     const tls = ports.tls();
     return tls !== undefined && wantedCa === settings && !hasCa(tls, settings);
   };
-  /** Trust needs nobody's signature: the leader of a verified session has named the roots. */
+  /** Applies new roots. They need no signature, because they came from the leader over an authenticated session. */
   const follow = async (settings: NodeSettings) => {
     const tls = ports.tls();
     if (!tls || !isDue(settings)) return;
@@ -165,7 +163,10 @@ export function createCertificateKeeper(ports: CertificatePorts): CertificateKee
         .exclusive(() => follow(settings))
         .catch((error: unknown) => {
           const retryMs = backOffMs(failures, FOLLOW_RETRY_MS_MIN, FOLLOW_RETRY_MS_MAX);
-          log.warn({ err: String(error), retryMs }, "New root CA not followed yet, will try again");
+          log.warn(
+            { err: String(error), retryMs },
+            "Failed to switch to the new root CA; will retry",
+          );
           setTimeout(() => {
             if (isDue(settings)) attempt(failures + 1);
           }, retryMs);

@@ -1,12 +1,12 @@
 /**
- * What time it is, for a host whose clock may be wrong: it has no battery, was off for a day, or was set by mistake.
- * By this time certificates are judged and renewed, and on a manager schedules run. The clock itself is not touched.
+ * Estimates the cluster's time on a host whose clock may be wrong. Certificates are validated and renewed by this time,
+ * and managers run cron jobs by it. The system clock is never changed.
  *
- * 1. It begins with the host's clock, or with the last time written down here, if that is later.
- * 2. A worker follows the manager that it talks to, a manager the time on which most managers agree. Never to before
- *    what was written down, unless the cluster's CA proves it (net/rpc/ask-time.ts).
- * 3. A manager whose certificate has ended by this time is believed only after such a proof.
- * 4. When the host's clock is set, the time goes on as it was until managers have been asked again.
+ * 1. It starts from the host's clock, or from the last stored time if that is later.
+ * 2. A worker follows its manager, and a manager follows the majority of managers. The time never goes back before the
+ *    stored time unless the cluster's CA proves it (net/rpc/ask-time.ts).
+ * 3. A manager whose certificate appears expired is trusted only after such a proof.
+ * 4. When the host's clock is stepped, the estimate ignores the step until the managers have been asked again.
  */
 import { join } from "node:path";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -31,40 +31,42 @@ import type { Logger } from "../../host/logger.ts";
 const PROOF_PAUSE_MS_MIN = 1_000;
 const PROOF_PAUSE_MS_MAX = 60_000;
 const PROOF_TIMEOUT_MS = 10_000;
-/** How often it is looked whether the clock was set. */
+/** Interval between checks for a step of the host's clock. */
 const LOOK_MS = 10_000;
-/** A clock that runs a little too fast, and is slowed down, does not get so far between two looks. */
+/** The smallest jump that counts as a step. NTP slewing stays below it between two checks. */
 const SET_MS_MIN = 5_000;
 const KEEP_EVERY_MS = 3_600_000;
 const AGREE_PAUSE_MS_MIN = 60_000;
 const AGREE_PAUSE_MS_MAX = 3_600_000;
 const AGREE_TIMEOUT_MS = 5_000;
-/** Managers asked for the time; most clusters have fewer. */
+/** Maximum number of managers asked for the time. */
 const ASKED_MAX = 8;
 
 export type NodeClock = {
-  /** What is known to be wrong with the host's clock. */
+  /** Returns the known offset of the host's clock, or undefined if it is correct. */
   error(): ClockError | undefined;
-  /** The time of the cluster, as far as it is known. */
+  /** Returns the estimated cluster time. */
   nowMs(): UnixMs;
-  /** The latest time that others have confirmed since the start, or that was written down before it. */
+  /** Returns the latest time confirmed by other nodes, or else the stored time. */
   confirmedMs(): UnixMs;
-  /** Begins anew, with the node's certificate and what is written down beside it; gives the identity with its clock. */
+  /**
+   * Resets the estimate from the stored time or the certificate. Returns the identity with the clock offset attached.
+   */
   begin(tls: TlsIdentity): TlsIdentity;
-  /** As connectRpc, by this time, which is corrected by the manager's. */
+  /** Like `connectRpc`, but uses the estimated time and corrects it from the manager's. */
   connect(options: ConnectOptions): Promise<RpcConnection>;
   stop(): void;
 };
 
 export type ClockPorts = {
   dataDir: string;
-  /** Undefined while the node is in no cluster. */
+  /** Returns undefined while the node is in no cluster. */
   tls(): TlsIdentity | undefined;
-  /** The others, of a manager; undefined on a worker. */
+  /** Returns the other managers, or undefined on a worker. */
   otherManagers(): ManagerAddress[] | undefined;
-  /** `error()` is another one. */
+  /** Called when the result of `error()` changes. */
   onChanged(): void;
-  /** A worker's clock was set: a manager shall be asked again. */
+  /** Called when a worker's clock was stepped, so that it reconnects and learns a manager's time. */
   onSet(): void;
   log: Logger;
   /** @default LOOK_MS */
@@ -102,7 +104,7 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
     return connection;
   };
 
-  /** `ownAheadMs`: of the time that this manager would follow by itself. */
+  /** Adopts the time that most managers agree on. `ownAheadMs` is this manager's own vote, relative to the estimate. */
   const agree = async (others: ManagerAddress[], ownAheadMs: number) => {
     const tls = ports.tls();
     if (!tls) return;
@@ -118,7 +120,7 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
       }
     });
     const told = (await Promise.all(asked)).filter((one) => one !== undefined);
-    // Until each has been heard, soon again.
+    // Retry sooner until every manager has responded.
     agreePauseMs =
       told.length === asked.length
         ? AGREE_PAUSE_MS_MAX
@@ -138,10 +140,10 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
     keep();
   };
   const wasSet = async (jumpMs: number, others: ManagerAddress[] | undefined) => {
-    log.info({ byMs: Math.round(jumpMs) }, "This host's clock was set");
+    log.info({ byMs: Math.round(jumpMs) }, "This host's clock was stepped");
     if (!ports.tls()) return;
     if (isAlone()) time.lowerFloor(Date.now());
-    // Nobody knows better yet, or there is nobody else.
+    // No other node has confirmed the time, so trust the host's clock unless it is before the stored time.
     if (!time.isHeard() || isAlone()) {
       if (Date.now() >= time.floorMs()) change(0);
       else change(Date.now() - time.floorMs(), true);
@@ -196,7 +198,7 @@ function createTimeEstimate(ports: ClockPorts) {
     if (differsMs < CLOCK_TOLERANCE_MS / 2 && next?.isGuess === error?.isGuess) return;
     error = next;
     if (error) log.warn(describeClock(error));
-    else log.info("This host's clock is right");
+    else log.info("This host's clock is correct again");
     ports.onChanged();
   };
   const believe = (timeMs: UnixMs) => {
@@ -213,8 +215,8 @@ function createTimeEstimate(ports: ClockPorts) {
     try {
       writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);
     } catch (cause) {
-      // A full disk, mostly. The older time is as true.
-      log.warn({ err: String(cause) }, "The time was not written down");
+      // Usually a full disk. The previously stored time is still a valid lower bound.
+      log.warn({ err: String(cause) }, "Failed to write pki/last-time");
     }
   };
 
@@ -258,7 +260,7 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
   let proofAtMs = 0;
   let proving: Promise<boolean> | undefined;
 
-  /** Whether the time is another one now. */
+  /** Returns whether the proof changed the estimated time. */
   const prove = async ({ addr, tls }: Pick<ConnectOptions, "addr" | "tls">): Promise<boolean> => {
     if (!tls || performance.now() < proofAtMs) return false;
     try {
@@ -271,7 +273,10 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
       }
     } catch (failure) {
       if (!(failure instanceof ClusterError)) throw failure;
-      log.debug({ addr, err: failure.message }, "The time was not proven");
+      log.debug(
+        { addr, err: failure.message },
+        "Failed to get a proof of the time from the cluster's CA",
+      );
     }
     const pauseMs = backOffMs(unprovenCount++, PROOF_PAUSE_MS_MIN, PROOF_PAUSE_MS_MAX);
     proofAtMs = performance.now() + pauseMs;
@@ -285,8 +290,8 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
   };
 }
 
-/** For the user of the host. */
+/** Describes a wrong clock for logs and `docker info`. */
 export function describeClock({ aheadMs, isGuess }: ClockError): string {
-  const of = isGuess ? "the last time that was known here" : "its cluster's time";
-  return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, by ${of}: set it, and have it kept right (NTP)`;
+  const of = isGuess ? "the last time recorded on it" : "the cluster's time";
+  return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, compared with ${of}: set it, and keep it synchronized (NTP)`;
 }

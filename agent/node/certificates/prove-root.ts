@@ -1,6 +1,6 @@
 /**
- * Proof that nodes believe each other by a root CA, before the cluster goes over to it: two certificates of it, of a
- * manager and a worker that are nowhere else, and a connection between them on this host.
+ * Tests a root CA before the cluster rotates to it: issues throwaway manager and worker certificates and opens a
+ * loopback connection with them.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
@@ -18,7 +18,7 @@ const HOST = "127.0.0.1";
 const TIMEOUT_MS = 5_000;
 const CLUSTER_ID = "trial";
 
-/** @throws {ClusterError} invalid-argument when a node would not believe another. */
+/** @throws {ClusterError} invalid-argument if nodes would not trust certificates of this CA. */
 export async function proveRoot(ca: CertificateAuthority): Promise<void> {
   const identity = async (role: NodeRole): Promise<TlsIdentity> => {
     const { keyPem, csrPem } = await createKeyAndCsr();
@@ -42,7 +42,7 @@ export async function proveRoot(ca: CertificateAuthority): Promise<void> {
     if (!(cause instanceof ClusterError)) throw cause;
     throw new ClusterError(
       "invalid-argument",
-      `Cannot use the given root CA: nodes would not believe each other by its certificates: ${cause.message}`,
+      `Cannot use the given root CA: a test connection with its certificates failed: ${cause.message}`,
       { cause },
     );
   }

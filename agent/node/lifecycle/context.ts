@@ -1,10 +1,10 @@
 /**
- * What all life steps of a node share: the state that they change, the queue in which they take turns, and the ports
- * through which they reach the host. The agent has real ports (node/host-deps.ts), the simulator its own
- * (test/sim/cluster/host.ts); the steps between them are the same code.
+ * The context shared by all lifecycle steps: the node's mutable state, the queue that serializes the steps, and the
+ * host dependencies. The agent supplies real dependencies (node/host-deps.ts) and the simulator its own
+ * (test/sim/cluster/host.ts).
  *
- * 1. One step at a time: whatever starts or stops parts of the node runs in `exclusive`.
- * 2. node.json is the commit point (host/identity.ts): a step that fails before it undoes what it made.
+ * 1. Every step that starts or stops components runs inside `exclusive`.
+ * 2. Writing node.json is the commit point (host/identity.ts): a step that fails before it rolls back.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -29,24 +29,24 @@ import type { SignCertificate } from "../../sealing/certificate-signer.ts";
 import type { CertificateKeeper, CertificatePorts } from "../certificates/certificate.ts";
 import type { Beside, Identity, ManagerPort, Member, NodeState } from "./state.ts";
 
-/** The facts that change. */
+/** The node's mutable lifecycle state. */
 export type LifeNow = {
   state: NodeState;
-  /** An init, join or restore is under way. */
+  /** An init, join or restore is in progress. */
   isEntering: boolean;
-  /** The process ends: nothing is begun any more. */
+  /** The process is shutting down, so no new step starts. */
   isStopping: boolean;
-  /** What keeps the node from its work, in words for the user: the managers refuse it, or its start waits. */
+  /** A user-facing reason why the node cannot work: the managers reject it, or its startup is blocked. */
   trouble: string | undefined;
-  /** When a manager was rebuilt because its state differed, by `performance.now()`. */
+  /** When this manager was last rebuilt for diverged state, by `performance.now()`. */
   stateRebuiltAtMs: number;
 };
 
 export type LifeCore = {
   readonly now: LifeNow;
-  /** Runs the step once all before it have ended, however they did. */
+  /** Runs the step after all earlier steps have succeeded or failed. */
   exclusive<T>(step: () => Promise<T>): Promise<T>;
-  /** Asks the managers of the cluster. */
+  /** Sends a request to the cluster's managers. */
   readonly ask: AskManagers;
   readonly log: Logger;
   readonly random: Random;
@@ -56,42 +56,42 @@ export type Life = LifeCore & { readonly ports: LifePorts };
 
 export type LifePorts = {
   files: NodeFiles;
-  /** What this program understands of feature levels (core/store/levels.ts). */
+  /** The highest feature level that this binary supports, and how to read the cluster's (core/store/levels.ts). */
   levels: { max: number; of(view: ClusterView): number };
   readCertificate(tls: TlsIdentity): { role: NodeRole; notAfterMs: UnixMs };
   keepCertificate(ports: CertificatePorts): CertificateKeeper;
   sign: SignCertificate;
-  /** Absent where nothing is sealed. */
+  /** Absent in the simulator, which encrypts nothing. */
   keepDataKeys?(ports: Omit<DataKeyPorts, "vault">): DataKeyKeeper;
   createPool(options: PoolOptions): RpcPool;
-  /** For the node's session. */
+  /** Connects to a manager for the node's session. */
   connect(member: Member, addr: string): Promise<RpcConnection>;
   describe(member: Member): Promise<NodeDescription>;
-  /** What the leader wants of this node, beside what its local parts do with it. */
+  /** Passes assignments to consumers other than the local worker threads. */
   onAssignments(message: AssignmentsMessage): void;
   startThreads(member: Member, options: ThreadsOptions): Promise<ManagerThreads>;
-  /** What others may ask of the manager. */
+  /** Creates the manager's RPC handlers. */
   serve(life: Life, member: Member, manager: Manager): ManagerRpc;
   startBeside(life: Life, member: Member, parts: { manager: Manager; rpc: ManagerRpc }): Beside;
-  /** @throws {ClusterError} unavailable when the port cannot be listened on. */
+  /** Opens the manager's RPC port. @throws {ClusterError} unavailable if that fails. */
   listen(member: Member, options: ListenOptions): Promise<ManagerPort & { close(): unknown }>;
 };
 
-/** What of the node lies on disk; each is there, or gone, when the call returns. */
+/** Operations on the node's files. Each is complete when the call returns. */
 export type NodeFiles = {
   saveIdentity(identity: Identity): void;
   saveCertificate(tls: TlsIdentity, role: NodeRole): void;
-  /** What an earlier time as manager has left of the cluster. */
+  /** Deletes the Raft log and state left from an earlier time as manager. */
   removeManagerState(): void;
-  /** All that a worker must not have (demote.ts). */
+  /** Deletes everything that a worker must not have (demote.ts). */
   ceaseManaging(member: Member): void;
-  /** The steps of manager/rebuild.ts. */
+  /** This and the next two methods are the steps of manager/rebuild.ts. */
   isRebuildPending(): boolean;
   putLogAside(): void;
   clearForRebuild(): void;
 };
 
-/** How a manager begins, unless it goes on with its log. */
+/** Options for starting a manager other than by resuming its log. */
 export type ManagerStart = Pick<ManagerOptions, "bootstrap" | "forceNewCluster" | "acceptLoss">;
 export type ThreadsOptions = ManagerStart &
   Pick<
@@ -142,7 +142,7 @@ export function createLifeCore({ log, random }: Pick<LifeCore, "log" | "random">
   };
 }
 
-/** Written down before it counts. What is heard after the node has left the cluster changes nothing. */
+/** Saves the identity, then adopts it. Does nothing if the node has left the cluster meanwhile. */
 export function updateIdentity({ now, ports }: Life, member: Member, identity: Identity): void {
   if (now.state !== member) return;
   ports.files.saveIdentity(identity);
@@ -150,8 +150,8 @@ export function updateIdentity({ now, ports }: Life, member: Member, identity: I
 }
 
 /**
- * What the node has heard, or found out by itself. It counts also while it cannot be written down: a full disk ends
- * nothing, and what is lost with the agent is heard again.
+ * Adopts the identity immediately and saves it best effort, with retries. A full disk must not stop the node, and this
+ * information can be learned again after a restart.
  */
 export function noteIdentity(life: Life, member: Member, identity: Identity): void {
   if (life.now.state !== member) return;
@@ -160,7 +160,7 @@ export function noteIdentity(life: Life, member: Member, identity: Identity): vo
     life.ports.files.saveIdentity(identity);
   } catch (error) {
     if (!isSystemError(error)) throw error;
-    life.log.warn({ err: error.message }, "What this node knows of its cluster was not written");
+    life.log.warn({ err: error.message }, "Failed to write node.json; will retry");
     const again = () => {
       if (member.identity === identity) noteIdentity(life, member, identity);
     };
@@ -169,14 +169,14 @@ export function noteIdentity(life: Life, member: Member, identity: Identity): vo
 }
 const SAVE_RETRY_MS = 2_000;
 
-/** The managers as they are named now, by which the node finds its cluster again. */
+/** Stores the current manager addresses, which the node uses to reconnect. */
 export function keepManagers(life: Life, member: Member, managers: ManagerAddress[]): void {
   const { identity } = member;
   if (managers.length === 0 || isDeepStrictEqual(identity.managers, managers)) return;
   noteIdentity(life, member, { ...identity, managers });
 }
 
-/** Who takes part in consensus, as a leader has named them. */
+/** Stores the Raft members as the leader last listed them. */
 export function keepNamed(life: Life, member: Member, named: NamedManagers): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
   noteIdentity(life, member, { ...member.identity, named });

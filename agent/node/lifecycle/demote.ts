@@ -1,7 +1,7 @@
 /**
- * What a manager keeps and a worker must not have: the log and the state, the keys that open them and the secrets in
- * them, and the lock. Done when a node is demoted, and at each start of a worker, for a crash may have cut it off
- * anywhere; the lock goes last, since the rest may be sealed by it.
+ * Deletes the data that a worker must not have: the Raft log, the state, their keys and the lock. This runs at demotion
+ * and at every start of a worker, because a crash may have interrupted it. The lock is removed last, because it may
+ * encrypt the other files.
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
@@ -9,14 +9,14 @@ import type { NodeLock } from "../../sealing/lock.ts";
 import { forgetStorageKey } from "../../sealing/storage-key.ts";
 import type { Vault } from "../../sealing/vault.ts";
 
-/** What an earlier time as manager has left of the cluster, damaged logs (manager/rebuild.ts) included. */
+/** Deletes the Raft log and state, including corrupt logs kept by manager/rebuild.ts. */
 export function removeManagerState(dataDir: string): void {
   for (const name of ["raft", "raft.rebuild", "raft.damaged", "state"]) {
     rmSync(join(dataDir, name), { recursive: true, force: true });
   }
 }
 
-/** `reseal` writes the node's private files as the lock is then. */
+/** Deletes all manager data. `reseal` rewrites the node's private files once the lock is dropped. */
 export function ceaseManaging(
   dataDir: string,
   { vault, lock, reseal }: { vault: Vault; lock: NodeLock; reseal(): void },

@@ -1,8 +1,8 @@
 /**
- * How a node enters a cluster: one sequence, for which founding, joining and restoring one give their recipes. Each
- * step registers how it is undone, so a failure leaves a node that is in no cluster, with no part and no file of one.
+ * The common sequence for entering a cluster; init, join and restore each supply a `Recipe`. Every step registers its
+ * rollback, so a failure leaves no running component and no file.
  *
- * Up to node.json a crash is swept at the next start; from there on the start goes on with what is missing.
+ * After a crash before node.json is written, the next start cleans up. After a later crash, it completes the sequence.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -20,23 +20,23 @@ import type { Identity, Member } from "./state.ts";
 
 export type Recipe = {
   addresses: NodeAddresses;
-  /** Gets the certificate; the local parts run, so that a node is whole when others hear of it. */
+  /** Obtains the certificate. The local components already run, so the node is usable as soon as others learn of it. */
   certify(): Promise<Certified> | Certified;
-  /** A manager's files besides; gives what node.json has to say of them. */
+  /** Writes a manager's additional files, and returns extra fields for node.json. */
   prepare?(): Pick<Identity, "pendingInit">;
   start?: ManagerStart;
-  /** What a manager must have done before the node counts as in the cluster. */
+  /** Work that a manager must finish before the node counts as a member. */
   begin?(member: Member, manager: Manager): Promise<void>;
 };
 
 export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
   role: NodeRole;
   tls: TlsIdentity;
-  /** The managers to begin with. */
+  /** The initial list of managers. */
   managers: ManagerAddress[];
 };
 
-/** @throws {ClusterError} what keeps it from entering; nothing is left of it then. */
+/** Runs the sequence. @throws {ClusterError} if a step fails, after rolling everything back. */
 export async function enterCluster(life: Life, host: NodeHost, recipe: Recipe): Promise<Member> {
   life.now.isEntering = true;
   try {
@@ -72,14 +72,19 @@ export async function enterCluster(life: Life, host: NodeHost, recipe: Recipe): 
   }
 }
 
-/** What the node ran for its cluster is removed from this host. */
+/** Stops the local components and removes the cluster's containers, networks and kernel state from this host. */
 export async function wipe({ log }: Life, local: LocalParts): Promise<void> {
   await local
     .stop(true)
-    .catch((error: unknown) => log.warn({ err: String(error) }, "Local parts not wiped"));
+    .catch((error: unknown) =>
+      log.warn(
+        { err: String(error) },
+        "Failed to remove the cluster's containers and networks from this host",
+      ),
+    );
 }
 
-/** The node is in no cluster any more, and nothing on its disk says otherwise. */
+/** Resets the node to "not in a cluster" and deletes its identity and keys. */
 export function forgetCluster({ now }: Life, { dataDir, vault, lock }: NodeHost): void {
   now.state = { type: "out" };
   now.trouble = undefined;

@@ -1,4 +1,4 @@
-/** What a node answers that is asked for what it is not. Source: moby daemon/cluster/errors.go. */
+/** Docker's error messages for requests that do not fit the node's state. Source: moby daemon/cluster/errors.go. */
 
 export const NOT_IN_SWARM =
   'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm and try again.';

@@ -1,6 +1,6 @@
 /**
- * What the only manager of a cluster that begins, or begins anew, has to write before anything else. node.json says
- * that it is due until it is done, so a crash on the way is made up for at the next start.
+ * The first proposals of a new or force-recreated cluster. node.json marks them as pending until they are applied, so
+ * they are repeated after a crash.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Manager } from "../../manager/manager.ts";
@@ -9,7 +9,7 @@ import type { Member } from "./state.ts";
 
 const LEADER_TIMEOUT_MS = 10_000;
 
-/** Resolves once this manager leads. @throws {ClusterError} why it does not within LEADER_TIMEOUT_MS. */
+/** Resolves once this manager is the leader. @throws {ClusterError} after LEADER_TIMEOUT_MS. */
 export async function waitToLead(manager: Manager): Promise<void> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
   while (!manager.status().isLeader) {
@@ -21,7 +21,7 @@ export async function waitToLead(manager: Manager): Promise<void> {
   }
 }
 
-/** The founder's first proposal, unless it was applied already. */
+/** Proposes the initial cluster objects, unless they already exist. */
 export async function finishInit(life: Life, member: Member, manager: Manager): Promise<void> {
   const { pendingInit } = member.identity;
   if (!pendingInit) return;
@@ -31,7 +31,7 @@ export async function finishInit(life: Life, member: Member, manager: Manager): 
   updateIdentity(life, member, identity);
 }
 
-/** After --force-new-cluster: the other managers' nodes stay, as workers, to be joined again or removed. */
+/** Completes `--force-new-cluster` by demoting the other managers' nodes to workers. */
 export async function finishForce(life: Life, member: Member, manager: Manager): Promise<void> {
   const { nodeId, advertiseAddr, dataPathAddr } = member.identity;
   await waitToLead(manager);

@@ -1,8 +1,8 @@
 /**
- * `docker swarm init --force-new-cluster`: the cluster begins anew with what this manager has, as its only one.
+ * `docker swarm init --force-new-cluster`: recreates the cluster from this manager's data, with it as the only manager.
  *
- * 1. node.json says first that it is due, and who is cut off: a crash on the way is finished at the next start.
- * 2. It is refused while the others form a quorum: they would go on, and there would be two clusters.
+ * 1. node.json first records the pending operation and the evicted managers, so that it is completed after a crash.
+ * 2. The operation is rejected while the other managers have a quorum, because it would split the cluster in two.
  */
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
@@ -18,12 +18,12 @@ import { rebuild } from "./rebuilding.ts";
 import { writeLogFromState } from "../backup/restore.ts";
 import { type Identity, type ManagerParts, type Member, otherManagers } from "./state.ts";
 
-/** How many managers are remembered as cut off; more than any cluster has. */
+/** Maximum number of evicted managers to remember; more than any cluster has. */
 const FORMER_MANAGERS_MAX = 100;
-/** How long other managers may take to say whether they have a leader. */
+/** Timeout for asking the other managers whether they have a leader. */
 const OTHERS_ASK_MS = 3_000;
 
-/** On a manager that runs. Gives its node's id. */
+/** Forces a new cluster on a running manager, and returns its node ID. */
 export async function forceNewCluster(
   life: Life,
   member: Member,
@@ -42,7 +42,7 @@ export async function forceNewCluster(
     if (hasLeader) {
       throw new ClusterError(
         "failed-precondition",
-        'Cannot force a new cluster: this one has a leader and a quorum, and its other managers would go on beside the new one. Remove managers that are gone by "docker node demote" and "docker node rm"; or stop the others first',
+        'Cannot force a new cluster: the current one has a leader and a quorum, so its other managers would keep running as a second cluster. Remove lost managers with "docker node demote" and "docker node rm", or stop the other managers first',
       );
     }
   }
@@ -58,8 +58,8 @@ export async function forceNewCluster(
 }
 
 /**
- * On a manager whose log is damaged and that waits for the others to rebuild it: it goes on with what can be read of
- * the log, else with state.db. Gives its node's id.
+ * Forces a new cluster on a manager that has a corrupt log and is waiting to be rebuilt. Uses the readable part of the
+ * log, or else state.db. Returns the node ID.
  */
 export async function forceDamaged(
   life: Life,
@@ -93,12 +93,12 @@ export async function forceDamaged(
     rebuild(life, member);
     throw new ClusterError(
       "failed-precondition",
-      `Cannot force a new cluster here: this manager's log is damaged, and what is left does not do either (${reasonOf(error)}). Force it on another manager, or leave by force and use shoal restore with a backup`,
+      `Cannot force a new cluster here: this manager's Raft log is corrupt, and its remaining data is unusable (${reasonOf(error)}). Force it on another manager, or run "docker swarm leave --force" and then "shoal restore" with a backup`,
       { cause: error },
     );
   }
   stayInRaft(life, member);
-  life.log.warn("A new cluster was forced with what could be read: this node is its only manager");
+  life.log.warn("A new cluster was forced from the readable data: this node is its only manager");
   return before.nodeId;
 }
 
@@ -110,11 +110,11 @@ async function startDamaged(life: Life, host: NodeHost, member: Member): Promise
     if (!(error instanceof ClusterError)) throw error;
     const isUnusable = error.code === "failed-precondition" || error.details["isDamaged"] === true;
     if (!isUnusable) throw error;
-    log.error({ err: error.message }, "Nothing of the log can be read: state.db is taken");
+    log.error({ err: error.message }, "The Raft log is unreadable: falling back to state.db");
     const { nodeId, advertiseAddr: addr } = member.identity;
     const key = loadStorageKey(host.dataDir, host.lock.files);
     const index = writeLogFromState(host.dataDir, { nodeId, addr }, key);
-    log.warn({ index }, "The log begins anew from state.db: later changes are lost");
+    log.warn({ index }, "Recreated the Raft log from state.db: later changes are lost");
     return startManaging(life, member, {});
   }
 }
@@ -123,7 +123,10 @@ function forcedStart({ identity }: Member) {
   return { forceNewCluster: { addr: identity.advertiseAddr } };
 }
 
-/** @throws {ClusterError} invalid-argument for an address that is none of this host. */
+/**
+ * Returns the identity with the force marked as pending. @throws {ClusterError} invalid-argument for an invalid
+ * address.
+ */
 function forcedIdentity(identity: Identity, request: InitRequest, former: NodeId[]): Identity {
   const formerManagers = new Set([...(identity.formerManagers ?? []), ...former]);
   return {

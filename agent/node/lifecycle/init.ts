@@ -1,4 +1,4 @@
-/** The only manager of a cluster: of one that is new, or of one that a backup brings back. */
+/** Starts a single-manager cluster, either new or from a backup. */
 import { join } from "node:path";
 import type { NodeId } from "../../../core/ids.ts";
 import { chooseAddresses, formatHostPort, localAddresses, orNothing } from "../../host/address.ts";
@@ -18,7 +18,7 @@ import type { InitRequest, RestoreRequest, RestoreResult } from "./node-api.ts";
 import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
 import { type Member, managerOf } from "./state.ts";
 
-/** Gives the node's id. @throws {ClusterError} as foundCluster, enterCluster. */
+/** Initializes a cluster and returns the node ID. @throws {ClusterError} see `foundCluster` and `enterCluster`. */
 export async function initCluster(
   life: Life,
   host: NodeHost,
@@ -47,11 +47,11 @@ export async function initCluster(
   });
   stayInRaft(life, member);
   takePart(life, member);
-  log.info({ node: nodeId, cluster: clusterId }, "Cluster founded");
+  log.info({ node: nodeId, cluster: clusterId }, "Cluster initialized");
   return nodeId;
 }
 
-/** @throws {ClusterError} as decodeBackup, restoreCluster, enterCluster. */
+/** @throws {ClusterError} see `decodeBackup`, `restoreCluster` and `enterCluster`. */
 export async function restoreFromBackup(
   life: Life,
   host: NodeHost,
@@ -100,7 +100,7 @@ export async function restoreFromBackup(
   };
 }
 
-/** For a cluster that has just begun here: what the lock's keeper would do a moment later. */
+/** Applies the cluster's autolock setting now, so that it is in effect when init or restore returns. */
 function lockAtOnce({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
   const cluster = manager.readLocal((view) => view.cluster());
   if (cluster) lock.follow(unlockKeyOf(vault, cluster), () => reseal(member.tls));

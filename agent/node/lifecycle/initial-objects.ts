@@ -1,4 +1,4 @@
-/** The objects of a new cluster: CA, first certificate, cluster, first node, networks. */
+/** Builds the objects of a new cluster: its CA, first certificate, cluster object, first node and networks. */
 import {
   chooseSubnet,
   DEFAULT_ADDRESS_POOLS,
@@ -23,7 +23,7 @@ import { makeUnlockKey } from "../../sealing/unlock-key.ts";
 const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
 
-/** There was no shoal before: a clock that says so has never been set. */
+/** A clock that shows a date before shoal existed has never been set. */
 const OLDEST_MS = Date.UTC(2025, 0, 1);
 
 /** Node-local networks that services may name. Source: SwarmKit, label com.docker.swarm.predefined. */
@@ -36,13 +36,13 @@ const PREDEFINED = [
 export type Founded = { nodeId: string; clusterId: string; tls: TlsIdentity; proposal: Proposal };
 
 /**
- * @throws {ClusterError} invalid-argument with Docker's words, failed-precondition for a clock that was never set;
- * nothing has been made then.
+ * Builds the first proposal of a new cluster, without side effects.
+ * @throws {ClusterError} invalid-argument, with Docker's messages; failed-precondition if the clock was never set.
  */
 export async function foundCluster(input: {
   request: InitRequest;
   addresses: NodeAddresses;
-  /** All that this host has in IPv4. */
+  /** All IPv4 addresses of this host. */
   hostAddresses?: readonly string[];
   nowMs: UnixMs;
   random: Random;
@@ -51,7 +51,7 @@ export async function foundCluster(input: {
   if (nowMs < OLDEST_MS) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot make a cluster: by this host's clock it is ${new Date(nowMs).toISOString()}, and the cluster's CA would have ended before today. Set the clock first`,
+      `Cannot initialize a cluster: this host's clock shows ${new Date(nowMs).toISOString()}, so the cluster's CA certificate would already be expired. Set the clock first`,
     );
   }
   const spec = mergeSpec(request);
@@ -178,7 +178,7 @@ export async function foundCluster(input: {
   };
 }
 
-/** Init merges what was given over the defaults (update does not). Source: moby daemon/cluster. */
+/** Merges the given spec over the defaults, as init does and update does not. Source: moby daemon/cluster. */
 function mergeSpec(request: InitRequest): ClusterSpec {
   const base = defaultClusterSpec();
   const given = request.Spec ?? {};
@@ -205,11 +205,11 @@ function mergeSpec(request: InitRequest): ClusterSpec {
   return spec;
 }
 
-/** The CLI sends zeros for what the user did not name. */
+/** Drops zero values, which the Docker CLI sends for flags that were not set. */
 function withoutZeros<T extends Record<string, unknown>>(given: T | undefined): Partial<T> {
   const entries = Object.entries(given ?? {}).filter(
     ([, value]) => value !== 0 && value !== null && value !== undefined,
   );
-  // The entries are a subset of T's own.
+  // The cast is safe, because the entries are a subset of T's.
   return Object.fromEntries(entries) as Partial<T>;
 }

@@ -1,5 +1,5 @@
 /**
- * A host that is to be a manager listens while it joins: the leader looks whether it is reached
+ * A temporary listener on the manager port, which lets the leader check that a joining manager is reachable
  * (manager/probe-joiner.ts).
  */
 import { ClusterError } from "../../../core/errors.ts";
@@ -8,11 +8,14 @@ import { describe } from "../../../net/rpc/connection.ts";
 import type { RpcHandlers } from "../../../net/rpc/server.ts";
 import { formatHostPort, type NodeAddresses } from "../../host/address.ts";
 
-/** Nobody listens before a manager asks for it, nor once this is disposed of: a worker's join leaves the port alone. */
+/**
+ * Creates a listener that opens only when the leader requests it, and closes on disposal. A worker's join never opens
+ * the port.
+ */
 export function joinListener(options: {
   addresses: Pick<NodeAddresses, "listen" | "advertise">;
   random: Random;
-  /** The same refusal, or one that knows who has taken the port. */
+  /** Adds the cause of a port conflict to the error, if it is known. */
   explain(error: ClusterError): Promise<unknown>;
 }): Disposable & { handlers: RpcHandlers } {
   const { listen, advertise } = options.addresses;
@@ -25,7 +28,7 @@ export function joinListener(options: {
           listener ??= Bun.listen({
             hostname: listen.host,
             port: listen.port,
-            // The caller ends it, and has nothing to say.
+            // The caller sends nothing and closes the connection itself.
             socket: { open: (socket) => void socket.write(word), data: () => undefined },
           });
         } catch (error) {

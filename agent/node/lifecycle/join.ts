@@ -1,6 +1,6 @@
 /**
- * Joining a cluster: a manager signs the node's certificate for its token, then the node is one of the cluster. Taking
- * part in raft and the first session may take longer than the caller waits; they go on in the background.
+ * Joins a cluster by exchanging the token for a certificate. Joining Raft and opening the first session continue in the
+ * background if they outlast the request.
  */
 import { hostname } from "node:os";
 import { ClusterError, type ErrorCode } from "../../../core/errors.ts";
@@ -28,7 +28,7 @@ import type { NodeHost } from "./node-host.ts";
 import type { JoinRequest } from "./node-api.ts";
 import { managerOf } from "./state.ts";
 
-/** How long a join is waited for, as in stock Swarm: after this it goes on in the background. */
+/** Join timeout, as in Docker Swarm. After it the join continues in the background. */
 const JOIN_TIMEOUT_MS = 20_000;
 const RETRY_MS = 500;
 const RPC_TIMEOUT_MS = 5_000;
@@ -39,7 +39,7 @@ const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
   "not-leader",
 ]);
 
-/** @throws {ClusterError} why it is in no cluster; unavailable when it is, but not all of it was done in time. */
+/** @throws {ClusterError} if the join fails; unavailable if it timed out and continues in the background. */
 export async function joinCluster(life: Life, host: NodeHost, request: JoinRequest): Promise<void> {
   if (request.RemoteAddrs.length === 0) {
     throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
@@ -63,7 +63,7 @@ export async function joinCluster(life: Life, host: NodeHost, request: JoinReque
     }
     await session.waitConnected(JOIN_TIMEOUT_MS);
   } catch (error) {
-    life.log.warn({ err: String(error) }, "The join goes on in the background");
+    life.log.warn({ err: String(error) }, "Join timed out and continues in the background");
     const { trouble } = life.now;
     throw new ClusterError(
       "unavailable",
@@ -75,7 +75,7 @@ export async function joinCluster(life: Life, host: NodeHost, request: JoinReque
   life.log.info({ node: nodeId, cluster: clusterId }, "Joined the cluster");
 }
 
-/** Many hosts may join at once, and a manager takes so many at a time. */
+/** Requests the certificate, retrying while the managers are busy with other joins or have no leader. */
 async function certify(
   { random }: Life,
   { options }: NodeHost,
@@ -100,7 +100,7 @@ async function certify(
   }
 }
 
-/** Only the leader takes managers in: another one names it, and it is asked last. */
+/** Tries each remote address. Only the leader admits managers, so a redirect appends it to the list. */
 async function askInTurn(
   request: JoinRequest,
   dataPathAddr: string,

@@ -1,4 +1,4 @@
-/** Leaving the cluster: the managers are told, then everything of it goes from this host. */
+/** Leaves the cluster: notifies the managers, then removes the cluster's data and containers from this host. */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
@@ -14,8 +14,8 @@ import { type ManagerParts, managerOf, type Member, otherManagers } from "./stat
 const TELL_TIMEOUT_MS = 5_000;
 
 /**
- * `clusterStatus` asks the leader.
- * @throws {ClusterError} unavailable with what would be lost, unless `force`; nothing has changed then.
+ * Leaves the cluster. `clusterStatus` queries the leader.
+ * @throws {ClusterError} unavailable, explaining the risk, for a manager without `force`. Nothing is changed then.
  */
 export async function leaveCluster(
   life: Life,
@@ -32,9 +32,9 @@ export async function leaveCluster(
     const status = await clusterStatus().catch(() => parts.manager.status());
     throw new ClusterError("unavailable", whatIsLost(status, state.identity.nodeId));
   }
-  // Locked, it is nobody to the managers.
+  // A locked node cannot authenticate, so it does not notify the managers.
   if (state.type === "member") await tellManagers(life, state, parts, force);
-  // From here on a crash is finished at the next start: without node.json the rest is swept.
+  // This is the commit point: without node.json, the next start cleans up the rest.
   rmSync(join(host.dataDir, "node.json"), { force: true });
   if (state.type === "member") await endMembership(life, state);
   if (state.type !== "idle") await wipe(life, state.local);
@@ -54,12 +54,15 @@ async function tellManagers(
     if (status?.isLeader) await parts?.manager.transferLeadership();
     await life.ask("node-leave", { force }, TELL_TIMEOUT_MS, otherManagers(identity));
   } catch (error) {
-    // The cluster then finds the node dead by itself; what is here goes all the same.
-    life.log.warn({ err: String(error) }, "Could not tell the managers of leaving");
+    // Leave anyway; the managers will mark the node down.
+    life.log.warn(
+      { err: String(error) },
+      "Failed to notify the managers that this node is leaving",
+    );
   }
 }
 
-/** Why a manager should not just leave. Source: moby daemon/cluster, Leave. */
+/** Builds Docker's warning for a manager that leaves without `--force`. Source: moby daemon/cluster, Leave. */
 function whatIsLost({ members }: RaftStatus, nodeId: string): string {
   let text = "You are attempting to leave the swarm on a node that is participating as a manager. ";
   const voters = members.filter((one) => !one.isLearner);

@@ -1,4 +1,4 @@
-/** How each manager is, as it says itself: its version, disk and certificates. For people who look at all of them. */
+/** Collects each manager's own report of its version, disk and certificates, for the cluster overview. */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
@@ -14,10 +14,10 @@ import { localNode } from "./status.ts";
 const ASK_TIMEOUT_MS = 2_000;
 const LAST_BACKUP = "state/last-backup";
 
-/** `status` absent: it did not say, for the reason in `problem`. */
+/** A manager's status, or the reason (`problem`) why it sent none. */
 export type ManagerLine = { nodeId: string; status?: ManagerStatus; problem?: string };
 
-/** As `docker info` has it. */
+/** Returns the node's status as `docker info` shows it. */
 export function statusOf({ now }: Life, { options, lock, clock }: NodeHost): LocalNode {
   return localNode({
     now,
@@ -30,14 +30,14 @@ export function statusOf({ now }: Life, { options, lock, clock }: NodeHost): Loc
 }
 
 /**
- * Keeps the time of the last backup that was made here, beside the state that it was made of. Not in the cluster's own
- * state: to ask for a backup changes nothing there.
+ * Records the time of this manager's last backup in a local file, so that taking a backup does not modify the cluster
+ * state.
  */
 export function noteBackup(dataDir: string, nowMs: UnixMs): void {
   try {
     writeFileSync(join(dataDir, LAST_BACKUP), String(nowMs), { mode: 0o600 });
   } catch (error) {
-    // The backup is good without it; a full disk is told elsewhere.
+    // The backup is valid without this file, and the disk space monitor reports a full disk.
     if (!(error instanceof Error && "code" in error)) throw error;
   }
 }
@@ -63,7 +63,7 @@ export function managerStatus(
   };
 }
 
-/** All at once, each within two seconds. */
+/** Queries all managers concurrently, with a timeout of two seconds each. */
 export function askForStatus(
   { pool, identity }: Pick<Member, "pool" | "identity">,
   members: RaftStatus["members"],
@@ -77,7 +77,12 @@ export function askForStatus(
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       const isOld = error.code === "not-implemented";
-      return { nodeId, problem: isOld ? "its shoal is older, and does not say" : error.message };
+      return {
+        nodeId,
+        problem: isOld
+          ? "it runs an older shoal version that does not report its status"
+          : error.message,
+      };
     }
   };
   return Promise.all(members.map(ask));

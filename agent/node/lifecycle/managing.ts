@@ -1,8 +1,8 @@
 /**
- * A manager's parts: its threads, the port on which it is heard, and what works beside it. They start in one order and
- * end in the opposite one, also where only some could be started.
+ * Starts and stops a manager's components: its threads, RPC port and background services. They stop in reverse order,
+ * also after a partial start.
  *
- * What the threads say before all parts are there goes unheard: once they are, each looks at the whole state instead.
+ * Thread output is ignored until all components exist; each is then seeded from the whole state.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
@@ -29,7 +29,7 @@ import {
 } from "./context.ts";
 import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
 
-/** @throws {ClusterError} what keeps a part from starting; none runs then. */
+/** Starts all manager components. @throws {ClusterError} if one fails, after stopping the others. */
 export async function startManaging(
   life: Life,
   member: Member,
@@ -108,7 +108,7 @@ export async function startManaging(
   return parts;
 }
 
-/** The leader has the nodes dial: it holds their sessions. */
+/** Creates the streams to other nodes. Requests go through the leader, which tells the node to dial back. */
 function streamsOver(
   { random }: Life,
   member: Member,
@@ -136,7 +136,7 @@ function streamsOver(
   });
 }
 
-/** Nothing of the manager runs when it resolves, and nobody was told of it before it stopped. */
+/** Stops the manager. The node's duty changes first, so that no caller sees a half-stopped manager. */
 export async function stopManaging(member: Member): Promise<void> {
   const parts = managerOf(member);
   if (!parts) return;
@@ -144,7 +144,7 @@ export async function stopManaging(member: Member): Promise<void> {
   await parts.stop();
 }
 
-/** Joins raft, and sees to it from then on that this node stays in it for as long as it manages. */
+/** Joins Raft in the background, and maintains the membership for as long as this manager runs. */
 export function stayInRaft({ now }: Life, member: Member): void {
   const parts = managerOf(member);
   if (!parts) return;
@@ -153,7 +153,7 @@ export function stayInRaft({ now }: Life, member: Member): void {
 
 function threadPorts(life: Life, member: Member): ThreadsOptions {
   const { pool } = member;
-  /** Whoever hears the threads, once all parts are there. */
+  /** Runs `act` only if all manager components have started. */
   const tell = (act: (parts: ManagerParts) => void) => {
     const parts = managerOf(member);
     if (parts) act(parts);
@@ -171,13 +171,13 @@ function threadPorts(life: Life, member: Member): ThreadsOptions {
     },
     onStateOutput: (output) => tell((parts) => stateChanged(life, member, parts, output)),
     onStatus: (status) => tell((parts) => statusChanged(life, member, parts, status)),
-    onRemoved: () => life.log.warn("This node is no raft member any more"),
+    onRemoved: () => life.log.warn("This node is no longer a Raft member"),
   };
 }
 
 /**
- * The managers that a leader has named last. Until a session has told any these are the ones known when this node
- * joined: good for the time until its log has its own addition, and no longer, for one of them may have left since.
+ * Returns the managers that a leader last listed. Before the first session, it falls back to the list from the join,
+ * which is valid only until the log contains this node's own addition.
  */
 function namedManagers({ identity }: Member): NamedManagers {
   const nodeIds = (): NodeId[] => otherManagers(identity).map(({ nodeId }) => nodeId);
@@ -211,12 +211,12 @@ function clusterChanged(life: Life, member: Member, parts: ManagerParts): void {
   member.raft.wake();
 }
 
-/** Whoever is below the cluster's level is heard no more, and not spoken with. */
+/** Applies a new cluster feature level, and disconnects managers that are below it. */
 function followLevel({ ports, log }: Life, { pool }: Member, parts: ManagerParts): void {
   const level = parts.manager.readLocal(ports.levels.of);
   if (level === parts.level) return;
   parts.level = level;
-  log.info({ level }, "Feature level of the cluster");
+  log.info({ featureLevel: level }, "Cluster feature level changed");
   for (const connection of parts.server.connections()) {
     if (connection.peer.role === "manager" && connection.level < level) connection.close();
   }
@@ -224,8 +224,8 @@ function followLevel({ ports, log }: Life, { pool }: Member, parts: ManagerParts
 }
 
 function statusChanged(life: Life, member: Member, parts: ManagerParts, status: RaftStatus): void {
-  // A follower's own configuration may be old; what it is to know the leader tells over the session. To forget a newer
-  // manager would be to have no way to answer one that leads.
+  // Only the leader stores its Raft configuration as the manager list. A follower's may be outdated, and dropping a
+  // newer manager could leave it unable to respond to the leader.
   if (status.isLeader) {
     const voters = status.members.filter((one) => !one.isLearner);
     keepManagers(
@@ -242,6 +242,6 @@ function statusChanged(life: Life, member: Member, parts: ManagerParts, status: 
   if (!leader) return;
   if (leader.nodeId !== nodeId)
     member.session?.leaderIs({ nodeId: leader.nodeId, addr: leader.addr });
-  // Of itself a leader may speak only once it serves.
+  // Point the session at this node only once it actually serves as the leader.
   else if (status.isLeader) member.session?.leaderIs({ nodeId, addr: advertiseAddr });
 }

@@ -1,6 +1,5 @@
 /**
- * A node's part in its cluster: its connections, its certificate, and the session over which the leader tells it what
- * to run and what to be.
+ * A node's membership: its connection pool, its certificate, and the session over which it receives its tasks and role.
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
@@ -17,10 +16,10 @@ import { followRole } from "./role.ts";
 import { type Session, type SessionState, startSession } from "../session/session.ts";
 import { type Identity, managerOf, type Member, otherManagers } from "./state.ts";
 
-/** How long a worker keeps a connection over which it has asked something: a session is all that it needs. */
+/** Idle timeout of a worker's pooled connections. A worker needs only its session to stay open. */
 const IDLE_MS = 5_000;
 
-/** From now on the node is one of the cluster; nothing of it is started yet but the local parts. */
+/** Switches the node to the `member` state. Only the local components run at this point. */
 export function becomeMember(
   life: Life,
   given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
@@ -65,7 +64,7 @@ export function becomeMember(
   return member;
 }
 
-/** Nothing of its part in the cluster runs when it resolves; the local parts do. */
+/** Stops the session, the manager and the connection pool. The local components keep running. */
 export async function endMembership({ now }: Life, member: Member): Promise<void> {
   now.state = { type: "idle", identity: member.identity };
   member.certificates.disarm();
@@ -74,7 +73,7 @@ export async function endMembership({ now }: Life, member: Member): Promise<void
   member.pool.close();
 }
 
-/** The last step of each start: the leader is told what is here, and the certificate is kept good. */
+/** Opens the session and schedules certificate renewal. This is the last step of every start. */
 export function takePart(life: Life, member: Member): Session {
   const { ports, random } = life;
   const session = startSession({
@@ -119,14 +118,16 @@ function useTls(member: Member, tls: TlsIdentity): void {
   parts?.manager.setTls(tls);
 }
 
-/** The node goes by another time from now on. */
+/** Applies a changed clock offset to TLS and the local components. */
 export function useClock({ state }: LifeNow, clock: ClockError | undefined): void {
   if (state.type !== "member") return;
   useTls(state, withClock(state.tls, clock));
   state.local.followClock(clock);
 }
 
-/** Its own address a manager knows best: the others may not have heard of a new one yet. */
+/**
+ * Returns the managers to connect to. A manager uses its own current address, which the stored list may not have yet.
+ */
 function knownManagers(member: Member): ManagerAddress[] {
   const { identity } = member;
   if (!managerOf(member)) return identity.managers;
@@ -167,7 +168,8 @@ function sessionChanged(
     addressTold(life, member);
     member.local.reportAll();
   } else if (isRejected) {
-    // Managers are in reach, and do not want it: what it runs goes on, and nothing is started again.
+    // The managers are reachable and reject this node. Its containers keep running, but it does not enter disconnected
+    // mode.
     now.trouble = reason;
   } else member.local.managersLost();
 }

@@ -1,4 +1,4 @@
-/** What the HTTP faces need of the node; node/api-deps.ts provides it, tests fake it. */
+/** The node interface that the HTTP API uses. node/api-deps.ts implements it, and tests fake it. */
 import type { Network } from "../../../core/objects/network.ts";
 import type { Socket } from "node:net";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
@@ -25,11 +25,11 @@ import type { Vault } from "../../sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
 
-/** The time from which the API cannot be reached by TLS any more, and the file that says so. */
+/** The earliest expiry among the API's TLS certificates, and the file that contains that certificate. */
 export type ApiCertificateEnd = { notAfterMs: number; path: string };
 
 export type LocalNode = {
-  /** As Docker's LocalNodeState. */
+  /** Docker's LocalNodeState. */
   state: "inactive" | "pending" | "active" | "error" | "locked";
   error?: string;
   nodeId?: string;
@@ -38,19 +38,19 @@ export type LocalNode = {
   nodeAddr?: string;
   isManager: boolean;
   managers: { nodeId: string; addr: string }[];
-  /** Managers: for so long no leader has been known. Absent while one is, or only just lost. */
+  /** On managers: how long there has been no leader. Absent if there is one, or the gap is still short. */
   leaderLostMs?: number;
-  /** Managers: the file system of the data directory. */
+  /** On managers: free space in the data directory. */
   disk?: { state: "ok" | "low" | "critical"; freeBytes: number };
-  /** While the node has one. */
+  /** Absent while the node has no certificate. */
   certificate?: CertificateStatus;
-  /** By how much this host's clock is ahead of the cluster's time; absent while it is right. */
+  /** How far this host's clock is ahead of the cluster's time. Absent if it is correct. */
   clockAheadMs?: number;
-  /** While the API is served to other machines. */
+  /** Present while the API is served over TLS. */
   apiCertificate?: ApiCertificateEnd;
 };
 
-/** InitRequest of POST /swarm/init, in Docker's shape. */
+/** The body of Docker's POST /swarm/init. */
 export type InitRequest = {
   ListenAddr?: string;
   AdvertiseAddr?: string;
@@ -64,9 +64,9 @@ export type InitRequest = {
   SubnetSize?: number;
 };
 
-/** POST /shoal/v1/restore; the addresses are as those of `docker swarm init`. */
+/** The request of POST /shoal/v1/restore. The addresses mean the same as in `docker swarm init`. */
 export type RestoreRequest = {
-  /** A backup file that is not encrypted. */
+  /** An unencrypted backup file. */
   backup: Uint8Array;
   ListenAddr?: string;
   AdvertiseAddr?: string;
@@ -76,7 +76,7 @@ export type RestoreRequest = {
 export type RestoreResult = {
   nodeId: string;
   clusterId: string;
-  /** What the backup held besides. */
+  /** Number of services in the backup. */
   services: number;
   workers: number;
   formerManagers: number;
@@ -97,54 +97,55 @@ export type ApiPorts = {
   version: string;
   localNode(): LocalNode;
   /**
-   * Runs `read` over a linearizable view (ReadIndex barrier first); without a leader over what is
-   * applied here, when the request may be answered so (stale.ts).
-   * @throws {ClusterError} unavailable with Docker's texts when this node is no manager or there is no leader.
+   * Runs `read` on a linearizable view. Without a leader it uses the local state, if the request allows stale reads
+   * (manager/stale.ts).
+   * @throws {ClusterError} unavailable, with Docker's messages, if this node is not a manager or there is no leader.
    */
   read<T>(read: (view: ClusterView) => T): Promise<T>;
   /**
-   * Proposes all actions as one, forwarded to the leader when another node leads; resolves when
-   * applied on this node. `by`: whose wish it is, for the journals.
-   * @throws {ClusterError} the refusal's code and message; no-quorum, deadline (outcome unknown).
+   * Proposes the actions atomically, through the leader, and resolves when they are applied on this node. `by` names
+   * the requesting user for the event log.
+   * @throws {ClusterError} the store's rejection; no-quorum or deadline, after which the outcome is unknown.
    */
   propose(actions: StoreAction[], by?: string): Promise<{ index: RaftIndex }>;
-  /** As the leader sees it, for ManagerStatus. */
+  /** Returns the leader's Raft status, for the nodes' ManagerStatus. */
   clusterStatus(): Promise<RaftStatus>;
-  /** What each of the managers says of itself. @throws {ClusterError} unavailable on a node that is none. */
+  /** Returns each manager's own status report. @throws {ClusterError} unavailable on a worker. */
   managers(): Promise<ManagerLine[]>;
   /** Resolves with the node id. */
   init(request: InitRequest): Promise<string>;
   join(request: JoinRequest): Promise<void>;
   leave(options: { force: boolean }): Promise<void>;
   /**
-   * Goes on with the start of a manager that is locked; resolves when it manages.
-   * @throws {ClusterError} unauthenticated for another key, name-conflict when it is not locked.
+   * Resumes the startup of a locked manager, and resolves when the manager runs.
+   * @throws {ClusterError} unauthenticated for a wrong key; name-conflict if the node is not locked.
    */
   unlock(unlockKey: Uint8Array): Promise<void>;
   /**
-   * An address on an overlay network for a user's container here. @throws {ClusterError} as
-   * agent/node/local/attachments.ts
+   * Allocates an overlay network address for a standalone container on this node.
+   * @throws {ClusterError} see agent/node/local/attachments.ts.
    */
   attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
   /**
-   * The cluster's network of that id, name or beginning of an id; undefined when there is none. For nodes that do not
-   * manage. @throws {ClusterError} unavailable, deadline; not-implemented from a leader of an older version.
+   * Finds a cluster network by ID, name or ID prefix, for use on workers. Returns undefined if there is none.
+   * @throws {ClusterError} unavailable, deadline; not-implemented if the leader is too old.
    */
   findNetwork(ref: string): Promise<Network | undefined>;
   /**
-   * Whether the network of that attachment stays in the engine, if it is there: not before the reconciler knows of it.
+   * Whether the reconciler knows of the attachment, and so keeps its network in the engine.
    * @throws {ClusterError} deadline
    */
   keepsNetworkOf(id: string): Promise<boolean>;
-  /** Whether a container was made with the address of that id. */
+  /** Reports whether a container was created with the attachment `id`. */
   attached(id: string, isMade: boolean): void;
   /** Updates the DNS thread after a plain container was created, connected or disconnected. Never rejects. */
   refreshContainerDns(isAttached: boolean): Promise<void>;
-  /** Of users' containers; a file goes when no container has it mounted. */
+  /** The resolv.conf files of standalone containers. A file is deleted once no container mounts it. */
   resolvConfs: Pick<ResolvConfs, "write" | "isOwn">;
   /**
-   * All nodes look at their network, or the named one; without a leader, and on a worker, this node alone.
-   * @throws {ClusterError} unavailable outside of a cluster; not-found for a node that is not there.
+   * Runs the network checks on all nodes, or on the named one. On a worker or without a leader, only this node is
+   * checked.
+   * @throws {ClusterError} unavailable outside a cluster; not-found for an unknown node.
    */
   netDoctor(request: { node?: string }): Promise<NetReport>;
   /**
@@ -156,55 +157,56 @@ export type ApiPorts = {
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
-  /** Open connections to published ports, by the node that they came to. @throws {ClusterError} unavailable, deadline */
+  /** Returns the open connections to published ports, per ingress node. @throws {ClusterError} unavailable, deadline */
   connections(): Promise<NodeConnections[]>;
   /**
-   * What every node and its tasks use now; or one of them, with the last hours of the `host` or of a task.
-   * @throws {ClusterError} unavailable, deadline; failed-precondition while the leader is of an older version.
+   * Returns the resource usage of all nodes and their tasks, or of one node with the history of its host or of a task.
+   * @throws {ClusterError} unavailable, deadline; failed-precondition if the leader is too old.
    */
   use(wish: RpcMethods["use"]["params"]): Promise<NodeUse[]>;
-  /** The bytes of a backup file, not encrypted. @throws {ClusterError} as read. */
+  /** Returns an unencrypted backup file. @throws {ClusterError} see `read`. */
   backup(): Promise<Uint8Array>;
   /**
-   * Makes this node the only manager of the backup's cluster.
-   * @throws {ClusterError} unavailable when it is in a cluster; as backup/backup.ts and init. Nothing is made then.
+   * Makes this node the only manager of the backup's cluster. Nothing is changed on failure.
+   * @throws {ClusterError} unavailable if the node is in a cluster; see also backup/backup.ts and `init`.
    */
   restore(request: RestoreRequest): Promise<RestoreResult>;
   /**
-   * A stream of bytes to another node, which answers calls of its tasks' containers there (agent/streams).
-   * @throws {ClusterError} unavailable, deadline, busy; failed-precondition where its shoal is too old.
+   * Opens a byte stream to another node, which serves API calls for its task containers (agent/streams).
+   * @throws {ClusterError} unavailable, deadline, busy; failed-precondition if that node is too old.
    */
   openLine(nodeId: string): Promise<Socket>;
   /**
-   * Calls back with what is applied here; without changes, all of the state may be new. Gives the way to stop it.
+   * Subscribes to applied changes, and returns a function that unsubscribes. A call without changes means that the
+   * whole state was replaced.
    */
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
-  /** Writes into this manager's journal; elsewhere it is lost. */
+  /** Appends to this manager's event log. Does nothing on a worker. */
   note(entry: JournalEntry): void;
-  /** What has happened, from oldest to newest. @throws {ClusterError} unavailable on a node that is no manager. */
+  /** Returns event log entries, oldest first. @throws {ClusterError} unavailable on a worker. */
   journal(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<JournalEntry[]>;
-  /** What a log collection needs (agent/logs). */
+  /** Dependencies for collecting service logs (agent/logs). */
   logs: LogPorts;
   /**
-   * Begins to replace the key by which secrets are sealed (agent/sealing/data-keys.ts).
-   * @throws {ClusterError} as propose.
+   * Starts a rotation of the data key (agent/sealing/data-keys.ts).
+   * @throws {ClusterError} see `propose`.
    */
   rotateDataKey(): Promise<void>;
   /**
-   * Has a certificate signed for this manager, and throws it away.
-   * @throws {ClusterError} unavailable saying why none of these external CAs signs by that root.
+   * Tests external CAs by requesting a certificate for this manager and discarding it.
+   * @throws {ClusterError} unavailable if none of them signs with that root.
    */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
-  /** What compose files mean, read in a thread of its own. @throws {ClusterError} as local/compose-thread.ts */
+  /** Parses Compose files in a separate thread. @throws {ClusterError} see local/compose-thread.ts. */
   readCompose(input: ComposeInput): Promise<ComposeResult>;
-  /** Seals what is not to lie anywhere in clear (agent/sealing/vault.ts); without keys on a node that is no manager. */
+  /** Encrypts secrets before they are stored (agent/sealing/vault.ts). It has no keys on a worker. */
   vault: Vault;
-  /** Empty on a node that is no manager. */
+  /** Empty on a worker. */
   clusterEvents: ClusterEvents;
   specVersions: SpecVersions;
-  /** Prometheus text; needs no quorum (agent/node/metrics.ts). */
+  /** Returns the metrics in Prometheus text format. Works without a quorum (agent/node/metrics.ts). */
   metrics(): Promise<string>;
-  /** A handler failed in a way that nobody foresaw: the caller gets a 500, the log the cause. */
+  /** Logs an unexpected exception from a handler. The client receives a 500. */
   reportBug(where: string, error: unknown): void;
   nowMs(): UnixMs;
   random: Random;

@@ -1,6 +1,6 @@
 /**
- * What a node has on its host for as long as its agent runs, in a cluster or not: its lock and its vault, the way to
- * its engine, and what the API has gathered of the cluster.
+ * The node's services that live as long as the agent, whether or not it is in a cluster: the lock, the vault, engine
+ * clients and the API's caches.
  */
 import { existsSync } from "node:fs";
 import type { Socket } from "node:net";
@@ -44,22 +44,24 @@ export type NodeOptions = {
   spawn: SpawnWorker;
   dataDir: string;
   engineSocket: string;
-  /** Where docker clients reach this agent. */
+  /** Path of the agent's Docker API socket. */
   apiSocket: string;
-  /** @default auto: what this host's kernel can do best */
+  /** @default "auto", the best backend that the kernel supports */
   meshBackend?: "auto" | BackendName;
   version: string;
-  /** The address that others are told from now on, when it has changed since init or join. */
+  /** The new address to advertise, if it has changed since init or join. */
   advertiseAddr?: string;
-  /** While it is in no cluster, it may form one by itself. */
+  /** Automatic bootstrap, if it is configured. */
   formation?: Pick<Formation, "answer" | "giveWay" | "waitsFor">;
-  /** While the API is served to other machines. */
+  /** Returns the API certificate's expiry while the API is served over TLS. */
   apiCertificate?(): ApiCertificateEnd | undefined;
-  /** Answers a manager's calls of this node's containers (agent/api/remote/serve-stream.ts). @default none are taken */
+  /**
+   * Serves a manager's calls to this node's containers (agent/api/remote/serve-stream.ts). If absent, they are refused.
+   */
   serveLine?(line: Socket): void;
   log: Logger;
   random: Random;
-  /** A broken part: the process ends with a non-zero code. */
+  /** Logs a fatal error and exits with a non-zero code. */
   fatal(message: string, details: Record<string, unknown>): never;
 };
 
@@ -68,7 +70,7 @@ export type NodeHost = {
   readonly dataDir: string;
   readonly lock: NodeLock;
   readonly vault: Vault;
-  /** Writes the private files as the lock is now. */
+  /** Rewrites the private files, encrypted with the current lock key. */
   reseal(tls: TlsIdentity): void;
   readonly attachments: Attachments;
   readonly attachmentNames: AttachmentNamesReport;
@@ -76,17 +78,20 @@ export type NodeHost = {
   readonly encryption: EncryptionReport;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
-  /** Of this node, to published ports. @throws {ClusterError} unavailable */
+  /** Counts this node's connections to published ports. @throws {ClusterError} unavailable */
   countConnections(): Promise<PortConnections[]>;
   readonly composeThread: ComposeThread;
   readonly clock: NodeClock;
   readonly clusterEvents: ClusterEventsSink;
   readonly specVersions: SpecVersionsSink;
-  /** Log collections that wait for new tasks. */
+  /** Log streams that are waiting for new tasks. */
   readonly taskListeners: Set<() => void>;
-  /** Copies of the state (routes/cluster-copy.ts); told without changes when all of it may be new. */
+  /**
+   * Subscribers to state changes (routes/cluster-copy.ts). They are called without changes when the whole state was
+   * replaced.
+   */
   readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
-  /** @throws {ClusterError} as startLocalParts */
+  /** Starts the local components. @throws {ClusterError} see `startLocalParts`. */
   startLocal(): Promise<LocalParts>;
 };
 
@@ -178,17 +183,17 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): No
   };
 }
 
-/** The node's session, while it takes part in a cluster. */
+/** Returns the node's session, if it is a cluster member. */
 export function sessionOf({ state }: LifeNow) {
   return state.type === "member" ? state.session : undefined;
 }
 
-/** What runs on this host for the cluster. */
+/** Returns the local components (reconciler, mesh and DNS), if they are running. */
 export function localPartsOf({ state }: LifeNow): LocalParts | undefined {
   return state.type === "member" || state.type === "locked" ? state.local : undefined;
 }
 
-/** It is loaded when somebody wants to know something: most hosts are never asked. */
+/** Loads the network doctor on first use, because most hosts never need it. */
 function createDoctor(options: NodeOptions, now: LifeNow): NodeDoctor {
   let loaded: Promise<NodeDoctor> | undefined;
   return {
@@ -210,12 +215,13 @@ async function loadDoctor(
     loadTable: () => loadTable(join(dataDir, "mesh")),
     meshStatus: async (timeoutMs) => {
       const local = localPartsOf(now);
-      if (!local) return { type: "unknown", message: "this node's parts are not running" };
+      if (!local)
+        return { type: "unknown", message: "this node's local components are not running" };
       try {
         return await local.askMesh("status", timeoutMs);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        return { type: "unknown", message: `the mesh thread does not answer: ${error.message}` };
+        return { type: "unknown", message: `the mesh thread does not respond: ${error.message}` };
       }
     },
     nowMs: () => Date.now(),

@@ -1,6 +1,6 @@
 /**
- * A node whose address has changed since it entered its cluster. A manager is told the new one by its user, since the
- * others go by it; a worker, which only dials out, follows the device that had the old one.
+ * Handles a change of the node's address after it joined. A manager needs the new address from `--advertise-addr`,
+ * because other nodes dial it. A worker only dials out, and follows the network device that had the old address.
  */
 import {
   chooseAddresses,
@@ -14,12 +14,12 @@ import {
 import { type Life, noteIdentity } from "./context.ts";
 import type { Identity, Member } from "./state.ts";
 
-/** How often a worker looks for its address: so long the site's other hosts do not reach it, at most. */
+/** Interval at which a worker checks its address. This bounds how long its peers use the old one. */
 const LOOK_MS = 1_000;
 
 /**
- * The identity with another address, at which others reach this host; its port stays unless one is named. Where that
- * is a translation's, the host still listens and sends by its own.
+ * Returns the identity with a new advertised address, keeping the port unless one is given. If the address belongs to a
+ * NAT, the listen and data path addresses stay unchanged.
  */
 export function withAddress(
   identity: Identity,
@@ -41,12 +41,12 @@ export function withAddress(
   if (own.includes(was.host) && !own.includes(advertise.host)) {
     return { ...identity, advertiseAddr: addr, managers };
   }
-  // The device is found anew.
+  // Forget the device, so that it is detected again.
   const { dataPathDevice: _, ...rest } = identity;
   return {
     ...rest,
     advertiseAddr: addr,
-    // A concrete address to listen on was the old one.
+    // A listen address that was the old advertised address changes with it.
     listenAddr: listen.host === was.host ? addr : identity.listenAddr,
     dataPathAddr: identity.dataPathAddr === was.host ? advertise.host : identity.dataPathAddr,
     managers,
@@ -54,8 +54,8 @@ export function withAddress(
 }
 
 /**
- * The identity as it is by what addresses the host has now; the same object where nothing has changed. A node whose
- * address was never on its host (somebody translates it) keeps it.
+ * Returns the identity updated for the host's current addresses, or the same object if nothing changed. An address that
+ * was never on the host, such as a NAT's, is kept.
  */
 export function followed(identity: Identity, interfaces: Interfaces): Identity {
   const { dataPathAddr: was, dataPathDevice: device } = identity;
@@ -64,7 +64,7 @@ export function followed(identity: Identity, interfaces: Interfaces): Identity {
     return found === undefined ? identity : { ...identity, dataPathDevice: found };
   }
   const all = Object.values(interfaces).flat();
-  // Without an address of its own, the device may be about to get one: of several others none is better.
+  // If the device has no address, switch only when there is a single alternative; the device may be about to get one.
   const candidates = interfaces[device] ?? (all.length === 1 || all.includes(was) ? all : []);
   const now = candidates.includes(was) ? was : candidates[0];
   if (now === undefined || now === was) return identity;
@@ -81,14 +81,17 @@ export function followed(identity: Identity, interfaces: Interfaces): Identity {
   };
 }
 
-/** Keeps a worker's address as its host has it; the mesh, the neighbours and the managers are told of a new one. */
+/** Polls a worker's address, and reports a change to the mesh, the peers and the managers. */
 export function followAddress(
   life: Life,
   read: () => Interfaces = localInterfaces,
   periodMs = LOOK_MS,
 ) {
   let told: { member: Member; dataPathAddr: string } | undefined;
-  /** The address at the last look: a network that is set up anew may be without its own for a moment. */
+  /**
+   * The address at the previous poll. A change must be seen twice, because a restarting network briefly loses its
+   * address.
+   */
   let seen: string | undefined;
   const look = () => {
     const { state, isStopping } = life.now;
@@ -103,9 +106,9 @@ export function followAddress(
     const { dataPathAddr, hasMoved } = identity;
     if (identity !== was) noteIdentity(life, state, identity);
     if (dataPathAddr !== was.dataPathAddr) {
-      life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host has another address");
+      life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host's address has changed");
     }
-    // After a start the mesh may have the old one.
+    // Report the move once per run, because after a restart the mesh may still have the old address.
     if (!hasMoved || (told?.member === state && told.dataPathAddr === dataPathAddr)) return;
     told = { member: state, dataPathAddr };
     state.local.moved({ nodeId: identity.nodeId, dataPathAddr });
@@ -115,7 +118,10 @@ export function followAddress(
   return { stop: () => clearInterval(timer) };
 }
 
-/** A session is open, which began with the node's address: a change since then would have ended it. */
+/**
+ * Clears `hasMoved` once a session is open. The managers then know the address, because a later change would have ended
+ * the session.
+ */
 export function addressTold(life: Life, member: Member): void {
   const { hasMoved, ...rest } = member.identity;
   if (hasMoved) noteIdentity(life, member, rest);

@@ -1,6 +1,6 @@
 /**
- * A manager whose log is damaged, or whose state is not the others', begins anew with what they have: the steps of
- * manager/rebuild.ts in a node's life. Its containers go on meanwhile.
+ * Rebuilds a manager that has a corrupt log or diverged state from the other managers, using the steps of
+ * manager/rebuild.ts. Its containers keep running.
  */
 import { ClusterError, isSystemError } from "../../../core/errors.ts";
 import type { RaftIndex } from "../../../core/ids.ts";
@@ -12,10 +12,10 @@ import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
 
 const RETRY_MS = 500;
-/** The least time between two rebuilds of a state: one that differs again sooner will do so each time. */
+/** Minimum time between rebuilds for diverged state. A manager that diverges again sooner would do so every time. */
 const STATE_REBUILD_PAUSE_MS = 3_600_000;
 
-/** Starts the manager; undefined when its log is damaged and it is to be rebuilt from the others. */
+/** Starts the manager. Returns undefined if its log is corrupt and it must be rebuilt from the others. */
 export async function startOrRebuild(
   life: Life,
   member: Member,
@@ -29,17 +29,20 @@ export async function startOrRebuild(
     if (!isLogDamaged(error) || start.forceNewCluster) throw error;
     const { message: err } = error;
     if (otherManagers(member.identity).length === 0) {
-      // There is nobody to rebuild from: it goes on with what can be read, or says that nothing can.
-      log.error({ err }, "This manager's log is damaged, and there is no other");
+      // There is no manager to rebuild from, so continue with the readable part of the log.
+      log.error(
+        { err },
+        "This manager's Raft log is corrupt, and there is no other manager to rebuild it from",
+      );
       return startManaging(life, member, { ...start, acceptLoss: true });
     }
-    log.error({ err }, "This manager's log is damaged: it is rebuilt from the others");
+    log.error({ err }, "This manager's Raft log is corrupt: rebuilding it from the other managers");
     ports.files.putLogAside();
     return undefined;
   }
 }
 
-/** Has this manager taken out of raft, as often as it takes, and starts it with an empty log. */
+/** Asks the leader to remove this manager from Raft, retrying until it succeeds, then restarts it with an empty log. */
 export function rebuild(life: Life, member: Member): void {
   const duty = { type: "rebuilding" } as const;
   member.duty = duty;
@@ -55,23 +58,23 @@ async function rebuildWhile(isDue: () => boolean, life: Life, member: Member): P
       await life.ask("raft-leave", {}, RAFT_JOIN_TIMEOUT_MS, others());
       await life.exclusive(async () => {
         if (!isDue()) return;
-        // Done already when the manager could not start the last time.
+        // The files are already cleared if the previous attempt failed to start the manager.
         if (life.ports.files.isRebuildPending()) life.ports.files.clearForRebuild();
         await startManaging(life, member, {});
         stayInRaft(life, member);
-        log.info("This manager's log is being rebuilt from the others");
+        log.info("Rejoining Raft with an empty log to rebuild this manager");
       });
     } catch (error) {
-      // What it worked with went meanwhile, as the node left or manages no more.
+      // The failure is expected if the node has left or been demoted meanwhile.
       if (!isDue()) return;
       if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-      log.warn({ err: error.message }, "Cannot be rebuilt yet, will try again");
+      log.warn({ err: error.message }, "Failed to rebuild this manager; will retry");
       await Bun.sleep(RETRY_MS);
     }
   }
 }
 
-/** For a manager whose state is not the others' (state-check.ts): as after damage, all of it is had from them. */
+/** Rebuilds a manager whose state has diverged (state-check.ts), in the same way as after corruption. */
 export function rebuildState(life: Life, member: Member, index: RaftIndex): void {
   life.exclusive(() => replaceState(life, member, index)).catch(crash);
 }
@@ -81,12 +84,12 @@ async function replaceState(life: Life, member: Member, index: RaftIndex): Promi
   const parts = managerOf(member);
   if (!parts || now.isStopping || otherManagers(member.identity).length === 0) return;
   if (performance.now() - now.stateRebuiltAtMs < STATE_REBUILD_PAUSE_MS) {
-    const text = `This manager's state differs from the others' at ${index}, and did so before it was rebuilt from them: install the same version of shoal on all managers, then restart this one. Until then it takes no part; its containers go on`;
+    const text = `This manager's state differs from the others' at index ${index}, for the second time despite a rebuild: install the same version of shoal on all managers, then restart this one. Until then it does not participate in Raft; its containers keep running`;
     parts.manager.standAside(new ClusterError("unavailable", text));
     return;
   }
   now.stateRebuiltAtMs = performance.now();
-  log.error({ index }, "This manager's state differs from the others': it is rebuilt from them");
+  log.error({ index }, "This manager's state differs from the others': rebuilding it from them");
   await stopManaging(member);
   ports.files.putLogAside();
   rebuild(life, member);

@@ -1,4 +1,7 @@
-/** Who signs this node's next certificate: any manager; for a manager that finds none, itself. */
+/**
+ * Requests this node's next certificate from any manager. A manager whose certificate has expired signs its own if no
+ * other responds.
+ */
 import { trustedRoots } from "../../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { clusterTimeMs } from "../../../net/pki/identity.ts";
@@ -7,18 +10,18 @@ import type { Life } from "./context.ts";
 import { IS_PREPARING } from "./errors.ts";
 import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
 
-/** How long one manager may take: it may have to ask an external CA with several addresses. */
+/** Timeout per manager, which may have to try several addresses of an external CA. */
 const RENEW_TIMEOUT_MS = 15_000;
-/** How long each manager may take when all have expired and wait for each other; then this one signs for itself. */
+/** Timeout per manager for a manager with an expired certificate. It is short, because all of them may have expired. */
 const EXPIRED_ASK_MS = 3_000;
-/** How many managers' answers a refusal repeats. */
+/** Maximum number of managers' errors quoted in the final error. */
 const REASONS_MAX = 3;
 
 type Renewal = RpcMethods["renew-certificate"];
 
 /**
- * One round: who asks tries again by itself.
- * @throws {ClusterError} forbidden, as a manager has answered; unavailable, with what each has said.
+ * Tries each manager once; the caller retries.
+ * @throws {ClusterError} a manager's forbidden error; otherwise unavailable, quoting the failures.
  */
 export async function askForCertificate(
   life: Life,
@@ -45,8 +48,8 @@ export async function askForCertificate(
 }
 
 /**
- * For a manager whose certificate has expired and that finds no other one: nobody would accept its connections, not
- * even itself. It has the CA's key, and is to itself what it was last.
+ * Signs this manager's own certificate with the CA key, using the role in its local state. With an expired certificate
+ * it cannot connect to any manager, including itself.
  */
 async function certifyMyself(
   life: Life,

@@ -1,6 +1,6 @@
 /**
- * A node that is in a cluster already: it goes on as its files say, whenever its agent starts or its lock is opened,
- * and stops without giving anything up.
+ * Starts a node that is already in a cluster, at agent startup or after an unlock, and stops it without leaving the
+ * cluster.
  */
 import type { Farewell } from "../../../core/dispatcher/absence.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -13,17 +13,17 @@ import { becomeMember, takePart } from "./member.ts";
 import { rebuild, startOrRebuild } from "./rebuilding.ts";
 import { type Identity, managerOf, type Member, otherManagers } from "./state.ts";
 
-/** How long a leader that stops may take to hand over; then it stops all the same. */
+/** How long a stopping leader waits for the leadership transfer. */
 const HANDOVER_TIMEOUT_MS = 2_000;
 
-/** Starts what node.json and the certificate say. @throws {ClusterError} what keeps a part from starting. */
+/** Starts the components that node.json and the certificate call for. @throws {ClusterError} if one fails to start. */
 export async function goOn(
   life: Life,
   given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
 ): Promise<Member> {
   const member = becomeMember(life, given);
   if (life.ports.readCertificate(given.tls).role === "manager") await goOnManaging(life, member);
-  // A demotion may have been cut off.
+  // Finish a demotion that a crash may have interrupted.
   else life.ports.files.ceaseManaging(member);
   takePart(life, member);
   const { nodeId, clusterId } = given.identity;
@@ -46,7 +46,7 @@ async function goOnManaging(life: Life, member: Member): Promise<void> {
   stayInRaft(life, member);
 }
 
-/** The agent ends: the cluster is told, containers and kernel state stay as they are. */
+/** Shuts the node down and notifies the leader. Containers and kernel state are left running. */
 export async function stopLife(life: Life, reason: Promise<Farewell>): Promise<void> {
   const { now, log } = life;
   now.isStopping = true;
@@ -55,7 +55,9 @@ export async function stopLife(life: Life, reason: Promise<Farewell>): Promise<v
     await Promise.race([
       manager
         .transferLeadership()
-        .catch((error: unknown) => log.warn({ err: String(error) }, "Leadership not handed over")),
+        .catch((error: unknown) =>
+          log.warn({ err: String(error) }, "Failed to transfer leadership before stopping"),
+        ),
       Bun.sleep(HANDOVER_TIMEOUT_MS),
     ]);
   }

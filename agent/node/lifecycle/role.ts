@@ -1,9 +1,8 @@
 /**
- * A node is what the managers say of it (`settings.role`), and becomes it by a new certificate: whoever holds one for a
- * manager starts to manage, whoever holds one for a worker stops.
+ * Promotes or demotes this node to the role that the managers assign (`settings.role`). The node first gets a
+ * certificate with that role, then starts or stops its manager.
  *
- * What was said while an earlier word was being followed is followed next; what fails is tried again for as long as
- * the node is in the cluster.
+ * A role that arrives during a change is applied afterwards. Failures are retried while the node is a member.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { Life } from "./context.ts";
@@ -26,7 +25,7 @@ export function followRole(life: Life, member: Member, role: NodeRole): void {
       if (wantedRole !== role) followRole(life, member, wantedRole);
     })
     .catch((error: unknown) => {
-      log.warn({ err: String(error) }, "Role not followed yet, will try again");
+      log.warn({ err: String(error) }, "Failed to change this node's role; will retry");
       if (!now.isStopping) {
         setTimeout(() => followRole(life, member, member.wantedRole ?? role), RETRY_MS);
       }
@@ -37,7 +36,7 @@ async function takeRole(life: Life, member: Member, role: NodeRole): Promise<voi
   const { now, ports } = life;
   if (now.state !== member || now.isStopping) return;
   const { role: certifiedRole } = ports.readCertificate(member.tls);
-  // The role may have changed again, which the next settings tell.
+  // The certificate may have another role if it changed again; the next settings update handles that.
   if (role !== certifiedRole && (await member.certificates.renew()) !== role) return;
   if (role === "manager" && member.duty.type === "worker") await promote(life, member);
   if (role === "worker" && member.duty.type !== "worker") await demote(life, member);
@@ -53,7 +52,7 @@ async function promote(life: Life, member: Member): Promise<void> {
 async function demote(life: Life, member: Member): Promise<void> {
   life.log.info("Demoted to worker");
   await stopManaging(member);
-  // It may have waited to be rebuilt.
+  // Reset the duty explicitly, because it may have been `rebuilding`.
   member.duty = { type: "worker" };
   life.ports.files.ceaseManaging(member);
 }

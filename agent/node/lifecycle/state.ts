@@ -1,6 +1,6 @@
 /**
- * What a node is at the moment, as a type: whoever has a `Member` has its certificate, its connections and its local
- * parts, and whoever has `ManagerParts` has a manager that runs. Only the life steps (context.ts) change it.
+ * The node's lifecycle states as types. A `Member` always has a certificate, connections and local components, and
+ * `ManagerParts` always holds a running manager. Only lifecycle steps (context.ts) change the state.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
@@ -23,40 +23,44 @@ import type { CertificateKeeper } from "../certificates/certificate.ts";
 import type { LocalParts } from "../local/components.ts";
 import type { Session } from "../session/session.ts";
 
-/** What node.json holds. */
+/** The content of node.json. */
 export type Identity = Omit<NodeIdentity, "formatVersion">;
 
 export type NodeState =
   | { type: "out" }
-  /** There is a node.json, but nothing of the node runs: it is about to start, or leaves. */
+  /** node.json exists, but nothing runs: the node is about to start, or is leaving. */
   | { type: "idle"; identity: Identity }
   | Waiting
   | Member;
 
-/** The local parts run from their journals; all else waits for the unlock key, or for the program that can read it. */
+/**
+ * Only the local components run. The rest waits for the unlock key, or for a version that can read the node's files.
+ */
 export type Waiting = { type: "locked"; identity: Identity; local: LocalParts };
 
-/** A node that takes part in its cluster. Once it does not any more, `LifeNow.state` is another one. */
+/** An active cluster member. The object is obsolete once `LifeNow.state` no longer refers to it. */
 export type Member = {
   readonly type: "member";
-  /** Changed by `updateIdentity` and `noteIdentity` alone, which write it down. */
+  /** Change this only through `updateIdentity` and `noteIdentity`, which persist it. */
   identity: Identity;
   tls: TlsIdentity;
   readonly local: LocalParts;
   readonly pool: RpcPool;
   readonly certificates: CertificateKeeper;
   readonly raft: RaftMember;
-  /** Absent until all of its parts run. */
+  /** Undefined until startup has finished. */
   session: Session | undefined;
-  /** What the managers said last; it may change while an earlier word is still being followed. */
+  /** The role that the managers last assigned. It may change while an earlier change is in progress. */
   wantedRole: NodeRole | undefined;
   duty: Duty;
 };
 
 export type Duty =
-  /** It runs no manager; its certificate may say already that it is to be one. */
+  /** No manager runs, although the certificate may already have the manager role. */
   | { type: "worker" }
-  /** Its log was damaged, and the others are asked to let it begin anew (manager/rebuild.ts). */
+  /**
+   * The Raft log was corrupt, and the node waits to be removed from Raft so that it can rejoin (manager/rebuild.ts).
+   */
   | { type: "rebuilding" }
   | { type: "manager"; parts: ManagerParts };
 
@@ -69,11 +73,11 @@ export type ManagerParts = {
   readonly roles: { wake(): void };
   readonly disk: Pick<DiskWatch, "space">;
   readonly beside: Beside;
-  /** The way to containers on other nodes. */
+  /** Byte streams to other nodes. */
   readonly streams: Streams;
-  /** The cluster's feature level, as applied here. */
+  /** The cluster's feature level in the locally applied state. */
   level: number;
-  /** All of it ends; may be called once. */
+  /** Stops all components. Call it only once. */
   stop(): Promise<void>;
 };
 
@@ -81,38 +85,38 @@ export type ManagerMethods = {
   [M in ManagerMethod]: (params: RpcMethods[M]["params"]) => Promise<RpcMethods[M]["result"]>;
 };
 
-/** The port on which a manager is heard. */
+/** A manager's RPC server. */
 export type ManagerPort = Pick<RpcServer, "connections" | "end" | "setTls">;
 
-/** What works beside a manager for as long as it manages. */
+/** The background services that run alongside a manager. */
 export type Beside = {
-  /** Further methods that other managers may call. */
+  /** Additional RPC methods that other managers may call. */
   handlers: RpcHandlers;
   logs: LogRelay;
-  /** All of the state may be new: at the start, and after a snapshot was installed. */
+  /** Reloads from the whole state, at startup and after a snapshot is installed. */
   seed(): void;
   take(output: StateOutput): void;
-  /** The cluster object may have changed. */
+  /** Call when the cluster object may have changed. */
   clusterChanged(): void;
   statusChanged(status: RaftStatus): void;
-  /** What has happened; absent where nothing is written down. */
+  /** The event log. Absent in the simulator. */
   journal?: Pick<Journal, "read" | "write">;
   /** The handlers that `callLeader` uses when this manager is the leader. Absent in the simulator. */
   methods?: ManagerMethods;
   stop(): void | Promise<void>;
 };
 
-/** What runs of a manager in this state; undefined unless the node manages. */
+/** Returns the running manager's components, or undefined if the node runs no manager. */
 export function managerOf(state: NodeState): ManagerParts | undefined {
   return state.type === "member" && state.duty.type === "manager" ? state.duty.parts : undefined;
 }
 
-/** Undefined while the node is in no cluster. */
+/** Returns the node's identity, or undefined if it is in no cluster. */
 export function identityOf(state: NodeState): Identity | undefined {
   return state.type === "out" ? undefined : state.identity;
 }
 
-/** The managers known last, without this node. */
+/** Returns the last known managers other than this node. */
 export function otherManagers({ managers, nodeId }: Identity): ManagerAddress[] {
   return managers.filter((manager) => manager.nodeId !== nodeId);
 }

@@ -1,4 +1,4 @@
-/** What a node says of itself, to `docker info`, `/shoal/v1/status` and the metrics: pure functions of its state. */
+/** Derives the node's status for `docker info`, `/shoal/v1/status` and the metrics. Pure. */
 import type { UnixMs } from "../../../core/ids.ts";
 import { LOCKED } from "../../sealing/lock.ts";
 import type { CertificateStatus } from "../certificates/certificate.ts";
@@ -10,13 +10,13 @@ import { identityOf, managerOf, type ManagerParts } from "./state.ts";
 
 export type StatusFacts = {
   now: LifeNow;
-  /** The manager's files wait for the unlock key. */
+  /** The manager is waiting for the unlock key. */
   isLocked: boolean;
-  /** What the formation of a cluster waits for. */
+  /** Why automatic bootstrap is waiting. */
   waitsFor: string | undefined;
-  /** While the API is served to other machines. */
+  /** Set while the API is served over TLS. */
   apiCertificate: ApiCertificateEnd | undefined;
-  /** What is wrong with the host's clock. */
+  /** The offset of the host's clock, if it is wrong. */
   clock?: ClockError | undefined;
   nowMs: UnixMs;
 };
@@ -56,7 +56,7 @@ function stateOf({ now, isLocked }: StatusFacts): LocalNode["state"] {
   return isLocked ? "locked" : "active";
 }
 
-/** What is wrong with a node that is, or may be, in a cluster all the same. */
+/** Returns the most important problem that does not put the node into the `error` state. */
 function lesserTrouble(
   { now, isLocked, waitsFor, clock, nowMs }: StatusFacts,
   parts: ManagerParts | undefined,
@@ -67,19 +67,22 @@ function lesserTrouble(
   const aside = parts?.manager.aside();
   if (aside) return aside.message;
   if (certificate?.failure !== undefined) {
-    const ends = certificate.notAfterMs < nowMs ? "ended" : "ends";
-    return `This node's certificate ${ends} ${new Date(certificate.notAfterMs).toISOString()} and was not renewed yet: ${certificate.failure}`;
+    const ends = certificate.notAfterMs < nowMs ? "expired at" : "expires at";
+    return `This node's certificate ${ends} ${new Date(certificate.notAfterMs).toISOString()} and has not been renewed: ${certificate.failure}`;
   }
   const space = parts?.disk.space();
   const lost = parts?.manager.leaderLost();
-  // With a full disk it hears no leader by its own choice.
+  // With a full disk the manager has paused Raft itself, so report the disk rather than the missing leader.
   if (lost && space?.state !== "critical") return lost.error.message;
   const isShort = space !== undefined && space.state !== "ok";
-  if (isShort) return `This manager takes no changes: ${space.text}`;
+  if (isShort) return `This manager rejects changes: ${space.text}`;
   return clock && describeClock(clock);
 }
 
-/** Why the node does not take its part in the cluster, unless people are to act first: join, unlock. */
+/**
+ * Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator to join or
+ * unlock it.
+ */
 export function missingPart({ state }: LifeNow, shown: LocalNode): string | undefined {
   if (state.type === "out" || state.type === "locked") return undefined;
   if (state.type === "idle") return shown.error ?? "it has not started yet";

@@ -1,9 +1,10 @@
 /**
- * Reports the DNS names of this node's plain containers on overlay networks to the leader.
+ * Reports the DNS names of this node's standalone containers on overlay networks to the leader.
  *
- * An attachment is made before its container, so it lacks the container's ID and a generated name; later the container
- * may be renamed or stopped. Each pass compares the engine's containers with the endpoints that the managers sent, and
- * reports the differences. Engine events only trigger a pass, so the next pass repairs a missed event or report.
+ * An attachment is created before its container, so it lacks the container's ID and generated name; the container may
+ * also be renamed or stopped later. Each pass compares the engine's containers with the endpoints that the managers
+ * sent, and reports the differences. Engine events only trigger a pass, so the next pass repairs a missed event or
+ * report.
  */
 import { isDeepStrictEqual } from "node:util";
 import { z } from "zod";
@@ -16,10 +17,10 @@ import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";
 
-/** The event stream is reopened this often, and each time a pass is made. */
+/** Interval at which the event stream is reopened, which also triggers a pass. */
 const RESYNC_MS = 30_000;
 const REOPEN_DELAY_MS = 1_000;
-/** One pass covers the events of this time. */
+/** Events within this window share one pass. */
 const DEBOUNCE_MS = 50;
 /** DNS cannot carry a longer name, and the leader would refuse the whole report. */
 const NAME_LENGTH_MAX = 253;
@@ -52,7 +53,7 @@ type Options = {
   log: Logger;
 };
 
-/** Does not call the engine while this node has no attachments. */
+/** Starts the reporter. It does not call the engine while this node has no attachments. */
 export function startAttachmentNames(options: Options): AttachmentNamesReport {
   const { engine, log } = options;
   /** This node's attachments on overlay networks, by assignment key. */
@@ -77,7 +78,10 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
     }
     isSyncing = false;
   };
-  /** Tasks cause most events. Their `connect` events have no labels, so those count only while names are missing. */
+  /**
+   * Filters out the events of tasks, which are the majority. `connect` events have no labels, so they count only while
+   * names are missing.
+   */
   const matters = (line: string) =>
     line.includes('"Action":"connect"')
       ? [...held.values()].some(({ hostnames }) => hostnames === undefined)

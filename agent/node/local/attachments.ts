@@ -1,11 +1,10 @@
 /**
- * Containers that users put on overlay networks by hand, on this node: asks the leader for an address,
- * and gives addresses back that no container has any more.
+ * Manages the overlay network addresses of standalone containers on this node: requests them from the leader, and
+ * releases unused ones.
  *
- * What this node holds it knows from its assignments (endpoints of no service). An address is in use
- * while a container of the engine, running or not, is configured with it; a container that is being
- * created is given GRACE_MS to appear. A network of a local driver is in use while such a container is on
- * it, whatever its address. Nothing here is kept over a restart: the next complete set tells.
+ * The node learns its addresses from its assignments (endpoints without a service), so nothing is persisted here. An
+ * address is in use while any container, running or not, is configured with it; a container being created gets GRACE_MS
+ * to appear. On a network with a local driver, one attachment covers all standalone containers.
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -33,17 +32,20 @@ type Ask = <M extends "attach" | "detach">(
 ) => Promise<RpcMethods[M]["result"]>;
 
 export type Attachments = {
-  /** @throws {ClusterError} as core/allocator/attachments.ts planAttachment; unavailable without a leader. */
+  /**
+   * Allocates an address. @throws {ClusterError} see `planAttachment` in core/allocator/attachments.ts; unavailable
+   * without a leader.
+   */
   attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
-  /** What came of an address: a container is configured with it, or there is none and it goes back. */
+  /** Reports whether the container was created. If it was not, the address is released. */
   settle(id: string, isMade: boolean): void;
-  /** A container or a leg of one is gone: looks soon whether an address is free. */
+  /** Schedules a check for unused addresses, after a container was removed or disconnected. */
   containerGone(): void;
   take(message: AssignmentsMessage): void;
   stop(): void;
 };
 
-/** `ask` finds the leader. */
+/** Starts the attachment manager. `ask` sends a request to the leader. */
 export function startAttachments(options: {
   nodeId: () => string | undefined;
   engineSocket: string;
@@ -54,10 +56,10 @@ export function startAttachments(options: {
   graceMs?: number;
 }): Attachments {
   const { log, resolvConfs, graceMs = GRACE_MS } = options;
-  /** What this node holds, by assignment key. `use`: an address, or a network's id. */
+  /** This node's attachments by assignment key. `use` is the address, or the network ID for a local driver. */
   const held = new Map<string, { id: string; use: string }>();
   const lives = new Map<string, Life>();
-  /** Gives the attachment's own, made when it is the first to be heard of it. */
+  /** Returns the attachment's usage record, creating it on first use. */
   const lifeOf = (id: string): Life => {
     const known = lives.get(id);
     if (known) return known;
@@ -65,9 +67,9 @@ export function startAttachments(options: {
     lives.set(id, life);
     return life;
   };
-  /** Requests for an address whose answers are not here: one that is shared may be theirs. */
+  /** Pending attach requests. Any of them may return a shared attachment, so none is released meanwhile. */
   let asking = 0;
-  /** Ends, without an error, with the last word to the leader about what is free. */
+  /** Resolves when the last detach request has finished. Never rejects. */
   let givingBack = Promise.resolve();
 
   const release = async () => {
@@ -81,7 +83,7 @@ export function startAttachments(options: {
     const isFree = ({ id, use }: { id: string; use: string }) => {
       const life = lifeOf(id);
       if (used.has(use)) life.isMade = true;
-      // What came after the engine was asked is not in its answer.
+      // Keep attachments that changed after the engine was queried, because its response does not reflect them.
       if (used.has(use) || life.changedMs > lookedMs || (life.isShared && asking > 0)) return false;
       const isGone = life.isMade && life.coming === 0;
       return isGone || lookedMs - life.changedMs >= graceMs;
@@ -94,11 +96,11 @@ export function startAttachments(options: {
       () => {},
     );
     await told;
-    log.info({ addresses: free.map(({ use }) => use) }, "Addresses given back");
+    log.info({ addresses: free.map(({ use }) => use) }, "Released unused overlay addresses");
   };
   const notYet = (error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
-    log.debug({ err: error.message }, "Addresses not given back yet");
+    log.debug({ err: error.message }, "Failed to release overlay addresses; will retry");
   };
   let isReleasing = false;
   const check = () => {
@@ -140,7 +142,7 @@ export function startAttachments(options: {
     attach: async (request) => {
       asking += 1;
       try {
-        // One that is shared would be given to this container, and taken back with the last one's end.
+        // Wait for a pending detach, which could otherwise remove the shared attachment that this request receives.
         await givingBack;
         const given = await askForAddress(request);
         const life = lifeOf(given.id);
@@ -180,7 +182,7 @@ export function startAttachments(options: {
       if (type !== "complete") return;
       const ids = new Set([...held.values()].map(({ id }) => id));
       for (const [id, { coming }] of lives) if (!ids.has(id) && coming === 0) lives.delete(id);
-      // After a restart: which of them have their containers?
+      // After a restart, check which attachments still have containers.
       checkSoon();
     },
     stop: () => {
@@ -190,15 +192,15 @@ export function startAttachments(options: {
   };
 }
 
-/** What this process knows of an attachment's containers. */
+/** What this process knows about the containers that use an attachment. */
 type Life = {
-  /** On a network of a local driver: it stands for all containers of users there. */
+  /** The network has a local driver, so the attachment covers all standalone containers on it. */
   isShared: boolean;
-  /** Containers that are being created with it. */
+  /** Number of containers being created with this attachment. */
   coming: number;
-  /** A container was there: when none is any more it is gone, not still to come. */
+  /** A container has used the attachment, so it can be released without a grace period. */
   isMade: boolean;
-  /** When this process last heard of a container that comes. */
+  /** Time of the last attach or settle call, by `performance.now()`. */
   changedMs: number;
 };
 
@@ -214,7 +216,10 @@ type EngineContainer = {
 };
 type EngineNetwork = { Id: string; Name: string; Labels?: Record<string, string> | null };
 
-/** Addresses of containers, what they have mounted, and ids of the cluster's networks that users' containers are on. */
+/**
+ * Returns everything that containers use: their addresses, their mount sources, and the IDs of cluster networks with
+ * standalone containers.
+ */
 async function usesOf(engineSocket: string): Promise<Set<string>> {
   const engine = createEngine(engineSocket);
   const containers = (await engine.getJson("/containers/json?all=1")) as EngineContainer[];
@@ -223,7 +228,7 @@ async function usesOf(engineSocket: string): Promise<Set<string>> {
   const clusterIds = new Map<string, string>();
   for (const { Id, Name, Labels } of networks) {
     const clusterId = Labels?.[NETWORK_ID_LABEL];
-    // A container that has not been started is on a network by name only.
+    // A container that has never started refers to its network only by name.
     if (clusterId !== undefined) clusterIds.set(Id, clusterId).set(Name, clusterId);
   }
   for (const { Labels, Mounts, NetworkSettings } of containers) {

@@ -1,9 +1,6 @@
 /**
- * The parts of every node, manager or not: the reconciler, the mesh and DNS, a thread each. They run from
- * their own journals from the first moment, whether or not a manager can be reached.
- *
- * Here they are started and stopped, told what they must have, and spoken with; what they do is in
- * reconciler/ and net/mesh/.
+ * Starts, stops and feeds the components that every node runs: the reconciler, the mesh and DNS, each in its own
+ * thread. They start from their local stores, whether or not a manager is reachable.
  */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -40,7 +37,7 @@ import type {
 } from "../../reconciler/protocol.ts";
 import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
 
-/** How many words to the leader may wait for the mesh; the leader does not wait for long either. */
+/** Maximum number of acknowledgements that wait for the mesh. The leader stops waiting for old ones anyway. */
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const USE_TIMEOUT_MS = 5_000;
@@ -49,29 +46,32 @@ const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
 
 export type LocalParts = {
-  /** Gives the message to both. `applied` is called once this node balances by it, if the message wants that. */
+  /**
+   * Passes assignments to the reconciler and the mesh. If the message requests an acknowledgement, `applied` is called
+   * once the load balancer reflects it.
+   */
   assign(message: AssignmentsMessage, applied: () => void): void;
-  /** What the engine and this host are. */
+  /** Returns the description of this host and its engine. */
   describe(): Promise<Extract<ReconcilerAnswer, { type: "description" }>["description"]>;
-  /** As `is-kept` of the reconciler's protocol. */
+  /** See `is-kept` in the reconciler's protocol. */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
-  /** Call after a plain container was created, connected or disconnected. */
+  /** Call after a standalone container was created, connected or disconnected. */
   refreshContainerDns: ContainerDns["refresh"];
-  /** What this host and its tasks use. `past`: also their last hours, of `host` or a task's id. */
+  /** Returns the resource usage of this host and its tasks. `past` (`host` or a task ID) adds that history. */
   use(past?: string): Promise<UseHere>;
-  /** The statuses of all tasks are to be told again: a session has begun. */
+  /** Call when a session opens: reports all task statuses again and leaves disconnected mode. */
   reportAll(): void;
-  /** No manager is in reach. */
+  /** Call when no manager is reachable. */
   managersLost(): void;
-  /** What is known to be wrong with this host's clock. */
+  /** Passes the offset of this host's clock to the reconciler. */
   followClock(error: ClockError | undefined): void;
-  /** This host has another address than the managers know. */
+  /** Tells the mesh that this host's address has changed. */
   moved(move: Move): void;
-  /** What the mesh has done. @throws {ClusterError} deadline; unavailable once it has ended. */
+  /** Queries the mesh thread. @throws {ClusterError} deadline; unavailable if the thread has stopped. */
   askMesh<T extends MeshQuestion>(type: T, timeoutMs: number): Promise<MeshAnswerTo<T>>;
   /**
-   * `wipe`: containers, networks and kernel state too, as for a node that leaves.
-   * @throws {ClusterError} when something could not be removed; all else is, and the threads have ended.
+   * Stops the threads. With `wipe`, also removes containers, networks and kernel state, as a leaving node does.
+   * @throws {ClusterError} if something could not be removed, after removing the rest and stopping the threads.
    */
   stop(wipe: boolean): Promise<void>;
 };
@@ -82,21 +82,23 @@ export type MeshAnswerTo<T extends MeshQuestion> = Extract<MeshAnswer, { type: T
 type LocalOptions = OfflineOptions & {
   spawn: SpawnWorker;
   engineSocket: string;
-  /** The agent's own; absent: no container is made. */
+  /** The agent's API socket. If absent, the reconciler creates no containers. */
   apiSocket?: string;
   meshBackend: "auto" | BackendName;
-  /** A container of whoever, or a leg of one, is gone from the engine. */
+  /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
   onStatuses(told: Extract<ReconcilerOutput, { type: "statuses" }>): void;
-  /** What `describe` gives is not what it was. */
+  /** Called when the result of `describe` has changed. */
   onDescriptionChanged(): void;
-  /** What the mesh says of encrypted networks has changed. */
+  /** Called when the mesh's support or keys for encrypted networks have changed. */
   onEncryption(encryption: NodeEncryption): void;
-  /** A thread ended unasked: the process must end. */
+  /** Exits the process after a thread has died. */
   fatal(message: string, details: Record<string, unknown>): never;
 };
 
-/** @throws {ClusterError} unavailable when the host or its engine lacks what a node needs. */
+/**
+ * Starts the local components. @throws {ClusterError} unavailable if the host or its engine lacks a required feature.
+ */
 export async function startLocalParts(options: LocalOptions): Promise<LocalParts> {
   const { log } = options;
   const dns = takeDnsThread(options.dataDir, options.spawn);
@@ -113,7 +115,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     client.onExit((exit) => {
       if (exit.wasAsked) return;
       const details = { code: exit.code, err: exit.error?.stack };
-      options.fatal(`The ${name} worker ended unasked`, details);
+      options.fatal(`The ${name} worker thread exited unexpectedly`, details);
     });
   }
   const acks = createAcks();
@@ -138,7 +140,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     const { engineSocket } = options;
     const config = { engineSocket, engineServers: readEngineDns(engineSocket).servers, containers };
     const answer = await dns.client.request({ type: "containers", config });
-    assert(answer.type === "containers-set", "containers is answered by containers-set");
+    assert(answer.type === "containers-set", "unexpected response to containers");
     return answer.problems;
   };
   reconciler.onOutput((output) => {
@@ -152,12 +154,18 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     } else if (output.type === "networks-present") {
       mesh.notify({ type: "networks-present", networkIds: output.networkIds });
     } else if (output.type === "network-failed") {
-      log.warn({ network: output.networkId, err: output.message }, "The engine refuses a network");
+      log.warn(
+        { network: output.networkId, err: output.message },
+        "Failed to create a network in the Docker Engine",
+      );
     } else if (output.type === "engine-outage") {
       logOutage(log, output.outage);
       options.onDescriptionChanged();
     } else {
-      log.info({ engine: output.description.Engine.EngineVersion }, "The engine changed");
+      log.info(
+        { engine: output.description.Engine.EngineVersion },
+        "The Docker Engine's version or settings changed",
+      );
       options.onDescriptionChanged();
     }
   });
@@ -165,8 +173,9 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     if (output.type === "applied") acks.applied(output.mark);
     else if (output.type === "encryption") options.onEncryption(output.encryption);
     else if (output.type === "passage") passage.follow(output.plan);
-    else if (output.type === "repaired") log.warn({ what: output.what }, "Mesh drift mended");
-    else log.error({ err: output.message }, "Mesh could not be programmed");
+    else if (output.type === "repaired")
+      log.warn({ what: output.what }, "Repaired drift in the mesh's kernel state");
+    else log.error({ err: output.message }, "Failed to program the mesh into the kernel");
   });
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), passage.stop()]);
@@ -184,7 +193,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
       { port: line.port2 },
     );
     await dns.ready;
-    assert(ready.type === "ready", "init is answered by ready");
+    assert(ready.type === "ready", "unexpected response to init");
     const engine = createEngine(engineSocket, () => Date.now());
     containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
@@ -197,7 +206,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     await stopAll();
     throw error;
   }
-  /** As the leader has told it with the first of all assignments. */
+  /** This node's ID, from the `settings` item of the first assignments. */
   let nodeId: NodeId | undefined;
   return {
     assign: ({ type, put, removed, isAckWanted }, applied) => {
@@ -226,15 +235,15 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
       offline.stop();
       await site?.end();
       if (!wipe) {
-        // A process that ends answers names to the last.
+        // Leave the DNS thread running, so that it answers queries until the process exits.
         await stopBoth();
         return;
       }
       await rm(layersDir(dataDir), { recursive: true, force: true });
-      // A network that a user's container holds on to must not keep the kernel's part here, nor the threads.
+      // Run every wipe step even if one fails, for example on a network that a standalone container still uses.
       containerDns?.stop();
       const wipes = [
-        // Redirected containers go back to the engine's resolver.
+        // Point redirected containers back at the engine's resolver.
         () => publishContainers([]),
         () => reconciler.request({ type: "wipe" }, { timeoutMs: WIPE_CONTAINERS_TIMEOUT_MS }),
         () => mesh.request({ type: "wipe" }, { timeoutMs: WIPE_MESH_TIMEOUT_MS }),
@@ -257,7 +266,7 @@ function workerQueries({
         { type: "describe" },
         { timeoutMs: DESCRIBE_TIMEOUT_MS },
       );
-      assert(answer.type === "description", "describe is answered by description");
+      assert(answer.type === "description", "unexpected response to describe");
       return answer.description;
     },
     keepsNetworkOf: async (attachmentId) => {
@@ -265,7 +274,7 @@ function workerQueries({
         { type: "is-kept", attachmentId },
         { timeoutMs: KEPT_TIMEOUT_MS },
       );
-      assert(answer.type === "kept", "is-kept is answered by kept");
+      assert(answer.type === "kept", "unexpected response to is-kept");
       return answer.isKept;
     },
     use: async (past) => {
@@ -274,13 +283,13 @@ function workerQueries({
         { type: "use", ...wish },
         { timeoutMs: USE_TIMEOUT_MS },
       );
-      assert(answer.type === "use", "use is answered by use");
+      assert(answer.type === "use", "unexpected response to use");
       return answer.use;
     },
     askMesh: async (type, timeoutMs) => {
       const answer = await mesh.request({ type }, { timeoutMs });
-      assert(answer.type === type, `${type} is answered by ${type}`);
-      // The answer of that type, as was just looked at.
+      assert(answer.type === type, `unexpected response to ${type}`);
+      // The assertion above has checked the type.
       return answer as MeshAnswerTo<typeof type>;
     },
   };
@@ -288,19 +297,19 @@ function workerQueries({
 
 function logOutage(log: Logger, outage: EngineOutage | undefined): void {
   if (!outage) {
-    log.info("Docker Engine is available again: this node takes tasks");
+    log.info("Docker Engine is available again: this node accepts tasks");
     return;
   }
-  const text = `${describeOutage(outage)}: this node takes no tasks until you ${outageRemedy("this host")}`;
+  const text = `${describeOutage(outage)}: this node accepts no tasks until you ${outageRemedy("this host")}`;
   log.warn({ reason: outage.reason }, text);
 }
 
-/** Layers of images that hosts of one site have from each other. */
+/** Directory of the image layers that hosts of a site share. */
 function layersDir(dataDir: string): string {
   return join(dataDir, "layers");
 }
 
-/** Who waits for which mark; one word covers all before it. */
+/** Tracks callbacks that wait for the mesh to apply an update. Acknowledgements are cumulative. */
 function createAcks() {
   let newest = 0;
   const waiting = new Map<number, () => void>();

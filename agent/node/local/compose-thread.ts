@@ -1,21 +1,21 @@
 /**
- * Compose files are read in a thread of their own: one of a megabyte takes seconds, in which a manager's main
- * thread would hear no other node, and be taken for dead. The thread begins with the first file and ends when there
- * was none for a while. Files are read one after the other; one that takes too long ends the thread with it.
+ * Parses Compose files in a separate thread. A large file takes seconds, during which a blocked main thread would make
+ * the manager appear dead. The thread starts on demand and exits when idle. Files are parsed one at a time, and a
+ * timeout terminates the thread.
  */
 import type { Worker } from "node:worker_threads";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
 import { type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
-/** How long reading may take: twenty times what the largest file takes that is allowed. */
+/** Parse timeout: twenty times what the largest allowed file needs. */
 const DEADLINE_MS = 60_000;
 const IDLE_MS = 60_000;
-/** How many requests may wait for the one that is being read. */
+/** Maximum number of queued requests. */
 const WAITING_MAX = 20;
 
 export type ComposeThread = {
-  /** As composeToModel. @throws {ClusterError} its own; busy; deadline. */
+  /** Runs `composeToModel` in the thread. @throws {ClusterError} its errors; busy; invalid-argument at the timeout. */
   read(input: ComposeInput): Promise<ComposeResult>;
   close(): Promise<void>;
 };
@@ -53,7 +53,7 @@ export function createComposeThread(
       await end();
       throw new ClusterError(
         "invalid-argument",
-        `Cannot read the compose files: it takes more than ${deadlineMs / 1_000} s; split the stack, or write long lists shorter`,
+        `Cannot read the compose files: it takes more than ${deadlineMs / 1_000} s; split the stack or shorten its long lists`,
       );
     }
   };

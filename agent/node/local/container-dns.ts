@@ -1,9 +1,10 @@
 /**
- * Finds the plain containers on overlay networks that the DNS thread must know about (net/dns/plain-containers.ts).
+ * Finds the standalone containers on overlay networks that the DNS thread must know about
+ * (net/dns/plain-containers.ts).
  *
- * A container that is created on an overlay network normally gets the network's gateway as its DNS server, and needs
- * nothing from here. That setting cannot be changed later and excludes servers of the user's, so all other containers
- * have their resolv.conf redirected.
+ * A container created on an overlay network normally gets the network's gateway as its DNS server, and needs nothing
+ * from here. That setting cannot be changed later and excludes user-supplied servers, so all other containers have
+ * their resolv.conf redirected.
  */
 import { join } from "node:path";
 import { z } from "zod";
@@ -16,7 +17,7 @@ import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";
 
-/** Covers changes made directly at the engine's socket or to its settings, and an engine that was down. */
+/** Interval of the periodic refresh, which catches changes made directly on the engine's socket and engine outages. */
 const REFRESH_PERIOD_MS = 20_000;
 
 const labels = z.record(z.string(), z.string()).nullish();
@@ -83,7 +84,7 @@ export function startContainerDns(options: {
 
   const run = async () => {
     try {
-      // Most nodes have no such container, and then only an attachment can make one.
+      // Skip the listing on nodes without such containers, where only an attachment can add one.
       const isListed = mustList || known?.length !== 0;
       mustList = false;
       const containers = isListed ? await find() : [];
@@ -91,7 +92,7 @@ export function startContainerDns(options: {
       const problems = await options.publish(containers);
       known = containers;
       for (const problem of problems.filter((one) => !reported.has(one))) {
-        log.warn({ err: problem }, "A container may not resolve names of its overlay networks");
+        log.warn({ err: problem }, "A container may fail to resolve names on its overlay networks");
       }
       reported = new Set(problems);
     } catch (error) {
@@ -127,7 +128,7 @@ export function startContainerDns(options: {
 }
 
 function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
-  /** Inspections, which stay valid while a container keeps its name and networks. */
+  /** Cached inspect results, which stay valid while a container keeps its name and networks. */
   let inspected = new Map<string, Details>();
 
   return async () => {

@@ -1,6 +1,6 @@
 /**
- * The DNS thread is started before anything else of the agent is even loaded: while an agent
- * restarts, nobody answers names, and this is most of that gap. The local parts take it over.
+ * Starts the DNS thread before the rest of the agent is loaded, to minimize the DNS outage during an agent restart. The
+ * local components adopt it later.
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/wo
 
 export type DnsThread = {
   client: WorkerClient<DnsInput, DnsAnswer, never>;
-  /** Settles once it serves the names of the table on disk. */
+  /** Settles once the thread serves the names from the table on disk. */
   ready: Promise<DnsAnswer>;
 };
 
@@ -18,22 +18,22 @@ let early: DnsThread | undefined;
 function startThread(dataDir: string, spawn: SpawnWorker): DnsThread {
   const client = workerClient<DnsInput, DnsAnswer, never>(spawn("dns"), "dns");
   const ready = client.request({ type: "init", dir: meshDir(dataDir) });
-  // Whoever takes the thread over looks at it; until then a failure is not unhandled.
+  // Avoid an unhandled rejection; the code that adopts the thread awaits the result.
   ready.catch(() => undefined);
   return { client, ready };
 }
 
-/** Where the mesh keeps its table. */
+/** Returns the directory of the mesh's endpoint table. */
 export function meshDir(dataDir: string): string {
   return join(dataDir, "mesh");
 }
 
-/** For a process that has just begun: serves what the one before it knew, if it knew anything. */
+/** Starts the thread at process startup, if the previous run left an endpoint table. */
 export function startDnsEarly(dataDir: string, spawn: SpawnWorker): void {
   if (existsSync(meshDir(dataDir))) early ??= startThread(dataDir, spawn);
 }
 
-/** The thread that was started early, once; else a new one. */
+/** Returns the early thread on the first call, and otherwise starts a new one. */
 export function takeDnsThread(dataDir: string, spawn: SpawnWorker): DnsThread {
   const thread = early ?? startThread(dataDir, spawn);
   early = undefined;

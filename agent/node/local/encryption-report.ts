@@ -1,7 +1,6 @@
 /**
- * Tells the leader what this node's mesh says of encrypted networks (NodeEncryption), until the managers know
- * it: the own peer entry, which every node gets as well, shows what they know. Level-based, so nothing is lost
- * with a session, a leader or an agent.
+ * Reports this node's support for encrypted networks (`NodeEncryption`) to the leader. The report is repeated until the
+ * node's own peer entry in its assignments matches, so it survives the loss of a session, a leader or the agent.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -10,24 +9,24 @@ import type { NodeEncryption } from "../../../core/objects/node.ts";
 import type { Logger } from "../../host/logger.ts";
 
 const RETRY_MS = 1_000;
-/** How long to wait before telling again: the entry comes back a moment after the leader's answer. */
+/** Delay before repeating a successful report, which allows the updated peer entry to arrive. */
 const ANSWER_MS = 5_000;
 
 export type EncryptionReport = {
-  /** What the mesh says now. */
+  /** Sets the mesh's current encryption state. */
   say(encryption: NodeEncryption): void;
   take(message: AssignmentsMessage): void;
   stop(): void;
 };
 
-/** `ask` brings it to the leader. */
+/** Starts the reporter. `ask` sends the state to the leader. */
 export function startEncryptionReport(options: {
   nodeId: () => string | undefined;
   ask: (encryption: NodeEncryption) => Promise<unknown>;
   log: Logger;
 }): EncryptionReport {
   let said: NodeEncryption | undefined;
-  /** Undefined until the managers have spoken. */
+  /** The state that the managers have stored. Undefined until the first assignments arrive. */
   let known: { encryption: NodeEncryption | undefined } | undefined;
   let timer: Timer | undefined;
   let isAsking = false;
@@ -41,7 +40,7 @@ export function startEncryptionReport(options: {
     timer.unref();
   };
   const tell = () => {
-    // Of a node that has left, the mesh goes on saying something: nobody wants to know.
+    // The mesh keeps reporting after the node has left the cluster, so check for a node ID.
     if (isAsking || isStopped || !said || !isDue() || options.nodeId() === undefined) return;
     isAsking = true;
     const telling = said;
@@ -51,7 +50,10 @@ export function startEncryptionReport(options: {
         () => later(telling === said ? ANSWER_MS : 0),
         (error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
-          options.log.debug({ err: error.message }, "Encryption not told yet");
+          options.log.debug(
+            { err: error.message },
+            "Failed to report the encryption state to the leader; will retry",
+          );
           later(RETRY_MS);
         },
       )
@@ -64,7 +66,10 @@ export function startEncryptionReport(options: {
   return {
     say: (encryption) => {
       if (encryption.lack !== undefined && encryption.lack !== said?.lack) {
-        options.log.info({ lack: encryption.lack }, "This node cannot carry encrypted networks");
+        options.log.info(
+          { lack: encryption.lack },
+          "This node does not support encrypted networks",
+        );
       }
       said = encryption;
       tell();

@@ -1,6 +1,6 @@
 /**
- * What a node has left on its host when no journal is there that could tell, as its state was removed by hand: known by
- * the labels that the engine keeps.
+ * Finds and removes a former node's containers and networks by their engine labels, for when its data directory was
+ * deleted by hand.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
@@ -9,20 +9,20 @@ import { STOP_GRACE_SECONDS_DEFAULT } from "../../reconciler/container-spec.ts";
 import { createDocker } from "../../reconciler/docker.ts";
 
 export type Leftovers = {
-  /** Of tasks. */
+  /** Task containers. */
   containers: { id: string; name: string; stopGraceSeconds: number }[];
-  /** Of the cluster's networks, in the engine. */
+  /** Cluster networks that exist in the engine. */
   networks: { id: string; name: string }[];
 };
 
-/** @throws {ClusterError} unavailable when the engine cannot be asked. */
+/** @throws {ClusterError} unavailable if the engine is unreachable. */
 export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
   const docker = createDocker(engineSocket);
   const containers: Leftovers["containers"] = [];
   for (const { id } of await docker.listContainers(TASK_ID_LABEL)) {
     const details = await docker.inspectContainer(id);
     const name = details?.Name.replace(/^\//, "");
-    // An image committed from a task's container has its labels, too: what runs from it is the user's.
+    // An image committed from a task container inherits its labels, so also compare the name.
     if (!details || !name || details.Config.Labels?.[TASK_NAME_LABEL] !== name) continue;
     const stopGraceSeconds = details.Config.StopTimeout ?? STOP_GRACE_SECONDS_DEFAULT;
     containers.push({ id, name, stopGraceSeconds });
@@ -32,8 +32,8 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
 }
 
 /**
- * Stops and removes them; gives the networks that stay because containers of the user are on them.
- * @throws {ClusterError} the engine's refusal.
+ * Stops and removes the leftovers. Returns the networks that remain because user containers are attached.
+ * @throws {ClusterError} the engine's error.
  */
 export async function removeLeftovers(engineSocket: string, found: Leftovers): Promise<string[]> {
   const docker = createDocker(engineSocket);
@@ -48,7 +48,7 @@ export async function removeLeftovers(engineSocket: string, found: Leftovers): P
     try {
       await docker.removeNetwork(id);
     } catch (error) {
-      // 403: it has active endpoints.
+      // The engine responds with 403 if the network has active endpoints.
       if (!(error instanceof ClusterError) || error.details["status"] !== 403) throw error;
       kept.push(name);
     }

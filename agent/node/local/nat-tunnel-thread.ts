@@ -1,7 +1,4 @@
-/**
- * The thread of the passage through address translation (net/nat-tunnel), which most nodes never need: it is started
- * with the first peer that is reached so, and ended with the last.
- */
+/** Manages the NAT tunnel thread (net/nat-tunnel), which runs only while a peer is reached through the tunnel. */
 import { isDeepStrictEqual } from "node:util";
 import type { PassagePlan } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -9,13 +6,13 @@ import type { PassageAnswer, PassageInput, PassageOutput } from "../../../net/na
 import type { Logger } from "../../host/logger.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
-/** A new certificate is used within that time, and a thread that could not start tries again. */
+/** Interval for picking up a renewed certificate and for restarting a failed thread. */
 const LOOK_MS = 60_000;
 
 export type PassageThread = {
-  /** Undefined: no peer is reached by it. */
+  /** Applies the tunnel plan. Undefined means that no peer needs the tunnel. */
   follow(plan: PassagePlan | undefined): void;
-  /** The line may be back. */
+  /** Retries the handshakes now, because the WAN link may be back. */
   tryAgain(): void;
   stop(): Promise<void>;
 };
@@ -29,7 +26,7 @@ type Running = {
 
 export function createPassageThread(options: {
   spawn: SpawnWorker;
-  /** Undefined while the node has no certificate that it may use. */
+  /** Returns undefined while the node has no usable certificate. */
   tls(): TlsIdentity | undefined;
   log: Pick<Logger, "info" | "warn">;
   fatal(message: string, details: Record<string, unknown>): never;
@@ -48,23 +45,23 @@ export function createPassageThread(options: {
     client.onExit((exit) => {
       if (exit.wasAsked) return;
       const details = { code: exit.code, err: exit.error?.stack };
-      options.fatal("The passage worker ended unasked", details);
+      options.fatal("The NAT tunnel worker thread exited unexpectedly", details);
     });
     client.onOutput((output) => {
       if (output.type === "open") {
-        log.info({ nodes: output.indexes }, "Nodes reached through address translation");
+        log.info({ nodes: output.indexes }, "Nodes connected through the NAT tunnel");
         return;
       }
       if (output.type === "mended") {
-        log.warn({}, "The device to nodes behind address translation was gone, and is made anew");
+        log.warn({}, "The NAT tunnel device was missing and has been recreated");
         return;
       }
       started.hasFailed = true;
-      log.warn({ err: output.message }, "No way through address translation");
+      log.warn({ err: output.message }, "The NAT tunnel failed");
     });
     return started;
   };
-  /** One thread after the other: they use one device and one port. */
+  /** A new thread must wait for the old one to stop, because they share a device and a port. */
   let ending: Promise<void> = Promise.resolve();
   const end = (isOver: boolean) => {
     const ended = running;
@@ -82,7 +79,7 @@ export function createPassageThread(options: {
     if (running && (running.hasFailed || !isDeepStrictEqual(running.fixed, fixed)))
       await end(false);
     await ending;
-    // Others may have looked meanwhile.
+    // The plan may have been cleared during the wait.
     if (!plan) return;
     running ??= start(fixed);
     const { told } = running;

@@ -28,9 +28,9 @@ export type LocalWorkers = {
 export type OfflineOptions = {
   dataDir: string;
   log: Logger;
-  /** Absent: nobody is told what serves while no manager is in reach. */
+  /** If absent, the node exchanges no task health with its peers while disconnected. */
   neighbours?: Pick<NeighbourPorts, "identity" | "random"> & {
-    /** As NodeClock has it. */
+    /** See `NodeClock.confirmedMs`. */
     confirmedMs(): UnixMs;
   };
 };

@@ -1,18 +1,18 @@
 /**
- * Files that users' containers have mounted as their resolv.conf: one an attachment, below the data folder, since the
- * engine starts these containers again after a reboot, whether or not an agent runs.
+ * The resolv.conf files mounted into standalone containers, one per attachment. They are kept in the data directory,
+ * because the engine restarts these containers after a reboot even if the agent is not running.
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 
 export type ResolvConfs = {
-  /** Gives the path. */
+  /** Writes the file and returns its path. */
   write(attachmentId: string, text: string): string;
-  /** Whether the path is one of these files, or was. */
+  /** Whether the path is in this directory, even if the file no longer exists. */
   isOwn(path: string): boolean;
   remove(attachmentId: string): void;
-  /** Removes those that nobody uses. */
+  /** Removes the files for which `isUsed` is false. */
   sweep(isUsed: (file: { attachmentId: string; path: string }) => boolean): void;
 };
 
@@ -20,12 +20,12 @@ export function createResolvConfs(dir: string): ResolvConfs {
   const remove = (id: string) => rmSync(join(dir, id), { force: true });
   return {
     write: (id, text) => {
-      // The engine runs as root; users of the container reach the file only by their own mount.
+      // The directory can be private, because the engine runs as root and containers see only their own mount.
       mkdirSync(dir, { recursive: true, mode: 0o700 });
       const path = join(dir, id);
-      // An empty one would leave the container without names after a power cut.
+      // Write atomically, because an empty file after a power failure would break the container's DNS.
       writeAtomically(path, text, 0o644);
-      // The agent's umask takes rights away.
+      // Override the agent's umask, so that any user in the container can read the file.
       chmodSync(path, 0o644);
       return path;
     },

@@ -1,6 +1,6 @@
 /**
- * The hosts of this node's site (SITE_LABEL), and images by way of them (agent/images/DESIGN.md). What does that is
- * loaded with the first neighbour: most hosts have none.
+ * Tracks the other hosts of this node's site (SITE_LABEL) and pulls images through them (agent/images/DESIGN.md). The
+ * image code is loaded only if there is such a host.
  */
 import { rm } from "node:fs/promises";
 import type { AssignmentsMessage, Peer } from "../../../core/dispatcher/assignment.ts";
@@ -11,7 +11,7 @@ import type { SiteImages, SiteImagesPorts } from "../../images/site-images.ts";
 import type { ReconcilerInput, ReconcilerOutput } from "../../reconciler/protocol.ts";
 
 export type Site = {
-  /** This node and all nodes, as they were known when the agent ended last. */
+  /** Loads the node ID and peers that the previous run stored. */
   start(nodeId: NodeId | undefined, peers: Iterable<Peer>): void;
   assign(message: Pick<AssignmentsMessage, "type" | "put" | "removed">): void;
   take(
@@ -21,7 +21,7 @@ export type Site = {
 };
 
 export function createSite(ports: SiteImagesPorts & { tell(input: ReconcilerInput): void }): Site {
-  /** Of all sites, by their assignments' keys. */
+  /** Peers of all sites, by assignment key. */
   const peers = new Map<string, Peer>();
   let ownId: NodeId | undefined;
   let images: Promise<SiteImages> | undefined;
@@ -36,12 +36,15 @@ export function createSite(ports: SiteImagesPorts & { tell(input: ReconcilerInpu
     images = undefined;
     await (await ended)?.end();
   };
-  /** Nobody asks here for what is left. */
+  /** Stops sharing images and deletes the cached layers, which no peer will request. */
   const clear = async () => {
     await end();
     if (images) return;
     await rm(ports.dir, { recursive: true, force: true }).catch((error: unknown) => {
-      ports.log.warn({ err: reasonOf(error) }, "Layers of a former site could not be removed");
+      ports.log.warn(
+        { err: reasonOf(error) },
+        "Failed to remove the cached image layers of a former site",
+      );
     });
   };
   const look = () => {

@@ -1,7 +1,4 @@
-/**
- * What a node leaves on its host when its agent ended in the middle of a leave. It goes by the node's own journals, as
- * in a leave; where none is left that could tell, leftovers.ts knows more.
- */
+/** Finishes a leave that was interrupted, using the node's local stores. If those are gone too, see leftovers.ts. */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { removeIdentity } from "../../host/identity.ts";
@@ -18,9 +15,9 @@ export type SweepOptions = {
 };
 
 /**
- * Removes containers, networks, kernel objects and files of the node that was here. It is in no cluster from the
- * first moment, so a crash half way is made up for by the next call.
- * @throws {ClusterError} when something could not be removed; the files are gone all the same.
+ * Removes the former node's containers, networks, kernel state and files. node.json goes first, so the next call
+ * completes an interrupted sweep.
+ * @throws {ClusterError} if something could not be removed; the files are deleted anyway.
  */
 export async function sweepNode(options: SweepOptions): Promise<void> {
   const { dataDir } = options;

@@ -1,14 +1,13 @@
 /**
- * When managers were heard last, over restarts and power cuts. While none is in reach nobody renews certificates, and a
- * site may be on its own for longer than they live. So its nodes judge each other by that time: who was a good node
- * then is one until managers say otherwise.
+ * Stores the time of the last contact with a manager. Certificates are not renewed while disconnected, and a site may
+ * be disconnected for longer than their lifetime, so its nodes validate each other's certificates as of that time.
  *
- * What somebody gains by it who has a certificate from an old disk or backup:
+ * The risk from a certificate taken from an old disk or backup is limited:
  *
- * 1. Nothing by one that had ended before, nor by that of a node that had been removed: those are refused as ever.
- * 2. Nothing by one that its node has replaced, as soon as that node has shown its newer one (`createNewest`).
- * 3. By the newest one as much as within its life, no more: to say for that one node which of its tasks serve, and
- *    where it is. Neighbours serve nothing else. It ends when managers are heard, who judge by the time that it is.
+ * 1. It is rejected if it had expired, or its node had been removed, before the last contact.
+ * 2. It is rejected once its node has presented a newer one (`createNewest`).
+ * 3. Otherwise it allows only what it allowed during its lifetime: reporting that node's task health and address. This
+ *    ends when a manager is reachable again.
  */
 import { rmSync } from "node:fs";
 import type { NodeId, UnixMs } from "../../../core/ids.ts";
@@ -17,15 +16,15 @@ import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { Logger } from "../../host/logger.ts";
 
 export type LastHeard = {
-  /** The identity by which others are judged at the moment. */
+  /** Returns the identity with the time at which peers' certificates are currently validated. */
   judging(tls: TlsIdentity): TlsIdentity;
   managersHeard(): void;
   managersLost(): void;
-  /** They are gone for longer than a change of leader takes: written down. */
+  /** Persists the time of the last contact. Call once the outage has lasted longer than a leader election. */
   keep(): void;
 };
 
-/** `confirmedMs`: as NodeClock has it. */
+/** Creates the tracker. See `NodeClock` for `confirmedMs`. */
 export function createLastHeard(options: {
   path: string;
   confirmedMs(): UnixMs;
@@ -35,7 +34,7 @@ export function createLastHeard(options: {
   let areThere = false;
   let heardAtMs: UnixMs | undefined;
   let isKept = false;
-  /** What is in the file is from before managers were heard, where it could not be removed. */
+  /** The file's content is outdated, which matters if removing it failed. */
   let isOld = false;
   const atMs = (): UnixMs => {
     if (heardAtMs !== undefined) return heardAtMs;
@@ -54,8 +53,11 @@ export function createLastHeard(options: {
       try {
         rmSync(path, { force: true });
       } catch (cause) {
-        // A disk that takes no writes any more. Managers are heard: the time counts only without them.
-        options.log.warn({ err: String(cause) }, "The time without managers was not forgotten");
+        // The disk may be read-only. This is harmless for now, because the time is used only while disconnected.
+        options.log.warn(
+          { err: String(cause) },
+          "Failed to remove pki/alone-since after reconnecting to the managers",
+        );
       }
     },
     managersLost: () => {
@@ -71,14 +73,14 @@ export function createLastHeard(options: {
       } catch (cause) {
         options.log.warn(
           { err: String(cause) },
-          "It was not written down when managers were heard",
+          "Failed to write the time of the last manager contact to pki/alone-since",
         );
       }
     },
   };
 }
 
-/** Whether a node has shown no newer certificate than the one that began then. */
+/** Whether a certificate issued at `beginMs` is the newest that the node has presented. */
 export type IsNewest = (nodeId: NodeId, beginMs: UnixMs) => boolean;
 
 export function createNewest(): IsNewest {

@@ -1,16 +1,16 @@
 /**
- * How nodes of a site find each other again when their hosts' addresses have changed and no manager is in reach to tell
- * the new ones. Over UDP, as the tunnel leads to the old addresses:
+ * LAN peer discovery: lets the nodes of a site find each other after their addresses change while no manager is
+ * reachable. It uses plain UDP, because the overlay still points to the old addresses.
  *
- *     moved node ── here (broadcast) ──▶ all ── who, with a number ──▶ its sender ── me, signed ──▶ who asked
+ * A moved node broadcasts `here`. Each receiver sends `who` with a challenge to the source address, and the moved node
+ * responds with a signed `me`.
  *
- * 1. "here" is a hint that anybody may give. Believed is the answer alone: it names the node's address and the number
- *    of the question, which was sent to that address, and is signed by the key of its certificate. So no node can name
- *    another's address as its own, and neither an old nor a changed answer counts.
- * 2. Only a node that has moved sends anything unasked, or signs anything.
- * 3. What cannot be read, or is of nobody known, is dropped, and nothing is remembered of a question: no flood of hints
- *    pushes another out.
- * 4. No router forwards what is sent: nobody elsewhere can be flooded with answers by questions in its name.
+ * 1. `here` is an unauthenticated hint. Only `me` is trusted: it is signed, and contains the address and the challenge
+ *    that was sent to it. This prevents replay and claiming another node's address.
+ * 2. Only a node that has moved broadcasts or signs anything.
+ * 3. Malformed messages and unknown nodes are ignored. Challenges are stateless, so a flood of hints cannot evict
+ *    others.
+ * 4. Responses have a TTL of 1, so spoofed requests cannot flood hosts outside the LAN.
  */
 import { z } from "zod";
 import { SIGNATURE_LABELS } from "../../../core/frozen.ts";
@@ -26,10 +26,10 @@ import type { IsNewest } from "./last-contact.ts";
 
 const BROADCAST = "255.255.255.255";
 const PERIOD_MS = 3_000;
-/** Each answer costs a signature: more than a site asks for at once, and little for a host. */
+/** Limit on signed responses per period: more than a site needs, and cheap for the host. */
 const ANSWERS_A_PERIOD = 200;
 const BYTES_MAX = 8_192;
-/** As far as the broadcast. */
+/** TTL of sent packets, which keeps them on the LAN. */
 const HOPS = 1;
 
 const text = z.string().max(BYTES_MAX);
@@ -44,12 +44,12 @@ const claims = z.object({ number: text, dataPathAddr: text });
 export type Whereabouts = { end(): void };
 
 export type WhereaboutsPorts = {
-  /** This node; `hasMoved`: its managers were not told of its address yet. */
+  /** Returns this node. `hasMoved` means that the managers do not know its new address yet. */
   own(): { nodeId: NodeId; tls: TlsIdentity; dataPathAddr: string; hasMoved: boolean } | undefined;
-  /** Where that node is, as far as it is known here; undefined for a stranger. */
+  /** Returns a node's last known address, or undefined for an unknown node. */
   addressOf(nodeId: NodeId): string | undefined;
   isNewest: IsNewest;
-  /** Another node is there. */
+  /** Called with another node's verified new address. */
   found(move: Move): void;
   port: number;
   log: Pick<Logger, "info" | "warn" | "debug">;
@@ -62,10 +62,10 @@ export type WhereaboutsPorts = {
 
 type Socket = Bun.udp.Socket<"buffer">;
 
-/** Told later of what was sent to a node that does not listen: its managers are back, or its agent restarts. */
+/** Ignores ICMP errors from nodes that are not listening, because they have reconnected or are restarting. */
 const nobodyThere = () => undefined;
 
-/** Listens until it is ended, and tells of this node while it has moved. */
+/** Listens for moved peers, and announces this node if it has moved, until `end` is called. */
 export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
   const { log, port } = ports;
   let isOver = false;
@@ -77,8 +77,8 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
     try {
       to?.send(JSON.stringify(message), port, address);
     } catch (error) {
-      // No route at the moment: it is said again.
-      log.debug({ err: String(error), to: address }, "Not sent");
+      // There may be no route yet; the next period retries.
+      log.debug({ err: String(error), to: address }, "Failed to send a peer discovery message");
     }
   };
   const hear = (data: Buffer, from: string) => {
@@ -111,7 +111,7 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
       if (!ports.isNewest(nodeId, beginMs)) return;
       const known = ports.addressOf(nodeId);
       if (known === undefined || known === dataPathAddr) return;
-      log.info({ node: nodeId, was: known, is: dataPathAddr }, "A neighbour has another address");
+      log.info({ node: nodeId, was: known, is: dataPathAddr }, "A peer's address has changed");
       ports.found({ nodeId, dataPathAddr });
     }
   };
@@ -119,7 +119,7 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
     answersLeft = ANSWERS_A_PERIOD;
     const own = ports.own();
     if (!own?.hasMoved || isOver) return;
-    // From its own address the broadcast leaves by that device, whatever routes there are.
+    // Bind to the node's address, so that the broadcast leaves on that device regardless of routes.
     const sender = await Bun.udpSocket({
       hostname: own.dataPathAddr,
       port: 0,
@@ -145,7 +145,7 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
       if (isOver) opened.close();
       else socket = opened;
     } catch (error) {
-      log.warn({ err: String(error), port }, "Neighbours with new addresses cannot be heard");
+      log.warn({ err: String(error), port }, "Failed to listen for peers with changed addresses");
     }
     await tell();
   };

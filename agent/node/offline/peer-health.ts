@@ -1,15 +1,15 @@
 /**
- * What the nodes of a site do for each other while no manager is in reach: each tells the others which of its tasks
- * serve, so that connections go to none that is dead.
+ * While no manager is reachable, nodes tell each other which of their tasks are serving, so that the load balancer
+ * avoids dead tasks.
  *
- * 1. Nothing listens and nothing is sent while managers are in reach.
- * 2. It goes over mutual TLS and through the tunnel, to mesh addresses: no firewall on the way need know of it.
- * 3. A node speaks for its own tasks only. Word is complete each time, so a lost one costs nothing after the next.
- * 4. Who was heard and falls silent, or does not answer at all, gets no connections where others serve the same. Who
- *    ends its connection, or refuses one, lives and may have its managers: the table stays as it is.
- * 5. Nodes whose addresses have changed are found again first (peer-discovery.ts): the tunnel goes by them.
- * 6. Certificates that have ended since managers were heard are good among them (last-contact.ts).
- * 7. Of a large cluster each tells the nearest NEIGHBOURS_MAX, by the addresses of their hosts: a site's are alike.
+ * 1. Nothing listens or is sent while a manager is reachable.
+ * 2. Reports use mutual TLS between mesh addresses, so they need no extra firewall rule.
+ * 3. A node reports only its own tasks. Each report is complete, so the next one makes up for a lost one.
+ * 4. A peer that times out gets no connections while other replicas are serving. A peer that closes or refuses the
+ *    connection is alive and may still reach the managers, so its endpoints are kept.
+ * 5. Peers whose addresses have changed are located by peer-discovery.ts.
+ * 6. Certificates that expired after the last manager contact are accepted (last-contact.ts).
+ * 7. Each node reports to at most NEIGHBOURS_MAX peers with the closest host addresses, which are probably in its site.
  */
 import { backOffMs, scatterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
@@ -31,25 +31,25 @@ const NEIGHBOURS_MAX = 31;
 const CONNECT_TIMEOUT_MS = 3_000;
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 15_000;
-/** An agent that restarts is back by then. */
+/** Delay before a timed-out peer counts as dead, long enough for an agent restart. */
 const SILENT_AFTER_MS = 8_000;
-/** How long the mesh takes to lead to another address. */
+/** Time for the mesh to route to a peer's new address. */
 const TUNNEL_MS = 500;
 
 export type Neighbours = {
-  /** No manager is in reach, and these tasks of this node serve, or await their ports. */
+  /** Reports which of this node's tasks are serving, and which are waiting for their ports to open. */
   tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
-  /** Managers are in reach, or the agent ends. */
+  /** Stops the exchange, because a manager is reachable or the agent is stopping. */
   end(): void;
 };
 
 export type NeighbourPorts = {
-  /** Who this node is, and by what it judges the others; undefined while it has no certificate that it may use. */
+  /** Returns this node's identity, or undefined while it has no usable certificate. */
   identity(): ReturnType<WhereaboutsPorts["own"]>;
-  /** All nodes, as the managers told them last, this one among them. */
+  /** Returns all nodes, including this one, as the managers last listed them. */
   peers(): Promise<Peer[]>;
   told(word: ServingWord): void;
-  /** Another node has moved. */
+  /** Called with another node's verified new address. */
   found(move: Move): void;
   log: Pick<Logger, "info" | "warn" | "debug">;
   random: Random;
@@ -59,7 +59,7 @@ export type NeighbourPorts = {
   silentAfterMs?: number;
 };
 
-/** Nothing of it runs before the first `tell`. */
+/** Creates the exchange, which stays idle until the first `tell`. */
 export function createNeighbours(ports: NeighbourPorts): Neighbours {
   let round: Round | undefined;
   return {
@@ -74,7 +74,7 @@ export function createNeighbours(ports: NeighbourPorts): Neighbours {
   };
 }
 
-/** The time from the loss of the managers to their return. */
+/** The exchange during one period of disconnection. */
 type Round = Neighbours;
 
 function startRound(ports: NeighbourPorts): Round {
@@ -83,7 +83,7 @@ function startRound(ports: NeighbourPorts): Round {
   let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
   let server: RpcServer | undefined;
   let whereabouts: Whereabouts | undefined;
-  /** Dials those at once that wait for their next turn, by node. */
+  /** For each peer in back-off, a function that redials it immediately. */
   const waiting = new Map<string, () => void>();
   const { later, clearAll } = createTimers();
   const inbound = trackInbound(ports, later, () => isOver);
@@ -118,7 +118,7 @@ function startRound(ports: NeighbourPorts): Round {
       next = 0;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      log.debug({ node: nodeId, err: error.message }, "Neighbour not reached");
+      log.debug({ node: nodeId, err: error.message }, "Failed to connect to a peer");
       if (failures > 0 && !isRefusal(error) && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
       }
@@ -136,12 +136,12 @@ function startRound(ports: NeighbourPorts): Round {
     const peers = await ports.peers();
     const self = peers.find(({ nodeId }) => nodeId === own?.nodeId);
     if (!own || !self || isOver) return;
-    /** Where all nodes are, as far as it is known here. */
+    /** The last known address of each node. */
     const known = new Map(peers.map(({ nodeId, dataPathAddr }) => [nodeId, dataPathAddr]));
     const near = nearest(self, peers);
     log.info(
       { neighbours: near.length },
-      "No manager is in reach: neighbours are told what serves",
+      "No manager is reachable: exchanging task health with peers",
     );
     for (const peer of near) void dial(peer).catch(crash);
     whereabouts = startWhereabouts({
@@ -151,7 +151,7 @@ function startRound(ports: NeighbourPorts): Round {
       found: (move) => {
         known.set(move.nodeId, move.dataPathAddr);
         ports.found(move);
-        // The tunnel is there in a moment.
+        // Redial once the mesh routes to the new address.
         later(TUNNEL_MS, () => waiting.get(move.nodeId)?.());
       },
       port: ports.port ?? NEIGHBOUR_PORT,
@@ -172,10 +172,13 @@ function startRound(ports: NeighbourPorts): Round {
         },
         admit: ({ nodeId, certificate }) => {
           if (nodeId === undefined || !known.has(nodeId)) {
-            throw new ClusterError("unauthenticated", "This node is not known here");
+            throw new ClusterError("unauthenticated", "The calling node is unknown to this peer");
           }
           if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
-            throw new ClusterError("unauthenticated", "This node has a newer certificate");
+            throw new ClusterError(
+              "unauthenticated",
+              "The calling node has already presented a newer certificate",
+            );
           }
         },
         onConnection: inbound.add,
@@ -184,7 +187,7 @@ function startRound(ports: NeighbourPorts): Round {
       else server = started;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      log.warn({ err: error.message }, "Neighbours cannot tell this node what serves");
+      log.warn({ err: error.message }, "Failed to listen for task health reports from peers");
     }
   };
   void begin().catch(crash);
@@ -227,13 +230,13 @@ function createTimers() {
   return { later, clearAll };
 }
 
-/** Tracks the connections from peers, and reports a peer whose connection timed out and who did not reconnect. */
+/** Tracks inbound connections, and reports a peer whose connection timed out and was not reopened. */
 function trackInbound(
   ports: NeighbourPorts,
   later: (ms: number, act: () => void) => void,
   isOver: () => boolean,
 ) {
-  /** How many connections each has to this node. */
+  /** Number of inbound connections from each peer. */
   const heard = new Map<string, number>();
   const add = (connection: RpcConnection) => {
     const { nodeId } = connection.peer;
@@ -244,7 +247,7 @@ function trackInbound(
       heard.set(nodeId, left);
       if (isOver()) return;
       if (!hasReason(error, "keepalive-timeout")) {
-        // Whether it is there still is found out by calling it.
+        // The peer closed the connection. The outbound dial determines whether it is still alive.
         if (left === 0) heard.delete(nodeId);
         return;
       }
@@ -257,12 +260,12 @@ function trackInbound(
   return { add, has: (nodeId: string) => heard.has(nodeId) };
 }
 
-/** The host answers, and nothing listens there: its managers are in reach, or its shoal is older. */
+/** Whether the host is up but not listening, because it can reach the managers or runs an older version. */
 function isRefusal({ message }: ClusterError): boolean {
   return message.includes("ECONNREFUSED");
 }
 
-/** Others by how much their hosts' addresses have in common with this one's, from the front. */
+/** Returns the peers whose host addresses share the longest prefix with this node's. */
 export function nearest(self: Peer, peers: readonly Peer[]): Peer[] {
   const own = parseIpv4(self.dataPathAddr) ?? 0;
   const distance = (peer: Peer) => ((parseIpv4(peer.dataPathAddr) ?? 0) ^ own) >>> 0;

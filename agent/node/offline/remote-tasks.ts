@@ -1,6 +1,6 @@
 /**
- * Which tasks of some services run on other hosts, by the word of those hosts (peer-health.ts). Of one that has said
- * nothing yet none does: what the managers told last was before the power cut.
+ * Tracks which tasks of selected services are serving on other hosts, from those hosts' reports (peer-health.ts). A
+ * task counts as not serving until its host reports it, because the managers' last update may predate a power failure.
  */
 import type { NodeId } from "../../../core/ids.ts";
 import type { ServingWord } from "../../../net/endpoints/serving.ts";
@@ -8,7 +8,7 @@ import type { MeshTable } from "../../../net/endpoints/table.ts";
 import type { TaskElsewhere } from "../../reconciler/start-order.ts";
 
 export type Elsewhere = {
-  /** These are asked for from now on; each answer is told as it changes. */
+  /** Sets the services to watch. `tell` is called now and after every report. */
   ask(serviceNames: readonly string[]): Promise<void>;
   take(word: ServingWord): Promise<void>;
 };
@@ -20,7 +20,7 @@ export function createElsewhere(ports: {
   const words = new Map<NodeId, ServingWord["taskIds"]>();
   let asked: readonly string[] = [];
   const answer = async () => {
-    // The table is read from disk, for nothing where no service waits for another.
+    // Avoid reading the table from disk when no service is watched.
     if (asked.length === 0) return;
     const { settings, services, endpoints } = await ports.table();
     const names = new Map([...services.values()].map(({ serviceId, name }) => [serviceId, name]));

@@ -1,8 +1,7 @@
 /**
- * What a node was told over its sessions, as far as it matters for the next one: where it is in what all nodes have,
- * and which items are its own. Of a session's beginning it makes one message, as the node's parts expect it: the
- * complete set, or, when the leader goes on from where the last session ended, the difference. Secrets and configs that
- * it has are not sent again then.
+ * Remembers the node's position in the shared assignments and which assignments are its own, so that a new session can
+ * resume. It merges a session's opening messages into one: the complete set, or the difference from the previous
+ * session. Secrets and configs that the node already has are not sent again.
  */
 import {
   type AssignmentsMessage,
@@ -13,28 +12,31 @@ import {
 import { PAYLOADS_MAX } from "../../../net/rpc/schemas.ts";
 
 export type HeldSet = {
-  /** A session is asked for; gives what to say of it. */
+  /** Starts a new session, and returns the resume parameters for `session-open`. */
   begin(): { held?: Held };
   /**
-   * A step of what all nodes have. Gives what the node's parts are to be told; nothing before the own part is there;
-   * `gap` when it does not follow what is held.
+   * Applies a shared update. Returns the message for the local components, undefined while the node's own assignments
+   * have not arrived, or `gap` if the update does not follow the current position.
    */
   step(update: SharedUpdate, generation: number): AssignmentsMessage | "gap" | undefined;
-  /** A message of the session's own; gives what the node's parts are to be told. */
+  /** Applies a message addressed to this node, and returns the message for the local components. */
   take(message: AssignmentsMessage): AssignmentsMessage;
 };
 
 type Change = Pick<AssignmentsMessage, "put" | "removed">;
-/** What a session's beginning has told so far. `isWhole`: it begins with the whole table. `mark`: where it leads to. */
+/**
+ * The shared updates received while a session opens. `isWhole` means that they start with the full table, and `mark` is
+ * the resulting position.
+ */
 type Opening = Change & { isWhole: boolean; mark: string | undefined };
 
-/** Of a node that was told nothing yet. */
+/** Creates an empty cache. */
 export function createHeldSet(): HeldSet {
-  /** Of what the node's parts were told. */
+  /** The position in the shared updates that the local components have received. */
   let mark: string | undefined;
-  /** Its own items by key, with the names of their contents (`payloadName`), if they are large. */
+  /** The node's own items by key, with the `payloadName` of large contents. */
   let own = new Map<string, string | undefined>();
-  /** The steps of a session that has not told the own part yet, as one. */
+  /** Shared updates buffered until the node's own assignments arrive. */
   let opening: Opening | undefined;
 
   const noteOwn = ({ put, removed }: Change) => {
@@ -65,7 +67,7 @@ export function createHeldSet(): HeldSet {
     take: (message) => {
       const before = opening;
       if (!message.isOwn) {
-        // Of a manager of the first release: all of it is in these messages.
+        // A manager of version 0.1.0 sends everything in these messages, without shared updates.
         if (message.type === "complete") {
           mark = undefined;
           opening = undefined;
@@ -90,7 +92,7 @@ export function createHeldSet(): HeldSet {
   };
 }
 
-/** Both changes as one. */
+/** Merges two consecutive changes. */
 function joined(first: Change, { put, removed }: Change): Change {
   const items = new Map(first.put.map((item) => [item.key, item]));
   const gone = new Set(first.removed);

@@ -1,11 +1,11 @@
 /**
- * What each thread of a node gets of what the leader sends: nothing that it would drop. So the reconciler's journal
- * does not follow every endpoint of the cluster, and the mesh sees neither secrets nor the credentials of registries.
+ * Filters assignments for each worker thread. The reconciler's store is thus not written for every endpoint change in
+ * the cluster, and the mesh never sees secrets or registry credentials.
  */
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
 
-/** Of the endpoints, those of users' containers on this node. */
+/** Selects the reconciler's items. The only endpoints included are those of this node's standalone containers. */
 export function reconcilerShare(
   put: readonly AssignmentItem[],
   nodeId: NodeId | undefined,
@@ -16,7 +16,10 @@ export function reconcilerShare(
   });
 }
 
-/** Of a task, the name servers that its user chose. */
+/**
+ * Selects the mesh's items. Tasks are included only if they have custom DNS servers, and without the rest of their
+ * container spec.
+ */
 export function meshShare(put: readonly AssignmentItem[]): AssignmentItem[] {
   return put.flatMap((item): AssignmentItem[] => {
     if (item.kind === "secret" || item.kind === "config") return [];

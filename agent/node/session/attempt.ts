@@ -53,7 +53,10 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
     connection.close();
   };
   const completeTimer = setTimeout(
-    () => end({ reason: `no complete set came in ${COMPLETE_TIMEOUT_MS} ms` }),
+    () =>
+      end({
+        reason: `the complete assignment set did not arrive within ${COMPLETE_TIMEOUT_MS} ms`,
+      }),
     OPEN_TIMEOUT_MS + COMPLETE_TIMEOUT_MS,
   );
 
@@ -65,7 +68,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
     };
     if (session) run();
     else if (early.length < EARLY_NOTES_MAX) early.push(run);
-    else end({ reason: "more notes than expected before the session opened" });
+    else end({ reason: "too many notifications arrived before the session opened" });
   };
   const generations = followGenerations({
     holding: cache,

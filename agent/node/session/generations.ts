@@ -1,7 +1,6 @@
 /**
- * The order of what one session tells a node: it begins with a complete set, then every generation follows its
- * predecessor, and one that the leader has sent must come. Where something is missing the session is to end, since the
- * next one begins anew.
+ * Checks the order of a session's assignments: a complete set first, then consecutive generations, including every one
+ * that the leader reports as sent. A gap ends the session, and the next session resynchronizes.
  */
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
 import type { HeldSet } from "./assignment-cache.ts";
@@ -9,15 +8,15 @@ import type { HeldSet } from "./assignment-cache.ts";
 const LOST_AFTER_MS = 60_000;
 
 export type Generations = {
-  /** A message of the session's own. */
+  /** Processes a message addressed to this node. */
   take(message: AssignmentsMessage): void;
-  /** A step of what all nodes have. */
+  /** Processes an encoded update shared by all nodes. */
   step(step: Uint8Array): void;
-  /** The leader's word of the last generation that it has sent. */
+  /** Records the last generation that the leader has sent, from a heartbeat response. */
   sent(generation: number): void;
 };
 
-/** `deliver` takes what the node's parts are to be told, in order; `onGap` why the session has to end. */
+/** Passes assignments in order to `deliver`, and calls `onGap` with a reason if the session must end. */
 export function followGenerations(options: {
   holding: HeldSet;
   unpack(step: Uint8Array): SharedUpdate | undefined;
@@ -26,7 +25,7 @@ export function followGenerations(options: {
 }): Generations {
   const { holding, deliver, onGap } = options;
   let generation = 0;
-  /** Since when this node is where it is, although the leader has sent more. */
+  /** The generation at which this node has been lagging behind the leader, and since when. */
   let behind: { generation: number; sinceMs: number } | undefined;
   return {
     take: (message) => {
@@ -42,24 +41,24 @@ export function followGenerations(options: {
     step: (step) => {
       const update = options.unpack(step);
       if (!update) {
-        onGap("what changed cannot be read");
+        onGap("a shared update could not be decoded");
         return;
       }
       const message = holding.step(update, generation + 1);
       if (message === "gap") {
-        onGap("what changed was told to others, not to this node");
+        onGap("a shared update was missed");
         return;
       }
       generation += 1;
       if (message) deliver(message, generation);
     },
-    // What was sent may still be under way: a large set, a slow line. But something of it must come.
+    // A large set may still be in flight on a slow link, so fail only if there is no progress at all.
     sent: (last) => {
       if (generation >= last) behind = undefined;
       else if (behind?.generation !== generation)
         behind = { generation, sinceMs: performance.now() };
       else if (performance.now() - behind.sinceMs >= LOST_AFTER_MS) {
-        onGap(`generation ${generation + 1} did not come in ${LOST_AFTER_MS} ms`);
+        onGap(`generation ${generation + 1} did not arrive within ${LOST_AFTER_MS} ms`);
       }
     },
   };

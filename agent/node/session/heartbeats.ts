@@ -1,4 +1,4 @@
-/** The heartbeats of one session: by them the leader knows that this node lives, and the node that its leader does. */
+/** Sends a session's heartbeats, which let the leader and the node each detect the other's failure. */
 import { ClusterError } from "../../../core/errors.ts";
 import {
   HEARTBEAT_MISSED_MAX,
@@ -12,20 +12,20 @@ import { tickOfSession } from "../../../net/rpc/keepalive.ts";
 
 /** How many heartbeats may stay unanswered: half of the leader's limit, to leave time to find another leader. */
 const HEARTBEAT_UNANSWERED_MAX = HEARTBEAT_MISSED_MAX / 2;
-/** Whose heartbeats are far apart need not wait as long to see that the line is cut. */
+/** Upper limit of the response timeout, so that a long heartbeat period does not delay detecting a broken link. */
 const HEARTBEAT_ANSWER_MS_MAX = 10_000;
-/** And has no time to wait once there is something to say: others are to know of it. */
+/** Response timeout of a probe. It is shorter, because a status report is waiting to be delivered. */
 const PROBE_ANSWER_MS = 5_000;
 
 export type Heartbeats = {
-  /** Sends one each period from now on, whether or not the last is answered yet. */
+  /** Sends a heartbeat every period, without waiting for earlier responses. */
   every(periodMs: number): void;
-  /** Finds out now whether the leader is there, where the next heartbeat would be long in coming. */
+  /** Sends an extra heartbeat now if the period is long, to check that the leader is reachable. */
   probe(): void;
   stop(): void;
 };
 
-/** `isQuiet`: both ends say nothing between heartbeats that are far apart. */
+/** Creates the sender. With `isQuiet`, keepalives are slowed down to match the heartbeat period. */
 export function createHeartbeats(options: {
   connection: RpcConnection;
   sessionId: string;

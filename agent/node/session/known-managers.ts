@@ -1,4 +1,4 @@
-/** The managers that a node may ask for a session: those that the last leader told, and those known from before. */
+/** The managers that a node can open a session with: those listed by the last leader, then those from node.json. */
 import type { NamedManagers } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress, RpcMethods } from "../../../net/rpc/methods.ts";
 
@@ -6,21 +6,25 @@ const MANAGERS_MAX = 64;
 
 export type KnownManagers = {
   learn(managers: ManagerAddress[]): void;
-  /** The same from an answer of the leader's, which says as well who takes part in consensus. */
+  /** Learns the managers and the Raft membership from a leader's response. */
   learnNamed(answer: Pick<RpcMethods["heartbeat"]["result"], "managers" | "named">): void;
-  /** The one after the one tried last in turn; `justAsked` and `avoided` (addresses) only where there is no other. */
+  /**
+   * Returns the next manager, round robin. The addresses `justAsked` and `avoided` are used only if there is no other.
+   */
   next(justAsked?: string, avoided?: ReadonlySet<string>): ManagerAddress | undefined;
 };
 
 export function createKnownManagers(ports: {
-  /** Those known from before, as of now. */
+  /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   onManagers(managers: ManagerAddress[]): void;
   onNamed?(managers: NamedManagers): void;
 }): KnownManagers {
   let learned: ManagerAddress[] = [];
-  /** The last that was tried in turn. One that another had named does not count: a manager that names
-   * one that is gone would be asked again and again, and those behind it never. */
+  /**
+   * The round-robin position. Redirects do not move it, or a manager that redirects to a dead one would be retried
+   * forever.
+   */
   let triedLast: string | undefined;
   const learn = (managers: ManagerAddress[]) => {
     if (managers.length === 0 || isSame(managers, learned)) return;
@@ -30,11 +34,11 @@ export function createKnownManagers(ports: {
   return {
     learn,
     learnNamed: ({ managers, named }) => {
-      // They are as they were.
+      // An empty list means that the managers are unchanged.
       if (managers.length === 0) return;
       learn(managers);
       const nodeIds = managers.slice(0, MANAGERS_MAX).map(({ nodeId }) => nodeId);
-      // The first release does not say since when: its word holds until the next.
+      // Version 0.1.0 sends no index with the list, so treat it as current until the next response.
       ports.onNamed?.(named ?? { nodeIds, asOf: Number.MAX_SAFE_INTEGER });
     },
     next: (justAsked, avoided) => {

@@ -26,37 +26,40 @@ import { createLeaderSearch } from "./leader-search.ts";
 import { causeOf, isRejection, isSessionLost, type SessionEnd } from "./session-end.ts";
 import { createStatusReports, type StatusReport } from "./status-report.ts";
 
-const ANOTHER_LEADS = "another manager leads now";
+const ANOTHER_LEADS = "the leader has changed";
 const DESCRIPTION_CHANGED = "this node's description has changed";
-const CLOSED = "closed here";
+const CLOSED = "closed locally";
 const NO_MANAGER: SessionEnd = { reason: "no manager is known", wasConnected: false };
 
 export type SessionState = "connected" | "disconnected";
 
 export type SessionPorts = {
-  /** The managers known before any answer (node.json), as of now. */
+  /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   connect(addr: string): Promise<RpcConnection>;
-  /** Asked for each session; a failure is tried again. */
+  /** Called for every attempt. A failure is retried. */
   description(): Promise<NodeDescription>;
   dataPathAddr: string;
-  /** Where managers would reach it as one of them. */
+  /** The address at which other managers would dial this node if it were a manager. */
   advertiseAddr?: string;
-  /** In order; `complete` first. `applied`: to be called once this node balances by the message, if that is wanted. */
+  /**
+   * Receives assignments in order. If an acknowledgement is requested, call `applied` once the load balancer reflects
+   * them.
+   */
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
-  /** Of what all nodes have. @default unpackUpdate */
+  /** Decodes an update shared by all nodes. @default unpackUpdate */
   unpack?(step: Uint8Array): SharedUpdate | undefined;
-  /** The managers as the leader tells them, when they have changed. */
+  /** Called when the leader's list of managers changes. */
   onManagers(managers: ManagerAddress[]): void;
-  /** Who takes part in consensus, with each answer of the leader's. */
+  /** Called with the Raft membership from each response of the leader that includes it. */
   onNamed?(managers: NamedManagers): void;
-  /** Other managers may bring its session to the leader: not that of a manager, who knows the leader itself. */
+  /** Whether a follower may relay the session. False on managers, which know the leader themselves. */
   readonly mayBeRelayed?: boolean;
-  /** The cluster's feature level, as the leader has it. */
+  /** Called with the cluster's feature level when a session opens. */
   onLevel?(level: number): void;
   /** Called when the state or the disconnect reason changes. `isRejected`: the managers refuse this node. */
   onState(state: SessionState, reason: string | undefined, isRejected: boolean): void;
-  /** The leader refused to read a status; it is dropped. */
+  /** Called when the leader rejects a status as malformed. The status is dropped. */
   onStatusRefused?(taskId: string, reason: string): void;
   random: Random;
 };
@@ -64,22 +67,21 @@ export type SessionPorts = {
 export type Session = {
   close(): void;
   /**
-   * Queued, sent in batches within 50 ms, repeated until the leader has taken them. `areAll`: with these the statuses
-   * of all tasks have been given since the session began.
+   * Queues statuses, which are sent in batches within 50 ms and retried until acknowledged. `areAll` means that every
+   * task's status has now been queued in this session.
    */
   reportStatuses(statuses: StatusReport[], areAll?: boolean): void;
   isConnected(): boolean;
-  /** The connection to the leader while there is a session, for other requests to it. */
+  /** Returns the session's connection, for other requests to the leader. */
   connection(): RpcConnection | undefined;
   /**
-   * Word from this node's own consensus of who leads now: a session with another manager ends, and
-   * the next attempt goes there at once. Without it a leader that is cut off is found out only by
-   * heartbeats without answer.
+   * Reports the leader according to this node's own Raft member, and moves the session there immediately. Otherwise a
+   * partitioned leader would be noticed only through heartbeat timeouts.
    */
   leaderIs(leader: ManagerAddress): void;
-  /** What `description()` gives has changed: a new session with the same manager tells it. */
+  /** Reopens the session with the same manager, in order to send the new `description()`. */
   descriptionChanged(): void;
-  /** Resolves with a session. @throws {ClusterError} deadline, with why there is none. */
+  /** Resolves once a session is open. @throws {ClusterError} deadline, with the last disconnect reason. */
   waitConnected(timeoutMs: number): Promise<void>;
 };
 
@@ -253,7 +255,7 @@ function createSleep() {
   };
 }
 
-/** Tells each change of state once, and those who wait for a session that there is one. */
+/** Reports each state change once, and wakes the callers that wait for a session. */
 function createStateTeller(ports: Pick<SessionPorts, "onState">) {
   let told: { state: SessionState; reason: string | undefined } = {
     state: "disconnected",
@@ -267,11 +269,11 @@ function createStateTeller(ports: Pick<SessionPorts, "onState">) {
       if (state === "connected") for (const resolve of waiters) resolve();
       ports.onState(state, reason, isRejected);
     },
-    /** Nothing more is told; who waits still hears of this reason. */
+    /** Records the final reason for callers that are still waiting, without calling `onState`. */
     close: (reason: string) => {
       told = { state: "disconnected", reason };
     },
-    /** Resolves at the next session. */
+    /** Resolves when the next session opens. */
     connected: (timeoutMs: number) =>
       new Promise<void>((resolve, reject) => {
         const done = () => {

@@ -1,7 +1,7 @@
 /**
- * The last word of an agent that is stopped on purpose: an upgrade, or the end of its host. The leader then waits for
- * its tasks, or makes them elsewhere at once (core/dispatcher/absence.ts). Nothing hangs on it: a leader that cannot be
- * asked, or is of a version that does not know the word, finds the node silent.
+ * The notice that an agent sends when it stops for a restart, an upgrade or a host shutdown. The leader then either
+ * waits for the node or reschedules its tasks immediately (core/dispatcher/absence.ts). The notice is best effort:
+ * without it, the leader notices missed heartbeats.
  */
 import type { Farewell } from "../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -10,12 +10,12 @@ import type { RpcPool } from "../../../net/rpc/pool.ts";
 import { createAskManagers } from "../../manager/ask-managers.ts";
 import type { Logger } from "../../host/logger.ts";
 
-/** How long the farewell may take: enough for an election, when it was the leader that stops. */
+/** Timeout of the notice, long enough for an election if the stopping node was the leader. */
 const FAREWELL_TIMEOUT_MS = 2_000;
-/** How long systemd may take to answer, on a busy host. */
+/** Timeout for `systemctl` on a busy host. */
 const SYSTEMD_TIMEOUT_MS = 1_000;
 
-/** To be called once the node has no session any more. `managers`: others than this node. */
+/** Sends the notice. Call it after the session has closed; `managers` excludes this node. */
 export async function sayFarewell(options: {
   pool: RpcPool;
   managers: ManagerAddress[];
@@ -23,23 +23,23 @@ export async function sayFarewell(options: {
   log: Logger;
 }): Promise<void> {
   const { pool, managers, farewell, log } = options;
-  // The only manager: who could plan is away with it.
+  // This is the only manager, so there is no leader to notify.
   if (managers.length === 0) return;
   const ask = createAskManagers({ pool: () => pool, isStopping: () => false });
   try {
-    // An older leader knows nothing of upgrades: to it the agent restarts.
+    // Older leaders do not know upgrades, so send a restart with an extra flag.
     const word =
       farewell === "upgrades" ? { farewell: "restarts" as const, isUpgrade: true } : { farewell };
     await ask("farewell", word, FAREWELL_TIMEOUT_MS, managers);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
-    log.info({ err: error.message }, "Stopping without the leader's knowledge");
+    log.info({ err: error.message }, "Failed to notify the leader that this agent is stopping");
   }
 }
 
 /**
- * Why this agent is told to stop. While a host is shut down its containers are about to end as well. Without systemd
- * nobody says so: then it is a restart.
+ * Asks systemd whether the host is shutting down, which also stops the containers. Without systemd, a restart is
+ * assumed.
  */
 export async function reasonToStop(): Promise<Farewell> {
   const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });

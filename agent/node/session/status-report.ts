@@ -1,7 +1,7 @@
 /**
- * Statuses of this node's tasks on their way to the leader. One report is under way at a time; of each task the
- * latest status waits, so reports of a task never overtake each other. One is forgotten only when the leader has taken
- * it, when a later one of its task has replaced it, or when the leader calls it malformed.
+ * Queues this node's task statuses for the leader. Only one report is in flight, and only each task's latest status is
+ * kept, so statuses are never reordered. A status is dropped only when it is acknowledged, superseded or rejected as
+ * malformed.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
@@ -11,7 +11,10 @@ const REPORT_DELAY_MS = 50;
 const REPORT_BATCH_MAX = 500;
 const REPORT_TIMEOUT_MS = 15_000;
 const REPORT_RETRY_MS = 500;
-/** How many tasks' statuses may wait. Beyond it the oldest go, and the next session asks for all again. */
+/**
+ * Maximum number of queued statuses. On overflow the oldest are dropped, and the session restarts to report them all
+ * again.
+ */
 const STATUSES_MAX = 10_000;
 
 export type StatusReport = { taskId: string; status: TaskStatus };
@@ -22,26 +25,26 @@ export type ReportedSession = {
 };
 
 export type StatusReports = {
-  /** `areAll`: with these the statuses of all tasks have been given since the session began. */
+  /** Queues statuses. `areAll` means that every task's status has now been queued in this session. */
   add(statuses: readonly StatusReport[], areAll: boolean): void;
-  /** A session has begun: what waits goes over it. */
+  /** Sends the queued statuses over a newly opened session. */
   begin(): void;
   stop(): void;
 };
 
-/** Reports over the session that `current` gives, while there is one. */
+/** Creates the queue, which sends over the session that `current` returns. */
 export function createStatusReports<S extends ReportedSession>(ports: {
   current(): S | undefined;
-  /** The leader does not know the session, or is none. */
+  /** Called when a report fails, which may mean that the session is gone. */
   onLost(session: S, error: ClusterError): void;
-  /** Too many wait for it. */
+  /** Called when the queue overflows. */
   onFull(reason: string): void;
-  /** The leader refused to read a status; it is dropped. */
+  /** Called when the leader rejects a status as malformed. The status is dropped. */
   onRefused(taskId: string, reason: string): void;
   crash(error: unknown): void;
 }): StatusReports {
   const waiting = new Map<string, TaskStatus>();
-  /** The session to which all statuses are to be told, with those that wait. */
+  /** The session that must be sent `hasToldAll` with the last queued status. */
   let toldAllTo: S | undefined;
   let timer: Timer | undefined;
   let isReporting = false;
@@ -86,14 +89,14 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     plan(waiting.size >= REPORT_BATCH_MAX ? delayMs : Math.max(delayMs, REPORT_DELAY_MS));
   };
 
-  /** A status that came meanwhile is another object and stays. */
+  /** Removes the batch from the queue, keeping statuses that were replaced meanwhile. */
   const forget = (batch: readonly [string, TaskStatus][]) => {
     for (const [taskId, status] of batch) {
       if (waiting.get(taskId) === status) waiting.delete(taskId);
     }
   };
 
-  /** Gives the delay before the next report. */
+  /** Handles a failed report, and returns the delay before the next one. */
   const onFailed = (
     session: S,
     batch: readonly [string, TaskStatus][],
@@ -103,7 +106,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
       ports.onLost(session, error);
       return REPORT_RETRY_MS;
     }
-    // One malformed status must not hold up the others: halve until it stands alone.
+    // Halve the batch until the malformed status is isolated, so that it does not block the others.
     if (batch.length > 1) batchMax = Math.ceil(batch.length / 2);
     else {
       forget(batch);
@@ -117,7 +120,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     add: (statuses, areAll) => {
       if (areAll) toldAllTo = ports.current();
       for (const { taskId, status } of statuses) {
-        // Inserted anew, so that the oldest stands first.
+        // Reinsert, so that the map stays ordered from oldest to newest.
         waiting.delete(taskId);
         waiting.set(taskId, status);
       }
@@ -125,7 +128,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
         for (const taskId of [...waiting.keys()].slice(0, waiting.size - STATUSES_MAX)) {
           waiting.delete(taskId);
         }
-        ports.onFull(`more than ${STATUSES_MAX} statuses wait`);
+        ports.onFull(`more than ${STATUSES_MAX} task statuses are queued`);
       }
       plan(waiting.size >= REPORT_BATCH_MAX ? 0 : REPORT_DELAY_MS);
     },

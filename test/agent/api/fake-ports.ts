@@ -171,7 +171,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     managers: async () =>
       ports.raft.members.map(({ nodeId }, place) =>
         place === 2
-          ? { nodeId, problem: "its shoal is older, and does not say" }
+          ? { nodeId, problem: "it runs an older shoal version that does not report its status" }
           : {
               nodeId,
               status: {

@@ -33,15 +33,31 @@ describe("decideFormation()", () => {
 
   const waits: [string, PeerReport[], string][] = [
     ["one is silent", [says("b1"), says("b2"), fails("h3")], "h3: no answer"],
-    ["one has left a cluster", [says("b1"), says("b2", { state: "left" })], "h2 was in a cluster"],
-    ["one has another list", [says("b1"), says("b2", { peersDigest: "x" })], "another list"],
+    [
+      "one has left a cluster",
+      [says("b1"), says("b2", { state: "left" })],
+      "h2 has left an earlier cluster",
+    ],
+    [
+      "one has another list",
+      [says("b1"), says("b2", { peersDigest: "x" })],
+      "different --cluster-peers list",
+    ],
     ["one is a host named twice", [says("b1"), says("b2"), says("b2")], "the same host"],
-    ["it is named twice itself", [says("b1"), says("b1")], "all this host"],
-    ["it is not the first", [says("b2"), says("b1")], "h2 is to found the cluster"],
-    ["it is not in the list", [says("b2"), says("b3")], "no manager of a cluster answers"],
-    ["a name leads to another host", [says("b1"), says("b2", { self: "h3" })], "itself for h3"],
-    ["a name leads to who knows whom", [says("b1"), stranger], "does not know yet which"],
-    ["a member gives no token", [says("b1"), says("b2", { state: "member" })], "gives no token"],
+    ["it is named twice itself", [says("b1"), says("b1")], "all resolve to this host"],
+    ["it is not the first", [says("b2"), says("b1")], "h2 will initialize the cluster"],
+    [
+      "it is not in the list",
+      [says("b2"), says("b3")],
+      "no manager of an existing cluster responds",
+    ],
+    ["a name leads to another host", [says("b1"), says("b2", { self: "h3" })], "itself as h3"],
+    ["a name leads to who knows whom", [says("b1"), stranger], "has not found itself"],
+    [
+      "a member gives no token",
+      [says("b1"), says("b2", { state: "member" })],
+      "sent no join token",
+    ],
   ];
   for (const [when, reports, why] of waits) {
     test(`waits while ${when}`, () => {

@@ -22,7 +22,7 @@ describe("formation messages", () => {
   test("are refused under another secret, changed, cut, or as what they are not", () => {
     const sealed = sealAsk(key, ask);
     const changed = Uint8Array.from(sealed, (byte, place) => (place === 20 ? byte ^ 1 : byte));
-    const refused = "the formation secrets of the two hosts differ";
+    const refused = "the two hosts have different bootstrap secrets";
     for (const bad of [changed, sealed.subarray(0, 20), new Uint8Array(0), new Uint8Array(9_000)]) {
       expect(() => openAsk(key, bad)).toThrow(refused);
     }
@@ -49,11 +49,11 @@ describe("formation messages", () => {
 test("parsePeers() takes a list of hosts, and names what is wrong with another", () => {
   expect(parsePeers(" h1, h2:2377,192.0.2.3 ")).toEqual(["h1", "h2:2377", "192.0.2.3"]);
   expect(() => parsePeers("")).toThrow("0 peers");
-  expect(() => parsePeers("h1,h1")).toThrow("a peer is twice in it");
+  expect(() => parsePeers("h1,h1")).toThrow("a peer is listed twice");
   expect(() => parsePeers("h1:2378")).toThrow(
-    'with "h1:2378": hosts find each other by IPv4 on port',
+    'peer "h1:2378" in --cluster-peers: bootstrap uses IPv4 on port',
   );
-  expect(() => parsePeers("[fd00::1]")).toThrow("hosts find each other by IPv4");
+  expect(() => parsePeers("[fd00::1]")).toThrow("bootstrap uses IPv4");
   expect(() => parsePeers("h1:99999")).toThrow('"h1:99999": write host:port');
   expect(() => parsePeers(Array.from({ length: 16 }, (_, i) => `h${i}`).join())).toThrow(
     "16 peers",

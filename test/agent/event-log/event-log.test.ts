@@ -175,7 +175,7 @@ test("tasks that fail again and again are counted", () => {
   expect(fail("a", 100_000)).toBeUndefined();
   expect(fail("b", 1_000)).toBeUndefined();
   expect(fail("c", 2_000)).toBeUndefined();
-  expect(fail("d", 70_000)).toBe("failed: exit 1 (and 2 others since the last)");
+  expect(fail("d", 70_000)).toBe("failed: exit 1 (and 2 more since the last entry)");
 });
 
 /** The change by which a task has got its host. */
@@ -253,7 +253,7 @@ test("nodes, leaders and updates are told in words", () => {
     "state ready → down",
   );
   expect(text("node", { name: "h1", "leader.old": "false", "leader.new": "true" })).toBe(
-    "leads the managers",
+    "became the leader",
   );
   expect(text("service", { name: "web", "updatestate.new": "rollback_started" })).toBe(
     "update rollback started",
@@ -273,8 +273,8 @@ test("what a node started again by itself is told at its time there, once", () =
   const entry = told(1, 5);
   expect(entry?.atMs).toBe(5);
   expect(entry?.text).toBe(
-    "started again by its node, as no manager was in reach: it had ended by task: non-zero exit (137)",
+    "restarted by its node while no manager was reachable: it had ended by task: non-zero exit (137)",
   );
   expect(told(1, 5)).toBeUndefined();
-  expect(told(3, 8)?.text).toStartWith("started again 3 times by its node");
+  expect(told(3, 8)?.text).toStartWith("restarted 3 times by its node");
 });

@@ -52,7 +52,7 @@ test("what no entry tells is not guessed", () => {
   // It went back, to what is not in that entry: the one before says it.
   const back = [
     entry(10, "Image a → b", { was: web("a"), is: web("b") }),
-    entry(20, "went back to the spec before", { is: web("a") }),
+    entry(20, "rolled back to the previous spec", { is: web("a") }),
   ];
   expect(at(15, back, web("a"))?.was).toEqual(web("b"));
 });

@@ -63,7 +63,7 @@ describe("watchDiskSpace()", () => {
       dir,
       ballastDir: dir,
       freeBytes: () => 1_000 * MIB,
-      onSpace: (space) => told.push(`${space.state}: ${space.text.split(",")[0]}`),
+      onSpace: (space) => told.push(`${space.state}: ${space.text.split(/[;,]/)[0]}`),
     });
     watch.writerWaits(true);
     watch.writerWaits(true);
@@ -72,7 +72,7 @@ describe("watchDiskSpace()", () => {
     expect(watch.check().state).toBe("critical");
     watch.writerWaits(false);
     expect(told).toEqual([
-      "critical: a write found no room",
+      "critical: a write failed because the disk is full",
       `ok: the file system of ${dir} has 1000 MiB left`,
     ]);
     watch.stop();

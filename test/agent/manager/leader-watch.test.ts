@@ -47,14 +47,14 @@ describe("leader watch", () => {
     made.observe(status());
     made.hear("n2");
     expect(made.error().message).toContain(
-      "2 of 3 are needed, 2 answer; missing: host3 (n3) at 192.0.2.3:2377, not heard since this agent started. Start them again",
+      "2 of 3 are needed, 2 reachable; missing: host3 (n3) at 192.0.2.3:2377, not seen since this agent started. Start them again",
     );
     clock.nowMs += 12_000;
     const { message, code } = made.error();
     expect(code).toBe("no-quorum");
     expect(message).toStartWith("The swarm does not have a leader.");
     expect(message).toContain(
-      "1 answer; missing: n2 at 192.0.2.2:2377, last heard 12 s ago; host3",
+      "1 reachable; missing: n2 at 192.0.2.2:2377, last seen 12 s ago; host3",
     );
     expect(message).toContain("docker swarm init --force-new-cluster");
   });

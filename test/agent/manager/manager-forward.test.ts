@@ -153,5 +153,5 @@ test("a write that is under way when its manager stops is told so at once", asyn
   const writing = manager.proposeRaw({ ...PROPOSAL, actions: [] }).catch((e: unknown) => e);
   await Bun.sleep(0);
   await stop();
-  expect(String(await writing)).toContain("stopped being a manager");
+  expect(String(await writing)).toContain("is no longer a manager");
 });

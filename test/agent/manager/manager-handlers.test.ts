@@ -85,7 +85,7 @@ test("a node that was removed is told so, and a worker that it does not propose"
     "is not part of this cluster any more",
   );
   expect((await refusalOf(leaderOver([worker], [worker]).propose())).message).toContain(
-    "Only managers propose",
+    "Only managers can propose",
   );
 });
 

@@ -126,8 +126,8 @@ describe("a host that joins as a manager", () => {
   });
 
   test.each([
-    ["nobody answers", "", "(no answer)"],
-    ["another host answers", "SSH-2.0", "(another host answers there)"],
+    ["nobody answers", "", "(no response)"],
+    ["another host answers", "SSH-2.0", "(a different host responds at that address)"],
   ])("is refused where %s, with what to do", async (_, says, why) => {
     const port = answering(() => says);
     const failure = await failureOf(join(at(port), { patience: SHORT }));
@@ -135,7 +135,7 @@ describe("a host that joins as a manager", () => {
     expect(failure.message).toStartWith(
       `cannot join as a manager: the managers cannot reach this host at 127.0.0.1:${port} ${why}. Join as a worker`,
     );
-    expect(failure.message).toContain(`or let ${port}/tcp through to it`);
+    expect(failure.message).toContain(`or open ${port}/tcp to this host`);
   });
 
   test("is told that it is behind address translation", async () => {
@@ -143,7 +143,7 @@ describe("a host that joins as a manager", () => {
     const { message } = await failureOf(join(at(port, "10.77.0.2"), { patience: SHORT }));
     expect(message).toContain("its own address is 10.77.0.2, others see 127.0.0.1");
     expect(message).toEndWith(
-      `let ${port}/tcp through to it and join with --advertise-addr 127.0.0.1 --data-path-addr 10.77.0.2`,
+      `forward ${port}/tcp to this host and join with --advertise-addr 127.0.0.1 --data-path-addr 10.77.0.2`,
     );
   });
 

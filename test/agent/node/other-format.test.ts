@@ -31,7 +31,7 @@ test("it answers why it does not start, and changes nothing", async () => {
   });
   try {
     await node.start();
-    const why = `Cannot use "${path}": format 2, this shoal knows 1; start the version that wrote it. Its containers go on`;
+    const why = `Cannot use "${path}": it has format 2, but this shoal supports format 1. Start the version that wrote it. This node's containers keep running`;
     expect(node.api.localNode()).toMatchObject({ state: "error", error: why, isManager: false });
     expect(node.missing()).toBe(why);
     const app = createApp(node.api);

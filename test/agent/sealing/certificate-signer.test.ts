@@ -83,7 +83,7 @@ describe("a node's certificate is signed", () => {
     const { sign } = signerOver(async () => "external");
     const rootCa = { ...root, keyPem: "" };
     const failure = await failureOf(sign(clusterWith([], { rootCa }), wish()));
-    expect(failure.message).toContain("name one by docker swarm update --external-ca");
+    expect(failure.message).toContain("docker swarm update --external-ca");
   });
 });
 

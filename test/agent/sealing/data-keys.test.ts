@@ -206,7 +206,7 @@ test("a key that is to seal next seals nothing before a majority has it, and all
   // It was away: it seals nothing until it has the key.
   steps.start(2);
   follow();
-  expect(() => vaultOf(2).seal("a", new Uint8Array(1))).toThrow("does not have the key yet");
+  expect(() => vaultOf(2).seal("a", new Uint8Array(1))).toThrow("does not have the data key");
   steps.learn(2);
   expect(vaultOf(2).seal("a", new Uint8Array(1))).toStartWith(`${nextId}.`);
 });

@@ -358,7 +358,7 @@ async function saysFull(host: Host): Promise<boolean> {
   const { text } = await request(host, "/info", { timeoutMs: FULL_TIMEOUT_MS });
   // The engine's own answer with our Swarm section.
   const { Swarm } = JSON.parse(text) as { Swarm?: { Error?: string } };
-  return /takes no changes|MiB/.test(Swarm?.Error ?? "");
+  return /rejects changes|MiB/.test(Swarm?.Error ?? "");
 }
 
 async function answerOf(send: () => Promise<Reply>): Promise<string> {

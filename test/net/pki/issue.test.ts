@@ -132,7 +132,7 @@ describe("a root of the user's own", () => {
     const root = await foreignRoot("0102", [forCode]);
     const failure = await failureOf(proveRoot(root));
     expect(failure.code).toBe("invalid-argument");
-    expect(failure.message).toStartWith("Cannot use the given root CA: nodes would not believe");
+    expect(failure.message).toStartWith("Cannot use the given root CA: a test connection");
   });
 });
 

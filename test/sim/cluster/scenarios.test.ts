@@ -184,7 +184,7 @@ test("Cluster: a demoted manager that runs on with its old disk and certificate 
     // There is a second leader if the demoted manager was the leader.
     expect(stats.leaders).toBeLessThanOrEqual(2);
     expect(reasons).toHaveLength(20);
-    for (const reason of reasons) expect(reason).toContain("is no manager any more");
+    for (const reason of reasons) expect(reason).toContain("is no longer a manager");
   }
 });
 

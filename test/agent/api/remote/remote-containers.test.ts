@@ -164,9 +164,9 @@ test("reads of files and logs are audited on any node, and polling is recorded o
   lab.ports.nowMs = nowMs;
   expect(lab.ports.noted.slice(before).map(({ name, text }) => `${name} ${text}`)).toEqual([
     "web.3 files copied out of its container",
-    "web.3 log of its container read",
-    "web.1 log of its container read",
-    "web.3 log of its container read",
+    "web.3 container logs read",
+    "web.1 container logs read",
+    "web.3 container logs read",
   ]);
 });
 

@@ -130,7 +130,9 @@ describe.skipIf(obstacle !== undefined)(
       await page.keyboard.press("4");
       await page.getByText("1 manager can fail without losing quorum.").waitFor();
       await page.getByText("40.0 GB free").waitFor();
-      await page.getByText("its shoal is older, and does not say").waitFor();
+      await page
+        .getByText("it runs an older shoal version that does not report its status")
+        .waitFor();
     });
 
     test("shows hosts and services at a selected time, and returns to the present", async () => {

@@ -168,7 +168,7 @@ describe("backup file", () => {
       harmed[at]! ^= 1 << Math.floor(random.next() * 8);
       const said = refusal(() => decodeBackup(harmed));
       expect(said).toContain("Cannot read the backup");
-      if (at > firstLine) expect(said).toContain("its checksum differs");
+      if (at > firstLine) expect(said).toContain("its checksum does not match");
       const cut = bytes.subarray(0, at);
       expect(refusal(() => decodeBackup(cut))).toContain("Cannot read the backup");
     }
@@ -187,7 +187,9 @@ describe("backup file", () => {
       snapshot: data,
       dataKeys: [],
     });
-    expect(refusal(() => decodeBackup(wrong))).toContain("it says index 8 and holds 7");
+    expect(refusal(() => decodeBackup(wrong))).toContain(
+      "its header has index 8, but its snapshot has index 7",
+    );
   });
 
   test("of format 1, from before secrets were sealed, is read too", async () => {
@@ -294,7 +296,7 @@ describe("restoreCluster()", () => {
       random: seededRandom(4),
     });
     expect(await promise.catch((error: unknown) => String(error))).toContain(
-      "before its cluster was complete",
+      "before its cluster finished initializing",
     );
   });
 });

@@ -102,7 +102,9 @@ async function serveManager({ nodeId = "m1", timeMs = NOW_MS, tls, renew }: Serv
     handlers: { "renew-certificate": renew ?? signing(timeMs) },
   });
   cleanups.push(() => server.close());
-  return { nodeId, addr: `127.0.0.1:${server.port}` };
+  // The server shares this process's clock, so call this after a step to keep it at its own time.
+  const ignoreStep = () => server.setTls({ ...identity, clock: { aheadMs: Date.now() - timeMs } });
+  return { nodeId, addr: `127.0.0.1:${server.port}`, ignoreStep };
 }
 
 const connect = async (clock: NodeClock, addr: string, tls = worker) => {
@@ -269,6 +271,7 @@ describe("a clock that is set while the agent runs", () => {
     const { clock } = makeClock({ lookMs: LOOK_MS, otherManagers: () => others });
     await until("they were asked", () => existsSync(lastTimePath()));
     setSystemTime(NOW_MS + 2 * DAY_MS);
+    for (const other of others) other.ignoreStep();
     await until("it was noticed", () => days(clock) === 2);
   });
 });

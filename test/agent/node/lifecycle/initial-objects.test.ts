@@ -54,7 +54,7 @@ describe("foundCluster()", () => {
     const { code, message } = await failureOf(foundCluster(options));
     expect([code, message]).toEqual([
       "failed-precondition",
-      expect.stringContaining("it is 1970-01-01T00:01:00.000Z"),
+      expect.stringContaining("shows 1970-01-01T00:01:00.000Z"),
     ]);
   });
 

@@ -48,7 +48,7 @@ test("managers that do not say how they are have a reason beside their names", a
   expect(await askForStatus(member, members, { version: "1" })).toEqual([
     { nodeId: "one", status: { version: "1" } },
     { nodeId: "two", status: { version: "2" } },
-    { nodeId: "old", problem: "its shoal is older, and does not say" },
+    { nodeId: "old", problem: "it runs an older shoal version that does not report its status" },
     { nodeId: "away", problem: "nothing came" },
   ]);
 });

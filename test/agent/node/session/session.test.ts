@@ -506,7 +506,7 @@ describe("leaderIs()", () => {
     expect(agent.dialed).toEqual([one.addr, two.addr]);
     expect(agent.states).toEqual([
       "connected",
-      "disconnected: another manager leads now",
+      "disconnected: the leader has changed",
       "connected",
     ]);
   });
@@ -690,6 +690,6 @@ describe("reportStatuses()", () => {
       Array.from({ length: 10_001 }, (_, n) => ({ taskId: `t${n}`, status: status("running") })),
     );
     await until("a new session", () => leader.sessions.length === 2);
-    expect(agent.states[1]).toContain("more than 10000 statuses wait");
+    expect(agent.states[1]).toContain("more than 10000 task statuses are queued");
   });
 });
