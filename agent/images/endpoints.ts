@@ -1,6 +1,6 @@
 /**
- * Where the engine of this host would ask for a registry's images, and whom it would believe there: by its own settings
- * (GET /info) and the certificates that it is given for registries. Source: moby registry/service_v2.go, config.go.
+ * Determines the URLs and TLS settings that the local engine would use for a registry, from the engine's configuration
+ * (GET /info) and its certs.d directory. Source: moby registry/service_v2.go, config.go.
  */
 import { lookup } from "node:dns/promises";
 import { readdir, readFile } from "node:fs/promises";
@@ -16,13 +16,13 @@ export type Endpoint = {
   /** Only a mirror may have a path. */
   url: URL;
   tls: { ca: string[]; cert?: string; key?: string; rejectUnauthorized: boolean };
-  /** Mirrors are asked without anybody's credentials. */
+  /** Requests to mirrors never carry credentials. */
   isMirror: boolean;
-  /** @throws {ClusterError} failed-precondition */
+  /** @throws {ClusterError} failed-precondition if the proxy requires credentials. */
   proxyFor(url: URL): string | undefined;
 };
 
-/** SystemInfo of the Engine API, as far as it is used here. */
+/** The fields of the Engine API's SystemInfo that are used here. */
 type Info = ProxySettings & {
   RegistryConfig?: {
     InsecureRegistryCIDRs?: string[] | null;
@@ -33,7 +33,7 @@ type Info = ProxySettings & {
 
 const HUB_URL = "https://registry-1.docker.io";
 const CERTS_DIR = "/etc/docker/certs.d";
-/** Where Go finds the certificates that a host trusts. Source: crypto/x509 root_linux.go. */
+/** The files in which Go looks for the system's root certificates. Source: crypto/x509 root_linux.go. */
 const SYSTEM_ROOTS = [
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/tls/certs/ca-bundle.crt",
@@ -42,25 +42,28 @@ const SYSTEM_ROOTS = [
   "/etc/ssl/cert.pem",
 ];
 
-/** In the order in which they are to be asked. @throws {ClusterError} unavailable, docker: by the engine. */
+/**
+ * Returns the registry's endpoints in the order in which to try them.
+ * @throws {ClusterError} unavailable or docker if the engine request fails.
+ */
 export async function endpointsOf(
   engine: Pick<Engine, "getJson">,
   registry: string,
   certsDir = CERTS_DIR,
 ): Promise<Endpoint[]> {
-  // Checked field by field: the engine's own answer.
+  // The local engine is trusted, and every field is optional.
   const info = (await engine.getJson("/info")) as Info;
   const { RegistryConfig: config = {} } = info;
   const endpoint = async (text: string, isSecure: boolean, isMirror = false) => {
     const url = new URL(text);
-    // By the name that was given: a URL leaves out the port 443.
+    // Use the registry name as written, because URL.host omits port 443.
     const own = await certificatesFor(join(certsDir, isMirror ? url.host : registry));
     const { ca, ...client } = own;
     const tls = { ca: [...(await systemRoots()), ...ca], ...client, rejectUnauthorized: isSecure };
     return { url, tls, isMirror, proxyFor: (target: URL) => proxyFor(target, info) };
   };
   if (!URL.canParse(`https://${registry}`)) {
-    throw new ClusterError("invalid-argument", `"${registry}" is no address of a registry`);
+    throw new ClusterError("invalid-argument", `Invalid registry address "${registry}"`);
   }
   if (registry === DOCKER_HUB) {
     const mirrors = (config.Mirrors ?? []).map((url) => endpoint(url, true, true));
@@ -85,7 +88,7 @@ async function isInRanges(ranges: readonly string[], registry: string): Promise<
   return addresses.some((address) => ranges.some((range) => isInRange(range, address)));
 }
 
-/** What an administrator has laid there for this registry. */
+/** Reads the CA certificates and the client certificate that an administrator installed for one registry. */
 async function certificatesFor(
   dir: string,
 ): Promise<{ ca: string[]; cert?: string; key?: string }> {

@@ -1,4 +1,4 @@
-/** What this host's engine does with images that come by way of the site. */
+/** The engine calls needed to pull an image through the site cache. */
 import { ClusterError } from "../../core/errors.ts";
 import type { Engine } from "../engine/client.ts";
 import { engineUnreachable } from "../engine/errors.ts";
@@ -6,13 +6,13 @@ import { failureIn, type FailedLine } from "../reconciler/pull-progress.ts";
 import { LOOPBACK_NAME } from "./loopback-registry.ts";
 
 export type EngineImages = {
-  /** Whether the reference means this image already. */
+  /** Returns whether the reference already resolves to this digest in the engine. */
   has(reference: string, digest: string): Promise<boolean>;
-  /** @throws {ClusterError} docker, unavailable; the signal's reason. */
+  /** @throws {ClusterError} docker or unavailable; the abort reason if the signal fires. */
   pull(name: string, digest: string, signal: AbortSignal): Promise<void>;
-  /** Takes the name from the image; of an image without another one nothing stays. Never rejects. */
+  /** Removes the reference, and the image too if it has no other name. Never rejects. */
   remove(reference: string): Promise<void>;
-  /** Removes what another agent has left. */
+  /** Removes the loopback image names that a previous agent process left behind. */
   sweep(): Promise<void>;
 };
 
@@ -27,7 +27,7 @@ export function createEngineImages(
       const answer = await engine.request(`/images/${reference}`, { method: "DELETE" });
       await answer.body?.cancel();
     } catch (error) {
-      // The next agent's sweep takes it.
+      // The sweep at the next agent start removes the name.
       if (!(error instanceof ClusterError)) throw error;
     }
   };
@@ -47,7 +47,7 @@ export function createEngineImages(
         if (answer.status !== 200) throw new ClusterError("docker", (await answer.text()).trim());
         await readLines(answer);
       } catch (error) {
-        // The engine's own words tell less then.
+        // The abort reason is more informative than the resulting engine error.
         if (signal.aborted) throw signal.reason;
         throw engineUnreachable(socketPath, error);
       }
@@ -61,7 +61,10 @@ export function createEngineImages(
   };
 }
 
-/** Reads how the pull goes. @throws {ClusterError} docker with what the engine says went wrong. */
+/**
+ * Consumes the engine's pull progress stream.
+ * @throws {ClusterError} docker with the engine's message if the pull fails.
+ */
 async function readLines(answer: Response): Promise<void> {
   const decoder = new TextDecoder();
   let rest = "";

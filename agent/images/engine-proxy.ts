@@ -1,25 +1,22 @@
-/**
- * By which proxy an engine reaches an address, from what it tells of its settings. Source: golang.org/x/net
- * http/httpproxy.
- */
+/** Determines which HTTP proxy the engine would use for a URL. Source: golang.org/x/net http/httpproxy. */
 import { BlockList, isIP } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 
-/** As in the engine's answer to GET /info. */
+/** The proxy fields of the engine's GET /info response. */
 export type ProxySettings = { HttpProxy?: string; HttpsProxy?: string; NoProxy?: string };
 
 /**
- * Undefined: it is reached directly.
- * @throws {ClusterError} failed-precondition when the proxy wants credentials, which the engine does not tell.
+ * Returns the proxy URL, or undefined for a direct connection.
+ * @throws {ClusterError} failed-precondition if the proxy requires credentials, which the engine does not reveal.
  */
 export function proxyFor(url: URL, settings: ProxySettings): string | undefined {
   const proxy = url.protocol === "https:" ? settings.HttpsProxy : settings.HttpProxy;
   if (!proxy || isExcluded(url, settings.NoProxy ?? "")) return undefined;
-  // The engine puts these in the place of a user and password.
+  // The engine masks the user name and password with this text.
   if (proxy.includes("xxxxx:xxxxx@")) {
     throw new ClusterError(
       "failed-precondition",
-      "the engine's proxy wants credentials, which the engine does not tell",
+      "the engine's HTTP proxy requires credentials, which the engine does not reveal",
     );
   }
   return proxy.includes("://") ? proxy : `http://${proxy}`;
@@ -43,7 +40,7 @@ function covers(entry: string, host: string, port: string): boolean {
   return host.endsWith(`.${domain}`) || (name === domain && host === domain);
 }
 
-/** Whether the address is in the range, such as 10.0.0.0/8; false for what is no range or no address. */
+/** Returns whether the address is in a CIDR range such as 10.0.0.0/8. Returns false if either is invalid. */
 export function isInRange(range: string, address: string): boolean {
   const [net = "", length = ""] = range.split("/");
   const family = isIP(net);

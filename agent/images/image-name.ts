@@ -1,9 +1,9 @@
-/** Names of images as engines read them. Source: distribution reference/normalize.go. */
+/** Parses image references as the engine does. Source: distribution reference/normalize.go. */
 
-/** The registry that names without one mean. */
+/** The default registry for references that do not name one. */
 export const DOCKER_HUB = "docker.io";
 
-/** `version`: a digest, or else a tag. */
+/** `version` is the digest if the reference has one, and otherwise the tag. */
 export type ImageName = { registry: string; repository: string; version: string };
 
 const PATH =
@@ -11,7 +11,7 @@ const PATH =
 const TAG = /^\w[\w.-]{0,127}$/;
 const DIGEST = /^sha256:[0-9a-f]{64}$/;
 
-/** Undefined for what names no image of a registry, such as an image's id. */
+/** Returns undefined if the reference does not name an image in a registry, for example if it is an image ID. */
 export function parseImageName(reference: string): ImageName | undefined {
   const [tagged = "", digest] = reference.split("@");
   // A colon before the last slash is a registry's port.

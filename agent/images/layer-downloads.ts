@@ -1,9 +1,9 @@
 /**
- * The layers that this host gets over the line for its site. Whoever wants one asks for its next bytes, again and
- * again, and so keeps it coming; a line that breaks off is tried for as long as somebody asks.
+ * Downloads the layers that this host fetches from the registry for its whole site. Clients poll for the next bytes of
+ * a layer, and an interrupted download is retried for as long as any client keeps polling.
  *
- * 1. A layer comes once at a time, however many ask.
- * 2. Bytes are given on before the whole was looked at: the engine that gets them does so itself.
+ * Each layer is downloaded once, however many clients request it. Bytes are served before the whole layer is verified,
+ * because the receiving engine checks the digest itself.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
@@ -14,13 +14,13 @@ import type { Logger } from "../host/logger.ts";
 import { blobIdOf } from "./layer-store.ts";
 import type { Registry } from "./registry.ts";
 
-/** As many as an engine gets at once by itself. */
+/** Matches the engine's default number of concurrent downloads. */
 const DOWNLOADS_MAX = 3;
-/** Layers that are wanted at once; more are refused. */
+/** The limit on queued and running downloads. Further requests are rejected. */
 const WANTED_MAX = 1_000;
-/** How long a question waits for a first byte. */
+/** How long a request waits for the next byte before it returns empty. */
 const PART_WAIT_MS = 5_000;
-/** A layer that nobody has asked for since is not got any further. */
+/** A download stops when no client has requested the layer for this long. */
 const ASKED_WITHIN_MS = 60_000;
 const RETRY_MS = { min: 100, max: 5_000 };
 
@@ -28,8 +28,8 @@ export type LayerWish = { digest: string; size: number; at: number; source: Laye
 
 export type LayerDownloads = {
   /**
-   * The next bytes from `at` on; none when none came for some seconds.
-   * @throws {ClusterError} when this host cannot get the layer: another one may.
+   * Returns the next bytes from offset `at`, or no bytes if none arrive within a few seconds.
+   * @throws {ClusterError} if this host cannot download the layer. Another host may still be able to.
    */
   part(wish: LayerWish): Promise<LayerPart>;
   /** Returns the blob IDs of the layers that are queued or downloading. */
@@ -44,20 +44,20 @@ type Download = {
   askedAtMs: number;
   isWaiting: boolean;
   failure?: unknown;
-  /** Whoever waits for the next bytes. */
+  /** Callbacks that wake the requests waiting for more bytes. */
   wake: Set<() => void>;
 };
 
 export function createLayerDownloads(ports: {
   store: BlobStore;
-  /** By the settings of this host's engine. */
+  /** Creates a registry client with the local engine's settings. */
   openRegistry(source: LayerSource): Promise<Registry>;
   log: Pick<Logger, "info" | "warn">;
   partWaitMs?: number;
 }): LayerDownloads {
   const { store, log, partWaitMs = PART_WAIT_MS } = ports;
   const downloads = new Map<string, Download>();
-  /** Layers that are whole, and were looked at. */
+  /** Digests of the layers that are complete and verified. */
   const proven = new Set<string>();
   const ended = new AbortController();
   let runningCount = 0;
@@ -101,7 +101,7 @@ export function createLayerDownloads(ports: {
     if (downloads.size >= WANTED_MAX) {
       throw new ClusterError(
         "busy",
-        `${WANTED_MAX} layers are wanted here at once, which is the most`,
+        `this host has reached its limit of ${WANTED_MAX} pending layer downloads`,
       );
     }
     const askedAtMs = performance.now();
@@ -136,16 +136,17 @@ export function createLayerDownloads(ports: {
 
   return {
     part: async ({ digest, size, at, source }) => {
-      if (ended.signal.aborted) throw new ClusterError("unavailable", "this host's agent stops");
+      if (ended.signal.aborted)
+        throw new ClusterError("unavailable", "the agent on this host is shutting down");
       if (proven.has(digest)) {
         const bytes = await store.read(blobIdOf(digest), at);
         if (bytes.length > 0) return { bytes };
-        // Removed since, to make room.
+        // The layer was evicted after it was verified.
         proven.delete(digest);
       }
       const download = downloads.get(digest) ?? start(digest, size, source);
       download.askedAtMs = performance.now();
-      // Credentials may have been changed since.
+      // Use the latest credentials, which may have changed during the download.
       download.source = source;
       const endMs = performance.now() + partWaitMs;
       const isOver = () => download.failure !== undefined || !downloads.has(digest);
@@ -177,7 +178,7 @@ function nextWake({ wake }: Download, timeoutMs: number): Promise<void> {
   });
 }
 
-/** A full or broken disk is no reason to end anything. */
+/** Converts a file system error into a failed request, so that a full or broken disk does not crash the agent. */
 function asRefusal(error: unknown): ClusterError {
   if (error instanceof ClusterError) return error;
   if (error instanceof Error && "code" in error) {

@@ -1,29 +1,29 @@
 /**
- * A registry for this host's engine alone, on its loopback, where every engine takes one without TLS. It is there while
- * an image is pulled, has that image only, and under a name that nobody can guess. Source: OCI distribution spec.
+ * A temporary registry for the local engine. It listens on the loopback interface, where every engine accepts plain
+ * HTTP. It runs only during pulls, and serves each image under an unguessable name. Source: OCI distribution spec.
  */
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { ClusterError } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
 import type { Manifest } from "./registry.ts";
 
-/** What the names of its images begin with. */
+/** The repository prefix of all loopback image names. */
 const FOLDER = "shoal-site";
-/** Names that this host's engine may still have from an agent that has died. */
+/** Matches loopback image names, which can remain in the engine after an agent crash. */
 export const LOOPBACK_NAME = new RegExp(`^127\\.0\\.0\\.1:\\d+/${FOLDER}/[0-9a-f]{32}@`);
 
 export type Content = {
   manifest(digest: string): Promise<Manifest>;
-  /** The size of a layer that belongs to a manifest which was given; undefined for others. */
+  /** Returns the size of a layer listed in a manifest that was already served, or undefined for any other digest. */
   sizeOf(digest: string): number | undefined;
-  /** The layer from `at` on; `signal`: the engine does not take it any more. */
+  /** Streams the layer from offset `at`. The signal fires when the engine disconnects. */
   layer(digest: string, at: number, signal: AbortSignal): AsyncGenerator<Uint8Array>;
-  /** Something cannot be had: the pull is to end. */
+  /** Reports that a manifest or layer is unavailable, which aborts the pull. */
   failed(error: unknown): void;
 };
 
 export type LoopbackRegistry = {
-  /** `name`: what the engine is to pull, without a digest. */
+  /** Starts serving an image. `name` is the repository for the engine to pull, without a digest. */
   offer(content: Content): Promise<{ name: string; end(): void }>;
 };
 
@@ -78,7 +78,7 @@ export function createLoopbackRegistry(random: Random): LoopbackRegistry {
   };
 }
 
-/** The image's name in the request, with or without what follows it. */
+/** Extracts the repository name from the request path. */
 function pathOf({ url = "" }: IncomingMessage): string {
   return new RegExp(`^/v2/(${FOLDER}/[0-9a-f]{32})/`).exec(url)?.[1] ?? "";
 }

@@ -1,6 +1,6 @@
 /**
- * What the engine is given of an image: manifests as the registry has them, and the layers that they name. The engine
- * chooses its platform in a list of them by itself, and so asks for no other's layers.
+ * Provides the loopback registry with one image: the unchanged manifests from the real registry, and the layers they
+ * list. The engine picks its own platform from a manifest list, so other platforms' layers are never fetched.
  */
 import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
 import type { Content } from "./loopback-registry.ts";
@@ -41,11 +41,11 @@ export function manifestContent(
   };
 }
 
-/** The layers of an image's manifest, and its configuration; a list of manifests has none. */
+/** Returns the configuration blob and the layers of an image manifest. A manifest list has neither. */
 export function layersOf(manifest: Uint8Array): { digest: string; size: number }[] {
   let parsed: { config?: Descriptor; layers?: Descriptor[] } | null;
   try {
-    // Looked at field by field below.
+    // Each field is validated below.
     parsed = JSON.parse(new TextDecoder().decode(manifest)) as typeof parsed;
   } catch (error) {
     if (error instanceof SyntaxError) return [];

@@ -1,11 +1,10 @@
 /**
- * A client of registries, as far as the layers of one image are got by it. Source: OCI distribution spec; docker.io's
- * token authentication (distribution docs/spec/auth).
+ * A minimal registry client that fetches the manifests and layers of one image. Source: OCI distribution spec;
+ * distribution docs/spec/auth for token authentication.
  *
- * 1. Credentials go to the registry itself and to the token service that it names, and never in clear where the
- *    registry is reached by TLS.
- * 2. What it cannot do is an error, and the engine is left to do it.
- * 3. Of a refusal the beginning is read, and what a registry leads to are other servers, never files of this host.
+ * 1. Credentials go only to the registry and its token service, and never over plain HTTP if the registry uses TLS.
+ * 2. Unsupported features cause an error, after which the engine pulls the image by itself.
+ * 3. Only the start of an error response is read, and redirects can never lead to local files.
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
@@ -15,11 +14,15 @@ import type { Endpoint } from "./endpoints.ts";
 export type Manifest = { bytes: Uint8Array; type: string; digest: string };
 
 export type Registry = {
-  /** `version`: a tag or digest. @throws {ClusterError} unavailable when it may come later; else it will not. */
+  /**
+   * Fetches a manifest by tag or digest.
+   * @throws {ClusterError} unavailable if a retry may succeed; other codes are permanent.
+   */
   manifest(version: string): Promise<Manifest>;
   /**
-   * The bytes of a layer from `at` on, or, if the registry cannot go on there, from the beginning: `from` says so.
-   * They end by an error when none comes for a while. @throws {ClusterError} as above.
+   * Streams a layer from offset `at`. `from` is the actual offset, which is 0 if the registry does not support ranges.
+   * The stream fails if it stalls.
+   * @throws {ClusterError} as `manifest`.
    */
   layer(
     digest: string,
@@ -34,29 +37,29 @@ const MANIFEST_TYPES = [
   "application/vnd.oci.image.manifest.v1+json",
   "application/vnd.docker.distribution.manifest.v2+json",
 ];
-/** As the spec asks of registries. */
+/** The manifest size that the OCI specification requires registries to support. */
 const MANIFEST_BYTES_MAX = 4 * 1024 * 1024;
 const TOKEN_BYTES_MAX = 256 * 1024;
 const REDIRECTS_MAX = 5;
 const ANSWER_TIMEOUT_MS = 30_000;
-/** Without a byte for so long a line has broken off. */
+/** A download that receives no data for this long counts as interrupted. */
 const SILENCE_MS_MAX = 15_000;
-/** How much of a refusal is told, and how long its next words are waited for. */
+/** How much of an error response is reported, and how long to wait for each chunk of it. */
 const REFUSAL_LENGTH_MAX = 200;
 const REFUSAL_MS_MAX = 2_000;
 
-/** @param endpoints in the order in which they are asked (endpoints.ts). */
+/** @param endpoints tried in order (endpoints.ts). */
 export function createRegistry(
   { repository, auth }: Pick<LayerSource, "repository" | "auth">,
   endpoints: readonly Endpoint[],
   silenceMsMax = SILENCE_MS_MAX,
 ): Registry {
   const credentials = auth === undefined ? undefined : decodeRegistryAuth(auth);
-  /** By endpoint. */
+  /** The cached Authorization header of each endpoint. */
   const authorizations = new Map<Endpoint, string>();
-  /** The one that has answered last. */
+  /** The endpoint that served the last successful request. */
   let known: Endpoint | undefined;
-  /** It speaks TLS: whatever it says there, nothing is sent to it in clear then. */
+  /** Once the registry has responded over TLS, even with an error, its plain HTTP endpoint is never used. */
   let hasTls = false;
 
   const askOne = async (endpoint: Endpoint, path: string, asked: Asked): Promise<Response> => {
@@ -100,11 +103,14 @@ export function createRegistry(
       const bytes = await readAll(answer, MANIFEST_BYTES_MAX);
       const digest = `sha256:${new Bun.CryptoHasher("sha256").update(bytes).digest("hex")}`;
       if (version.includes(":") && version !== digest) {
-        throw new ClusterError("failed-precondition", `the registry's manifest is not ${version}`);
+        throw new ClusterError(
+          "failed-precondition",
+          `the registry returned a manifest that does not match digest ${version}`,
+        );
       }
       const type = (answer.headers.get("content-type") ?? "").split(";")[0]?.trim() ?? "";
       if (!MANIFEST_TYPES.includes(type)) {
-        throw new ClusterError("failed-precondition", `manifests of type "${type}" are not known`);
+        throw new ClusterError("failed-precondition", `unsupported manifest type "${type}"`);
       }
       return { bytes, type, digest };
     },
@@ -114,7 +120,8 @@ export function createRegistry(
       const answer = await ask(`blobs/${digest}`, { accept: "*/*", ...range, ...stop });
       const start = /^bytes (\d+)-/.exec(answer.headers.get("content-range") ?? "")?.[1];
       const from = answer.status === 206 ? Number(start ?? at) : 0;
-      if (!answer.body) throw new ClusterError("unavailable", "the registry sends no bytes");
+      if (!answer.body)
+        throw new ClusterError("unavailable", "the registry's response has no body");
       return { from, chunks: chunksOf(answer.body, silenceMsMax) };
     },
   };
@@ -129,7 +136,7 @@ function apiUrl(endpoint: Endpoint, path: string): URL {
 
 type Asked = { accept: string; range?: string; authorization?: string; signal?: AbortSignal };
 
-/** The answer's head, behind redirections. */
+/** Sends a GET request and follows redirects. Resolves as soon as the response headers arrive. */
 async function send(endpoint: Endpoint, first: URL, asked: Asked): Promise<Response> {
   let url = first;
   for (let hop = 0; hop <= REDIRECTS_MAX; hop += 1) {
@@ -143,25 +150,28 @@ async function send(endpoint: Endpoint, first: URL, asked: Asked): Promise<Respo
     if (answer.status < 301 || answer.status > 308 || location === null) return answer;
     await answer.body?.cancel();
     if (!URL.canParse(location, url.href)) {
-      throw new ClusterError("failed-precondition", `${url.host} redirects to no address`);
+      throw new ClusterError("failed-precondition", `${url.host} redirected to an invalid URL`);
     }
     const next = new URL(location, url);
     assertNotInClear(endpoint, next);
     url = next;
   }
-  throw new ClusterError("failed-precondition", `${first.host} redirects without an end`);
+  throw new ClusterError("failed-precondition", `${first.host} redirected too many times`);
 }
 
-/** @throws {ClusterError} unavailable when nothing answers in time. */
+/** @throws {ClusterError} unavailable if the connection fails or times out. */
 async function fetchHead(
   endpoint: Endpoint,
   url: URL,
   init: RequestInit,
   signal?: AbortSignal,
 ): Promise<Response> {
-  // Of this program's runtime, `fetch` reads files too.
+  // Bun's `fetch` would also read file: URLs.
   if (!["http:", "https:"].includes(url.protocol)) {
-    throw new ClusterError("failed-precondition", `${endpoint.url.host} names "${url.protocol}"`);
+    throw new ClusterError(
+      "failed-precondition",
+      `${endpoint.url.host} referred to a URL with the unsupported scheme "${url.protocol}"`,
+    );
   }
   const proxy = endpoint.proxyFor(url);
   const late = new AbortController();
@@ -172,13 +182,14 @@ async function fetchHead(
       redirect: "manual",
       signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
       tls: endpoint.tls,
-      // Layers have the digest of what they are on the way.
+      // A layer's digest covers its compressed bytes.
       decompress: false,
       ...(proxy === undefined ? {} : { proxy }),
     });
   } catch (cause) {
-    const reason = late.signal.aborted ? "no answer" : reasonOf(cause);
-    // Another host of the site may have its own there; to wait for one here would only hold up that host.
+    const reason = late.signal.aborted ? "request timed out" : reasonOf(cause);
+    // A loopback registry may exist on another host of the site. Fail permanently, so that the next host is tried at
+    // once.
     if (isLoopback(url) && isRefused(cause)) {
       throw new ClusterError("failed-precondition", `${url.host}: ${reason}`, { cause });
     }
@@ -201,22 +212,22 @@ function assertNotInClear(endpoint: Endpoint, url: URL): void {
   if (!isClear || endpoint.url.protocol !== "https:" || !endpoint.tls.rejectUnauthorized) return;
   throw new ClusterError(
     "failed-precondition",
-    `${endpoint.url.host} names ${url.host}, which is not reached by TLS`,
+    `${endpoint.url.host} uses TLS but referred to ${url.host} without TLS`,
   );
 }
 
 async function refusal(answer: Response, host: string): Promise<ClusterError> {
   const text = await beginningOf(answer);
-  // What passes by itself: too many requests, and what goes wrong in a registry.
+  // Rate limits, timeouts and server errors are temporary.
   const mayPass = answer.status === 429 || answer.status === 408 || answer.status >= 500;
   return new ClusterError(
     mayPass ? "unavailable" : "failed-precondition",
-    `${host} answered ${answer.status}${text === "" ? "" : `: ${text}`}`,
+    `${host} responded with status ${answer.status}${text === "" ? "" : `: ${text}`}`,
     mayPass ? { retry: "later" } : {},
   );
 }
 
-/** For people; a page without an end is not waited for. */
+/** Reads the start of an error response for display, without waiting for a body that never ends. */
 async function beginningOf(answer: Response): Promise<string> {
   let text = "";
   const decoder = new TextDecoder();
@@ -242,7 +253,7 @@ function parseChallenge(header: string): Challenge {
   return { scheme, fields: Object.fromEntries(fields) as Record<string, string> };
 }
 
-/** The header that the registry wants. @throws {ClusterError} */
+/** Returns the Authorization header that satisfies the registry's challenge. @throws {ClusterError} */
 async function authorize(
   endpoint: Endpoint,
   { scheme, fields }: Challenge,
@@ -255,7 +266,7 @@ async function authorize(
   if (scheme === "bearer" && token) return `Bearer ${token}`;
   const realm = fields["realm"] ?? "";
   if (scheme !== "bearer" || !URL.canParse(realm)) {
-    throw new ClusterError("failed-precondition", `${endpoint.url.host} wants credentials`);
+    throw new ClusterError("failed-precondition", `${endpoint.url.host} requires credentials`);
   }
   const url = new URL(realm);
   assertNotInClear(endpoint, url);
@@ -283,7 +294,7 @@ async function authorize(
   const text = new TextDecoder().decode(await readAll(answer, TOKEN_BYTES_MAX));
   const given = tokenIn(text);
   if (given === undefined) {
-    throw new ClusterError("failed-precondition", `${url.host} gives no token`);
+    throw new ClusterError("failed-precondition", `${url.host} did not return an access token`);
   }
   return `Bearer ${given}`;
 }
@@ -320,7 +331,7 @@ async function readAll(answer: Response, bytesMax: number): Promise<Uint8Array> 
     if (size > bytesMax) {
       throw new ClusterError(
         "failed-precondition",
-        `the registry sends more than ${bytesMax} bytes`,
+        `the registry's response exceeds ${bytesMax} bytes`,
       );
     }
     chunks.push(chunk);
@@ -339,7 +350,7 @@ async function* chunksOf(
     for (;;) {
       const silence = Promise.withResolvers<never>();
       timer = setTimeout(() => {
-        const message = `nothing came for ${silenceMsMax / 1_000} s`;
+        const message = `no data received for ${silenceMsMax / 1_000} s`;
         silence.reject(new ClusterError("unavailable", message, { retry: "later" }));
       }, silenceMsMax);
       const { done, value } = await Promise.race([reader.read(), silence.promise]);
@@ -352,7 +363,7 @@ async function* chunksOf(
     throw new ClusterError("unavailable", reasonOf(cause), { cause, retry: "later" });
   } finally {
     clearTimeout(timer);
-    // The connection ends with whoever has stopped to read.
+    // Close the connection when the consumer stops reading.
     void reader.cancel().catch(() => undefined);
   }
 }

@@ -1,10 +1,10 @@
 /**
- * Images for a host that shares a line with others of its site (SITE_LABEL): before the engine pulls one, its layers
- * come from this agent, which has each of them from the host that got it over the line. See DESIGN.md.
+ * Pulls images through the site cache, so that hosts sharing a WAN link (SITE_LABEL) download each layer only once.
+ * Before the engine pulls an image, this agent feeds it the layers from the hosts of the site. See DESIGN.md.
  *
- * 1. Nothing here can fail a pull: the engine's own follows in any case, finds what is there, and gets the rest.
- * 2. The manifest is got with the task's own credentials, before anything else: without the right ones nothing begins.
- * 3. Nothing listens on a host that has no others in its site.
+ * 1. A failure here never fails the pull: the engine's normal pull always follows and fetches any missing layers.
+ * 2. The manifest is fetched first, with the task's credentials, so the cache gives no access without them.
+ * 3. A host that is alone in its site opens no port.
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
@@ -26,18 +26,18 @@ import { manifestContent } from "./manifest-content.ts";
 import { createRegistry } from "./registry.ts";
 import { createSiteLayers, type SiteHost } from "./site-layers.ts";
 
-/** Layers stay for so long after their last use: the next host of a rolling update may be about to ask. */
+/** How long a layer is kept after its last use. The next host in a rolling update may still need it. */
 const KEPT_MS = 3_600_000;
-/** How often old layers are looked for, and whether this node has a new certificate or can listen by now. */
+/** How often to remove old layers, pick up a renewed certificate and check the listener. */
 const LOOK_MS = 60_000;
 const LISTEN_RETRY_MS = 2_000;
 
 export type SiteImages = {
-  /** The hosts of the site with this one; as often as they change. */
+  /** Sets this host's address and the other hosts of the site. Call it whenever they change. */
   site(self: SiteHost, others: readonly SiteHost[]): void;
   /**
-   * Resolves when the engine has what it can get by way of the site; never rejects. `onAnswer`: the registry has named
-   * the image. `release` is to be called once the engine has pulled the image by its own name.
+   * Loads as much of the image as possible into the engine through the site cache. Never rejects. `onAnswer` is called
+   * when the registry has returned the manifest. Call `release` after the engine has pulled the image by its real name.
    */
   seed(
     wish: { reference: string; auth?: string },
@@ -47,7 +47,7 @@ export type SiteImages = {
 };
 
 export type SiteImagesPorts = {
-  /** Where layers are kept; made when it is needed. */
+  /** The directory of the layer cache, created on first use. */
   dir: string;
   engineSocket: string;
   identity(): { nodeId: string; tls: TlsIdentity } | undefined;
@@ -55,15 +55,15 @@ export type SiteImagesPorts = {
   log: Pick<Logger, "info" | "warn" | "debug">;
   /** @default LAYER_PORT */
   port?: number;
-  /** How long a host that does not answer is waited for. @default PATIENCE_MS (site-layers.ts) */
+  /** How long to retry an unresponsive host. @default PATIENCE_MS (site-layers.ts) */
   patienceMs?: number;
 };
 
-/** How long a registry may take to name an image, before the engine tries by itself. */
+/** How long to wait for the manifest before leaving the pull to the engine. */
 const NAMED_WITHIN_MS = 15_000;
 
 const notNamed = () =>
-  new ClusterError("deadline", `the registry did not answer in ${NAMED_WITHIN_MS / 1_000} s`);
+  new ClusterError("deadline", `the registry did not respond within ${NAMED_WITHIN_MS / 1_000} s`);
 
 const NOTHING = { release: async () => {} };
 
@@ -91,11 +91,11 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
     server.look();
     if (seedCount === 0) layers.rest();
     store.sweep(KEPT_MS, downloads.activeIds()).catch((error: unknown) => {
-      log.warn({ err: reasonOf(error) }, "Old layers of the site could not be removed");
+      log.warn({ err: reasonOf(error) }, "Failed to remove old layers from the site cache");
     });
   };
   const looking = setInterval(look, LOOK_MS);
-  // Names of an agent that has died in the middle.
+  // Remove the loopback image names left by an agent that crashed during a pull.
   engineImages.sweep().catch((error: unknown) => {
     if (!(error instanceof ClusterError)) crash(error);
   });
@@ -126,7 +126,10 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
     const seeded = `${offer.name}@${manifest.digest}`;
     const release = () => engineImages.remove(seeded);
     try {
-      log.info({ image: reference, hosts: others.length + 1 }, "An image comes by way of the site");
+      log.info(
+        { image: reference, hosts: others.length + 1 },
+        "Pulling image through the site cache",
+      );
       await engineImages.pull(offer.name, manifest.digest, abort.signal);
       return { release };
     } catch (error) {
@@ -147,10 +150,11 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
       try {
         return await seed(wish, onAnswer);
       } catch (error) {
-        // Whatever it is, a bug of ours too: the engine may well be able to do without us.
+        // Catch every error, including bugs, because the engine can still pull the image directly.
         const about = { image: wish.reference, err: reasonOf(error) };
-        if (error instanceof ClusterError) log.info(about, "The engine gets an image by itself");
-        else log.warn({ ...about, error }, "An image could not come by way of the site");
+        if (error instanceof ClusterError)
+          log.info(about, "Site cache unavailable for this image; the engine pulls it directly");
+        else log.warn({ ...about, error }, "Failed to pull image through the site cache");
         return NOTHING;
       } finally {
         seedCount -= 1;
@@ -171,7 +175,7 @@ type ServerPorts = Pick<SiteImagesPorts, "identity" | "log"> & {
   hosts(): readonly SiteHost[];
 };
 
-/** Answers the others of the site, on this node's mesh address. */
+/** Serves layers to the other hosts of the site on this node's mesh address. */
 function createServer({ identity, log, port, part, hosts }: ServerPorts) {
   let running: { server: RpcServer; address: string; certificatePem: string } | undefined;
   let wanted: string | undefined;
@@ -202,15 +206,22 @@ function createServer({ identity, log, port, part, hosts }: ServerPorts) {
         handlers: { "layer-part": part },
         admit: ({ nodeId }) => {
           if (hosts().some((host) => host.nodeId === nodeId)) return;
-          throw new ClusterError("forbidden", "This node is not of the same site");
+          throw new ClusterError(
+            "forbidden",
+            "The calling node does not belong to this host's site",
+          );
         },
       });
       running = { server, address, certificatePem };
       hasFailed = false;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      // The mesh gives a node its address a moment after its start.
-      if (hasFailed) log.warn({ err: error.message }, "Hosts of the site cannot get layers here");
+      // The first failure is expected: the mesh assigns the node's address shortly after startup.
+      if (hasFailed)
+        log.warn(
+          { err: error.message },
+          "Failed to listen for layer requests from other hosts of the site",
+        );
       hasFailed = true;
       retry = setTimeout(look, LISTEN_RETRY_MS);
     }

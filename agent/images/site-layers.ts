@@ -1,10 +1,9 @@
 /**
- * Layers of images from whichever host of the site gets them over the line: for each layer the hosts have an order, by
- * a hash of both, and the first one that answers is asked. So all ask the same one, and nobody arranges anything.
+ * Reads image layers from the host of the site that downloads them. Rendezvous hashing orders the hosts for each layer,
+ * and the first responsive host is used, so all hosts choose the same one without coordination.
  *
- * 1. A host that has other layers to get first, or whose line is down as everybody's, is waited for.
- * 2. So is one that does not answer for a moment: its agent may be restarting.
- * 3. One that gets nothing while the registry answers here is passed over.
+ * The reader waits for a host whose download is queued, whose agent is restarting, or that is affected by a site-wide
+ * WAN outage. It skips a host that makes no progress while the registry is reachable from here.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
@@ -17,37 +16,37 @@ export type SiteHost = { nodeId: string; meshAddress: string };
 
 const CONNECT_TIMEOUT_MS = 3_000;
 const PART_TIMEOUT_MS = 30_000;
-/** An agent that restarts is back by then, with what it had of the layer: another host would begin anew. */
+/** Long enough for an agent to restart and resume its partial download. Another host would have to start over. */
 const PATIENCE_MS = 15_000;
 const RETRY_MS = 500;
-/** A host that did not answer all that time is not asked again for so long. */
+/** How long an unresponsive host is skipped afterwards. */
 const AWAY_MS = 120_000;
-/** Without a byte for so long, this host tries the registry itself. */
+/** After this long without data, this host checks whether it can reach the registry itself. */
 const DOUBT_AFTER_MS = 45_000;
-/** How often in a row the registry must answer here, where the host that is asked gets nothing. */
+/** The serving host is skipped after this many consecutive successful registry checks without any data from it. */
 const DOUBTS_MAX = 3;
-/** Then the engine is left to do what it can. */
+/** After this long without data, the pull is left to the engine. */
 const SILENCE_MS_MAX = 300_000;
 
 export type SiteLayers = {
   /**
-   * The bytes of the layer from `wish.at` on, until the signal says that nobody takes them.
-   * @throws {ClusterError} when no host gets it.
+   * Streams the layer from offset `wish.at` until it is complete or the signal fires.
+   * @throws {ClusterError} if no host can download the layer.
    */
   read(
     wish: LayerWish,
     reader: { isRegistryThere(): Promise<boolean>; signal: AbortSignal },
   ): AsyncGenerator<Uint8Array>;
-  /** Ends the connections, which are made again when they are needed. */
+  /** Closes all connections. They are reopened on demand. */
   rest(): void;
 };
 
 export function createSiteLayers(ports: {
-  /** Of this host; undefined while it may not speak for itself. */
+  /** Returns this node's identity, or undefined while it has no usable certificate. */
   identity(): { nodeId: string; tls: TlsIdentity } | undefined;
-  /** The others of the site. */
+  /** Returns the other hosts of the site. */
   hosts(): readonly SiteHost[];
-  /** Asks this host itself. */
+  /** Requests a layer from this host's own downloads. */
   own(wish: LayerWish): Promise<LayerPart>;
   port: number;
   /** @default PATIENCE_MS */
@@ -97,7 +96,7 @@ export function createSiteLayers(ports: {
       await Bun.sleep(RETRY_MS);
     }
   };
-  /** In the layer's order; undefined stands for this host. */
+  /** Returns the hosts in the order in which to try them for this layer. `undefined` stands for this host. */
   const inOrder = (digest: string): (SiteHost | undefined)[] => {
     const self = ports.identity()?.nodeId ?? "";
     const ranked = [undefined, ...ports.hosts()].map((host) => {
@@ -132,14 +131,20 @@ export function createSiteLayers(ports: {
             }
             if (now - movedAtMs > SILENCE_MS_MAX) {
               isSilent = true;
-              throw new ClusterError("unavailable", `nothing came for ${SILENCE_MS_MAX / 1_000} s`);
+              throw new ClusterError(
+                "unavailable",
+                `no data received for ${SILENCE_MS_MAX / 1_000} s`,
+              );
             }
-            // Who had the layer may have just removed it, and says so at once.
+            // A host that has just evicted the layer returns no bytes immediately, so pause to avoid a busy loop.
             await Bun.sleep(RETRY_MS);
             if (now - movedAtMs < DOUBT_AFTER_MS) continue;
             doubts = (await isRegistryThere()) ? doubts + 1 : 0;
             if (doubts >= DOUBTS_MAX)
-              throw new ClusterError("unavailable", "the registry is silent there only");
+              throw new ClusterError(
+                "unavailable",
+                "the serving host cannot reach the registry, although this host can",
+              );
           }
           return;
         } catch (error) {
@@ -150,7 +155,7 @@ export function createSiteLayers(ports: {
           }
         }
       }
-      throw last ?? new ClusterError("unavailable", "no host of the site answers");
+      throw last ?? new ClusterError("unavailable", "no host of the site responded");
     },
     rest: () => {
       for (const connection of connections.values()) {

@@ -1,16 +1,13 @@
 /**
- * The log of a service or task, put together on the manager that was asked: one stream for each node
- * that has tasks of it.
+ * Collects the log of a service or task on the manager that received the request, with one stream per node.
  *
- * Without `follow`: everything so far, merged by time over all nodes; what could not be had is told
- * at the end. With it: lines as they come (the order of each task stays), tasks that begin later are
- * taken in wherever they run, a node that is away is named at once and asked again.
+ * Without `follow`, the existing lines of all nodes are merged by time, and missing parts are reported at the end. With
+ * `follow`, lines are delivered as they arrive, in order per task. Tasks that start later are included, and an
+ * unreachable node is reported at once and retried.
  *
- * Invariants:
- * 1. At most WINDOW_BYTES of each node, TOTAL_WINDOW_BYTES of all are here or on their way, however
- *    slow the reader is: what the reader has not taken is not granted.
- * 2. After close() nothing runs: no stream, timer or listener.
- * 3. A line is given once: a stream that was lost goes on after the last line of each task.
+ * 1. However slow the client is, each node's stream pauses after one window of unread data.
+ * 2. No stream, timer or listener outlives close().
+ * 3. No line is repeated: a lost stream resumes after the last line of each task.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../core/objects/task.ts";
@@ -24,49 +21,48 @@ import { createResume, type WantedTask } from "./resume.ts";
 export const WINDOW_BYTES = 128 * 1024;
 export const TOTAL_WINDOW_BYTES = 8 * 1024 * 1024;
 const WINDOW_BYTES_MIN = 8 * 1024;
-/** How soon after a change new tasks are looked for. */
+/** The delay between a state change and the search for new tasks. */
 const REFRESH_MS = 200;
 
 export type LogPorts = {
-  /** @throws {ClusterError} unavailable, deadline without a leader; or that this node is no manager. */
+  /** @throws {ClusterError} unavailable if there is no leader or this node is not a manager. */
   link(): Promise<LogLink>;
-  /** What this manager has applied. @throws {ClusterError} unavailable when it is none any more. */
+  /** Reads this manager's local state. @throws {ClusterError} unavailable if the node is no longer a manager. */
   readLocal<T>(read: (view: ClusterView) => T): T;
-  /** Calls back when tasks or services may have changed. Gives the way to stop it. */
+  /** Calls `handler` when tasks or services may have changed. Returns a function that unsubscribes. */
   onTasksChanged(handler: () => void): () => void;
 };
 
 export type LogWish = {
-  /** Of a service, or of one task. */
   kind: "service" | "task";
   id: string;
   stdout: boolean;
   stderr: boolean;
   follow: boolean;
   details: boolean;
-  /** Lines of each task. */
+  /** How many existing lines to return per task. */
   tail?: number;
   since?: string;
 };
 
 export type LogCollection = {
-  /** What came next, never empty; undefined at the end. */
+  /** Returns the next non-empty batch, or undefined at the end. */
   next(): Promise<LogItem[] | undefined>;
   close(): void;
 };
 
 /**
- * Begins to collect. The first connection to the leader is made before it resolves.
- * @throws {ClusterError} unavailable when there is no leader or it cannot be reached.
+ * Starts collecting a log.
+ * @throws {ClusterError} unavailable if the cluster has no leader.
  */
 export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCollection> {
   const link = await ports.link();
   const resume = createResume();
   const nodes = new Map<string, NodeLogs>();
   const known = new Set<string>();
-  /** Of a log without `follow`: what could not be had, told at the end. */
+  /** Without `follow`: the reasons for missing logs, which are reported at the end. */
   const reasons = new Set<string>();
-  /** Of one with it: told as they come. */
+  /** With `follow`: warnings that the client has not received yet. */
   let notices: LogItem[] = [];
   let isClosed = false;
   let wakers: (() => void)[] = [];
@@ -78,7 +74,7 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
     for (const wake of woken) wake();
   };
   const changed = () => new Promise<void>((resolve) => void wakers.push(resolve));
-  /** Undefined when this node is no manager any more; the collection ends then. */
+  /** Reads the cluster state. If this node is no longer a manager, closes the collection and returns undefined. */
   const readLocal = <T>(read: (view: ClusterView) => T): T | undefined => {
     try {
       return ports.readLocal(read);
@@ -109,7 +105,7 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
     });
   };
 
-  /** Takes in the tasks that have begun since the last time. */
+  /** Adds the tasks that have started since the last call. */
   const takeTasks = (isFirstTime: boolean) => {
     const tasks = readLocal((view) => selectTasks(view, wish)) ?? [];
     const { byNode, unplaced } = begunTasks(
@@ -117,7 +113,7 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
       isFirstTime ? wish : {},
     );
     if (!wish.follow) for (const id of unplaced) reasons.add(`task ${id} has not been scheduled`);
-    // First all of them: each has its share of the window.
+    // Register all nodes first, because each node's window depends on their number.
     for (const nodeId of byNode.keys()) {
       if (!nodes.has(nodeId)) nodes.set(nodeId, nodeLogs(nodeId));
     }
@@ -140,7 +136,7 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
     }, REFRESH_MS);
   };
 
-  /** With `follow`: nothing can come any more. */
+  /** Returns whether a followed log can produce no more lines. */
   const isOver = () =>
     [...nodes.values()].every((node) => node.isIdle()) &&
     (readLocal((view) => hasEnded(view, wish, known)) ?? true);
@@ -212,7 +208,7 @@ function selectTasks(view: ClusterView, { kind, id }: LogWish): readonly Task[] 
   return task ? [task] : [];
 }
 
-/** Whatever the wish is for is gone, or has ended and was read. */
+/** Returns whether the service or task is gone, or the task has exited and its log was requested. */
 function hasEnded(view: ClusterView, { kind, id }: LogWish, known: ReadonlySet<string>): boolean {
   if (kind === "service") {
     return view.service(id) === undefined && view.tasksByService(id).length === 0;
@@ -221,7 +217,7 @@ function hasEnded(view: ClusterView, { kind, id }: LogWish, known: ReadonlySet<s
   return !task || (isTaskDead(task.status.state) && known.has(id));
 }
 
-/** Those that have, or had, a container to ask for; `unplaced`: ids of those that still wait for a node. */
+/** Groups the tasks that have or had a container by node. `unplaced` lists the tasks that are not scheduled yet. */
 function begunTasks(tasks: readonly Task[], past: Pick<LogWish, "tail" | "since">) {
   const byNode = new Map<string, WantedTask[]>();
   const unplaced: string[] = [];
@@ -238,7 +234,7 @@ function begunTasks(tasks: readonly Task[], past: Pick<LogWish, "tail" | "since"
   return { byNode, unplaced };
 }
 
-/** `past`: what is wanted of it; of a task that begins later, everything is new. */
+/** Builds the request for one task. `past` is empty for a task that starts later, so that all its lines are sent. */
 function wantedTask(task: Task, nodeId: string, past: Pick<LogWish, "tail" | "since">): WantedTask {
   return {
     ref: { taskId: task.id, serviceId: task.serviceId, nodeId },

@@ -1,4 +1,4 @@
-/** One container's log from the local engine, as records. */
+/** Reads one container's log from the local engine and splits it into records. */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import type { LogTask } from "../../net/rpc/methods.ts";
@@ -6,9 +6,9 @@ import { openEngineStream } from "../engine/stream.ts";
 import { CHUNK_BYTES, createLineJoiner, prefixOf } from "./long-lines.ts";
 import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record.ts";
 
-/** How long the engine may take to begin: it first looks for the place to begin at, in all of the log. */
+/** The timeout for the response headers. The engine may first have to search the whole log for the starting point. */
 const HEAD_TIMEOUT_MS = 30_000;
-/** How long a log that is not followed may be silent: it either comes or ends. */
+/** A log that is not followed fails if the engine sends nothing for this long. */
 const IDLE_TIMEOUT_MS = 30_000;
 const FRAME_HEAD_BYTES = 8;
 const LF = 0x0a;
@@ -17,7 +17,7 @@ const SPACE = 0x20;
 export type ContainerLogOptions = {
   socketPath: string;
   task: LogTask;
-  /** The number that its records get. */
+  /** The task number to put into the records. */
   number: number;
   stdout: boolean;
   stderr: boolean;
@@ -26,14 +26,14 @@ export type ContainerLogOptions = {
 };
 
 export type ContainerLog = {
-  /** What came next, never empty; undefined at the end. @throws {ClusterError} unavailable, docker */
+  /** Returns the next non-empty batch, or undefined at the end. @throws {ClusterError} unavailable, docker */
   next(): Promise<LogRecord[] | undefined>;
   close(): void;
 };
 
 /**
- * `undefined` when there is no such container.
- * @throws {ClusterError} unavailable; docker with the engine's text (a log driver that cannot be read)
+ * Opens the container's log. Returns undefined if the container does not exist.
+ * @throws {ClusterError} unavailable; docker with the engine's message, for example for an unreadable log driver.
  */
 export async function openContainerLog(
   options: ContainerLogOptions,
@@ -87,14 +87,14 @@ async function readProblem(stream: { read(): Promise<Uint8Array | undefined> }):
   }
 }
 
-/** Takes a piece of the stream and gives the records that it completes; undefined is the end. */
+/** Takes the next chunk of the stream, or undefined at its end, and returns the records that are now complete. */
 export type Splitter = (bytes: Uint8Array | undefined) => LogRecord[];
 
-/** The engine's frames: 8 bytes of head (stream, 0, 0, 0, length), then `<time> <line>`. */
+/** Splits the engine's multiplexed stream: an 8-byte header (stream, 0, 0, 0, length), then `<time> <line>`. */
 export function createFrameSplitter(number: number): Splitter {
   let held: Buffer = Buffer.alloc(0);
   return (piece) => {
-    // What a dying engine cut off is no line.
+    // Drop an incomplete last frame, which a crashing engine can leave.
     if (!piece) return [];
     held = held.length === 0 ? Buffer.from(piece) : Buffer.concat([held, piece]);
     const records: LogRecord[] = [];
@@ -103,12 +103,15 @@ export function createFrameSplitter(number: number): Splitter {
       const size = held.readUInt32BE(at + 4);
       const stream = held.readUInt8(at);
       if (stream > 3 || size > RECORD_BYTES_MAX) {
-        throw new ClusterError("docker", `The engine's log has a frame of ${size} bytes`);
+        throw new ClusterError(
+          "docker",
+          `The Docker Engine sent an invalid log frame of ${size} bytes`,
+        );
       }
       const end = at + FRAME_HEAD_BYTES + size;
       if (end > held.length) break;
       const payload = held.subarray(at + FRAME_HEAD_BYTES, end);
-      // The engine's own error text; it has no time, and nobody could tell which task it is of.
+      // Stream 3 carries the engine's own error message, which has no timestamp and is not a line of the task.
       if (stream === 3) throw new ClusterError("docker", payload.toString().trim());
       if (size > 0) records.push({ stream, task: number, payload: inUtc(payload) });
       at = end;
@@ -136,7 +139,10 @@ export function createLineSplitter(number: number, hasDetails = false): Splitter
   };
 }
 
-/** The prefix marks the next chunk. Chunk sizes vary: the engine replaces characters that it cuts in two. */
+/**
+ * Finds the end of a long line's first chunk by searching for the repeated prefix. Chunk sizes vary because the engine
+ * replaces multi-byte characters that it splits.
+ */
 function firstChunkEnd(line: Buffer, hasDetails: boolean): number {
   if (line.length <= CHUNK_BYTES) return line.length;
   const prefix = prefixOf(line, hasDetails);
@@ -146,7 +152,7 @@ function firstChunkEnd(line: Buffer, hasDetails: boolean): number {
 
 const Z = 0x5a;
 
-/** `<time> <line>` with the time in UTC and nine decimals. A line without a time is left as it is. */
+/** Rewrites the time in `<time> <line>` to UTC with nine decimals. A line without a time is left unchanged. */
 function inUtc(payload: Buffer): Buffer {
   if (payload[TIME_LENGTH - 1] === Z && payload[TIME_LENGTH] === SPACE) return payload;
   const space = payload.indexOf(SPACE);

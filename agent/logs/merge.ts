@@ -1,8 +1,8 @@
-/** Several logs in the order of their times. Pure. */
+/** Merges several logs in timestamp order. */
 import { type LogRecord, recordTime } from "./record.ts";
 
 export type RecordSource<R extends LogRecord> = {
-  /** What came next, in the order of time, never empty; undefined at the end. */
+  /** Returns the next non-empty batch in timestamp order, or undefined at the end. */
   next(): Promise<R[] | undefined>;
 };
 
@@ -15,13 +15,12 @@ type Head<R extends LogRecord> = {
 };
 type Ranked = { time: string; rank: number };
 
-/** Records in one batch that goes on. */
+/** The largest number of records in an output batch. */
 const BATCH_MAX = 256;
 
 /**
- * Merges by time; of equal times the earlier source comes first, and the order within a source stays.
- * Needs the next record of every source before it goes on, and holds one batch of each. What is known
- * already is given out before it waits.
+ * Merges the sources by time. The order within a source is kept, and ties go to the earlier source. The merge holds one
+ * batch per source, and yields its pending output before it waits for a source's next batch.
  */
 export async function* mergeByTime<R extends LogRecord>(
   sources: readonly RecordSource<R>[],
@@ -64,12 +63,12 @@ function newHead<R extends LogRecord>(
   return { source, at: 0, batch, time, rank };
 }
 
-/** A source whose times step back does not hold up its own later lines. */
+/** Keeps a source's sort key from decreasing when its timestamps jump backwards. */
 function laterOf(time: string, other: string): string {
   return time > other ? time : other;
 }
 
-// ---- a binary heap: the earliest on top ---------------------------------------------------------
+// A binary min-heap ordered by time.
 
 function isBefore(one: Ranked, other: Ranked): boolean {
   return one.time === other.time ? one.rank < other.rank : one.time < other.time;
@@ -90,7 +89,7 @@ function removeTop(heap: Ranked[]): void {
   if (last && heap.length > 0) heap[0] = last;
 }
 
-/** The top may be too late now. */
+/** Restores the heap order after the top element's time has increased. */
 function sink(heap: Ranked[]): void {
   for (let at = 0; ; ) {
     const [left, right] = [heap[2 * at + 1], heap[2 * at + 2]];

@@ -1,7 +1,4 @@
-/**
- * One node's part of a collection: the stream of its tasks, opened again for as long as it makes sense, and the lines
- * that have come and were not taken.
- */
+/** Manages one node's log stream within a collection: reopens the stream after failures and buffers unread lines. */
 import { backOffMs } from "../../core/back-off.ts";
 import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
 import type { LogLink } from "./link.ts";
@@ -12,25 +9,25 @@ import type { LogStream } from "./stream.ts";
 
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 5_000;
-/** A stream that ended sooner was never there. */
+/** A first stream that ends sooner than this means that the node is unreachable, which is reported at once. */
 const SHORT_MS = 1_000;
-/** How long a node may take to say that it has the request: it does so at once, one of an older build never. */
+/** How long to wait for the node to confirm the request. */
 const OPEN_TIMEOUT_MS = 10_000;
-/** How often a node that was there is tried before it is called away (a session moves in 1-2 s). */
+/** Failed retries before a previously connected node is reported. Moving a session to a new leader takes 1-2 s. */
 const QUIET_FAILURES_MAX = 3;
-/** How often a node that the managers believe to be ready is tried, without `follow`. */
+/** Without `follow`: the number of attempts for a node whose state is ready. */
 const OPEN_TRIES_MAX = 4;
 
 export type Line = LogRecord & { ref: LogTaskRef };
 
 export type NodeLogs = {
-  /** Further tasks of this node. */
+  /** Requests the logs of more tasks on this node. */
   add(tasks: WantedTask[]): void;
-  /** The oldest lines, maybe none; what is taken is granted again. */
+  /** Removes and returns the oldest batch of lines, which may be empty, and lets the node send as many bytes again. */
   take(): Line[];
-  /** Lines wait to be taken. */
+  /** Returns whether unread lines are buffered. */
   isWaiting(): boolean;
-  /** Nothing is asked of the node now, nor will be. */
+  /** Returns whether no stream is open and no retry is scheduled. */
   isIdle(): boolean;
   close(): void;
 };
@@ -40,13 +37,13 @@ export type NodeLogsOptions = {
   link: LogLink;
   resume: Resume;
   wish: Pick<LogOpen, "stdout" | "stderr" | "follow" | "details">;
-  /** Its share of what may be here or under way. */
+  /** Returns this node's flow control window. */
   windowBytes(): number;
-  /** The managers believe it to be ready. */
+  /** Returns whether the node is ready according to the cluster state. */
   isReady(): boolean;
-  /** Lines have come, or it is idle. */
+  /** Called when lines arrive or the stream ends. */
   onChange(): void;
-  /** Why something could not be had. */
+  /** Called with the reason when part of the log is unavailable. */
   onReason(reason: string, ref: LogTaskRef | undefined): void;
 };
 
@@ -55,7 +52,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   const { follow } = options.wish;
   /** `waiting` means that a retry is scheduled. */
   let state: "open" | "waiting" | "idle" = "idle";
-  /** In the order in which the stream knows them. */
+  /** The tasks of the current stream, indexed by their task number. */
   let tasks: WantedTask[] = [];
   let stream: LogStream | undefined;
   let openedAtMs = 0;
@@ -64,7 +61,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   let failures = 0;
   let isToldAway = false;
   let isClosed = false;
-  /** For the node's first word, or for the next try. */
+  /** Either the timeout for the node's confirmation or the delay before the next retry. */
   let timer: Timer | undefined;
 
   const open = (wanted: WantedTask[]) => {
@@ -95,12 +92,15 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
     timer = setTimeout(() => {
       stream?.close();
       stream = undefined;
-      onEnd({ taskCount: 0, reason: `node ${nodeId} did not answer in ${OPEN_TIMEOUT_MS} ms` });
+      onEnd({
+        taskCount: 0,
+        reason: `node ${nodeId} did not respond within ${OPEN_TIMEOUT_MS} ms`,
+      });
     }, OPEN_TIMEOUT_MS);
   };
 
   const readLines = (bytes: Uint8Array, wanted: WantedTask[]): Line[] =>
-    // A node of ours sends whole records; of others nothing is taken.
+    // Nodes always send whole records, so a malformed batch is dropped.
     (decodeRecords(bytes) ?? []).flatMap((record) => {
       const ref = wanted[record.task]?.ref;
       return ref && resume.isNew(ref.taskId, recordTime(record)) ? [{ ...record, ref }] : [];
@@ -119,7 +119,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
     if (reason === undefined) return;
     failures += 1;
     const isUnbegun = taskCount === 0 && !hasLines;
-    // Believed ready but without a session: it is on its way to a new leader.
+    // A ready node without a session is probably connecting to a new leader.
     if (isUnbegun && failures < OPEN_TRIES_MAX && options.isReady()) retry(tasks, RETRY_MS_MIN);
     else tell(reason);
   };
@@ -131,7 +131,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
       return;
     }
     if (reason === undefined) {
-      // It ended while we named further tasks.
+      // The stream ended normally before the node received the tasks that were added last.
       retry(unserved, 0);
       return;
     }

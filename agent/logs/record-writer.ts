@@ -1,16 +1,16 @@
-/** Sends records as far as their reader has granted, in batches; whoever writes more waits. */
+/** Sends log records in batches, and makes writers wait while the flow control window is used up. */
 import { encodeRecords, type LogRecord, recordBytes } from "./record.ts";
 
-/** How many bytes of records are sent as one batch; fewer when nothing more comes in this turn. */
+/** The batch size. A smaller batch is sent if no more records arrive in the same event loop tick. */
 const BATCH_BYTES = 32 * 1024;
 
 export type RecordWriter = {
-  /** Resolves once all are sent or about to be; at once after close. */
+  /** Resolves once all records are sent or batched, or immediately after close(). */
   write(records: readonly LogRecord[]): Promise<void>;
   grant(bytes: number): void;
-  /** Sends what waits. */
+  /** Sends the current batch. */
   flush(): void;
-  /** Nothing is sent any more. */
+  /** Stops sending and releases waiting writers. */
   close(): void;
 };
 

@@ -1,26 +1,25 @@
 /**
- * Log records as they travel between nodes: the engine's own framing with one use of its spare
- * bytes. Pure.
+ * The format of log records between nodes: the engine's multiplexed framing, with a task number in its spare bytes.
  *
  *   0       1      2..3          4..7           8..
  *   stream  0      task number   payload bytes  "<time> [<details> ]<line>"
  *
- * The time is RFC 3339 in UTC with nine decimals, so texts compare as times do. Task numbers count
- * the tasks of the stream in the order in which they were named.
+ * The time is RFC 3339 in UTC with nine decimals, so timestamps sort as text. Tasks are numbered in the order in which
+ * they were requested on the stream.
  */
 
-/** A piece of a task's log. `stream`: 1 stdout, 2 stderr. */
+/** One line of a task's log. `stream` is 1 for stdout and 2 for stderr. */
 export type LogRecord = { stream: number; task: number; payload: Uint8Array };
 
 export const RECORD_HEAD_BYTES = 8;
 /** The length of a time such as `2026-11-22T07:12:21.123456789Z`. */
 export const TIME_LENGTH = 30;
-/** Engines cut lines at 16 KiB; a longer frame is no log line. */
+/** The size limit of a record. Engines split lines at 16 KiB, so a longer engine frame is invalid. */
 export const RECORD_BYTES_MAX = 1024 * 1024;
-/** How many tasks one stream may have: two bytes count them. */
+/** The task number in a record has two bytes. */
 export const TASKS_PER_STREAM_MAX = 65_535;
 
-/** Records as one piece of bytes; `totalBytes` is recordBytes() of all of them. */
+/** Encodes the records into one buffer. `totalBytes` must be the sum of their recordBytes(). */
 export function encodeRecords(records: readonly LogRecord[], totalBytes: number): Uint8Array {
   const bytes = Buffer.allocUnsafe(totalBytes);
   let at = 0;
@@ -38,7 +37,7 @@ export function recordBytes(record: LogRecord): number {
   return RECORD_HEAD_BYTES + record.payload.length;
 }
 
-/** Undefined when the bytes are not whole records. */
+/** Decodes a buffer of records. Returns undefined if it ends in the middle of a record. */
 export function decodeRecords(bytes: Uint8Array): LogRecord[] | undefined {
   const view = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   const records: LogRecord[] = [];
@@ -59,7 +58,7 @@ export function decodeRecords(bytes: Uint8Array): LogRecord[] | undefined {
 
 const Z = 0x5a;
 
-/** The record's time as text, which orders records; empty for a line without one. */
+/** Returns the record's timestamp as sortable text, or an empty string if it has none. */
 export function recordTime({ payload }: LogRecord): string {
   if (payload[TIME_LENGTH - 1] !== Z) return "";
   const bytes = Buffer.from(payload.buffer, payload.byteOffset, payload.length);
@@ -67,8 +66,8 @@ export function recordTime({ payload }: LogRecord): string {
 }
 
 /**
- * A time as engines print it (`local` and journald: in the zone of their host) in UTC with nine
- * decimals. Undefined when it is none.
+ * Converts an engine timestamp to UTC with nine decimals; the `local` and journald drivers use the host's time zone.
+ * Returns undefined if the text is not a timestamp.
  */
 export function utcTime(text: string): string | undefined {
   const match = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)$/.exec(text);
@@ -79,7 +78,7 @@ export function utcTime(text: string): string | undefined {
   return `${new Date(ms).toISOString().slice(0, 19)}.${decimals.padEnd(9, "0")}Z`;
 }
 
-/** `1795331542.576849773`, as the engine takes `since`. */
+/** Converts a timestamp to the format of the engine's `since` parameter, such as `1795331542.576849773`. */
 export function sinceOfTime(time: string): string {
   return `${Math.floor(Date.parse(`${time.slice(0, 19)}Z`) / 1_000)}.${time.slice(20, 29)}`;
 }

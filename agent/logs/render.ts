@@ -1,5 +1,5 @@
 /**
- * Log records as the Docker API gives them to a client. Pure.
+ * Renders log records in the format of the Docker API.
  * Source: moby api/server/httputils/write_log_stream.go, daemon/cluster/services.go (ServiceLogs).
  */
 import { RECORD_HEAD_BYTES, type LogRecord, TIME_LENGTH } from "./record.ts";
@@ -9,14 +9,14 @@ export type LogTaskRef = { taskId: string; serviceId: string; nodeId: string };
 
 export type LogItem =
   | { type: "line"; record: LogRecord; ref: LogTaskRef }
-  /** Something is missing. `isLast`: nothing follows. */
+  /** A warning that part of the log is missing. `isLast` marks the final item of the response. */
   | { type: "notice"; reasons: string[]; isLast: boolean; ref: LogTaskRef | undefined };
 
 export type RenderOptions = {
   timestamps: boolean;
   details: boolean;
   stderr: boolean;
-  /** Raw bytes instead of frames. */
+  /** Write raw bytes instead of multiplexed frames. */
   isTty: boolean;
 };
 
@@ -24,20 +24,20 @@ const NODE_KEY = "com.docker.swarm.node.id";
 const SERVICE_KEY = "com.docker.swarm.service.id";
 const TASK_KEY = "com.docker.swarm.task.id";
 const STDERR = 2;
-/** The stream for errors of the server itself: clients end with an error that has its text. */
+/** The stream number for server errors. Clients exit with the frame's text as the error message. */
 const SYSTEM_ERROR = 3;
 const SPACE = 0x20;
 const Z = 0x5a;
 const NOTHING = Buffer.alloc(0);
 
-/** Stock Swarm's sentence for a log that is not whole. */
+/** Returns Docker Swarm's warning for an incomplete log. */
 export function incompleteText(reasons: readonly string[]): string {
   return `warning: incomplete log stream. some logs could not be retrieved for the following reasons: ${reasons.join(", ")}`;
 }
 
 /**
- * The attributes of a line: those of the log driver and the three that say whose it is, which win
- * over the driver's of the same name. Sorted by key; keys and values are query-escaped.
+ * Renders a line's attributes: the log driver's, plus the node, service and task IDs, which override driver attributes
+ * of the same name. Attributes are sorted by key, and keys and values are query-escaped.
  */
 export function renderDetails(driverAttributes: string, ref: LogTaskRef): string {
   const own = [
@@ -62,7 +62,7 @@ function unescape(text: string): string {
   }
 }
 
-/** One piece of the answer's body. `nowText` is the time of notices. */
+/** Renders one chunk of the response body. `nowText` supplies the timestamp of warnings. */
 export function renderItems(
   items: readonly LogItem[],
   options: RenderOptions,
@@ -88,7 +88,7 @@ export function renderItems(
       const text = `Error grabbing logs: rpc error: code = Unknown desc = ${incompleteText(item.reasons)}\n`;
       frame(SYSTEM_ERROR, [Buffer.from(text)]);
     } else if (options.stderr) {
-      // The CLI reads whose line it is from each line of a followed log, and fails without.
+      // The Docker CLI fails on any line without task attributes, so warnings need them too.
       const time = options.timestamps ? `${nowText()} ` : "";
       const details = options.details && item.ref ? `${renderDetails("", item.ref)} ` : "";
       if (options.details && !item.ref) continue;

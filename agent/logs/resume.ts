@@ -1,15 +1,15 @@
-/** Where the log of each task goes on when its stream is opened again, so that each line is given once. */
+/** Tracks where each task's log resumes when its stream is reopened, so that no line is delivered twice. */
 import type { LogTask } from "../../net/rpc/methods.ts";
 import { sinceOfTime } from "./record.ts";
 import type { LogTaskRef } from "./render.ts";
 
-/** What is asked of a task, and how its lines name it. */
+/** A task's log request, and the IDs that label its lines. */
 export type WantedTask = { ref: LogTaskRef; wish: LogTask };
 
 export type Resume = {
-  /** Whether the task's line is a new one; it is remembered then. */
+  /** Returns whether the line has not been delivered before, and records its time. */
   isNew(taskId: string, time: string): boolean;
-  /** The task from its last line on. */
+  /** Returns the request that resumes the task's log after its last delivered line. */
   after(task: WantedTask): WantedTask;
   forget(taskId: string): void;
 };
@@ -17,7 +17,7 @@ export type Resume = {
 export function createResume(): Resume {
   const beganAtMs = Date.now();
   const lastTimes = new Map<string, string>();
-  /** Of streams that were opened again: records up to this time have come already. */
+  /** For each resumed task, the time up to which records were already delivered. */
   const seenUntil = new Map<string, string>();
   return {
     isNew: (taskId, time) => {
@@ -36,7 +36,7 @@ export function createResume(): Resume {
         seenUntil.set(id, lastTime);
         return { ref: task.ref, wish: { id, container, isTty, since: sinceOfTime(lastTime) } };
       }
-      // Nothing of the past was wanted, but what came since we began is.
+      // `tail=0` excludes old lines, but the lines written since the request started are still needed.
       if (tail === 0 && since === undefined) {
         return { ref: task.ref, wish: { id, container, isTty, since: String(beganAtMs / 1_000) } };
       }

@@ -1,9 +1,8 @@
 /**
- * This node's end of log streams: reads its engine's container logs and sends records as far as the
- * reader has granted. Runs on the main thread: what it does per line is little, a window bounds how
- * much of it comes at once, and the bytes need no hop between threads.
+ * Serves this node's container logs as log streams. It runs on the main thread: the work per line is small, the flow
+ * control window bounds each burst, and the bytes need no copy between threads.
  *
- * Without `follow` the logs of all tasks are merged by time; with it, each comes as it is written.
+ * Without `follow`, the logs of all tasks are merged by time. With `follow`, each line is sent when it is written.
  */
 import { crash } from "../../core/threads/crash.ts";
 import type { LogOpen, LogTask } from "../../net/rpc/methods.ts";
@@ -12,15 +11,15 @@ import { createRecordWriter } from "./record-writer.ts";
 import { endedStream, type LogOpener, type LogSink, type LogStream } from "./stream.ts";
 import { createTaskReader } from "./task-reader.ts";
 
-/** Log streams of this node at once, over all requests to the cluster. */
+/** The limit on concurrent log streams on this node, across all requests. */
 export const NODE_STREAMS_MAX = 64;
-/** Containers of one stream that are followed at once. */
+/** The limit on concurrently followed containers in one stream. */
 const FOLLOWED_MAX = 512;
 
 export type LogSource = { open: LogOpener };
 
 export function createLogSource(options: {
-  /** Undefined while it is in no cluster. */
+  /** Returns undefined while the node is not in a cluster. */
   nodeId(): string | undefined;
   socketPath: string;
   streamsMax?: number;
@@ -31,12 +30,12 @@ export function createLogSource(options: {
     open: (open, sink) => {
       const nodeId = options.nodeId();
       if (open.nodeId !== nodeId) {
-        return endedStream(sink, `this is node ${nodeId}, not ${open.nodeId}`);
+        return endedStream(sink, `the request for node ${open.nodeId} reached node ${nodeId}`);
       }
       if (streamCount >= streamsMax) {
         return endedStream(
           sink,
-          `node ${nodeId} serves ${streamCount} log streams already, at most ${streamsMax} are possible`,
+          `node ${nodeId} has reached its limit of ${streamsMax} log streams`,
         );
       }
       streamCount += 1;
@@ -92,7 +91,9 @@ function startStream(
     const served = tasks.slice(0, Math.max(0, most));
     taskCount += tasks.length;
     if (served.length < tasks.length) {
-      reasons.push(`${tasks.length - served.length} tasks on node ${open.nodeId} are too many`);
+      reasons.push(
+        `${tasks.length - served.length} tasks on node ${open.nodeId} exceed the limit of tasks per log stream`,
+      );
     }
     if (open.follow) {
       for (const [at, task] of served.entries()) {
@@ -101,7 +102,7 @@ function startStream(
       if (served.length === 0) run(async () => undefined).catch(crash);
     } else run(() => reader.readAll(served, first)).catch(crash);
   };
-  // The sink is not called before the caller has the stream. Nothing at first says "I am at it".
+  // Start after the caller has received the stream. The empty first chunk confirms the request.
   queueMicrotask(() => {
     if (!isOver) sink.data(new Uint8Array(0));
     const tasks = firstTasks ?? [];

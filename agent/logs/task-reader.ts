@@ -68,7 +68,7 @@ export function createTaskReader(options: {
     options.onFailure(`task ${task.id}: ${error.message}`);
   };
 
-  /** One task's log as a source for merging, opened when it is first read. */
+  /** Wraps one task's log as a merge source, which is opened on the first read. */
   const lazySource = (task: LogTask, number: number): RecordSource<LogRecord> => {
     let log: ContainerLog | undefined;
     let isOpened = false;
@@ -115,7 +115,7 @@ export function createTaskReader(options: {
           if (isLastPass || missingTries >= MISSING_TRIES_MAX) return;
         }
       } catch (error) {
-        // An engine that is away comes back; what it refuses, it refuses for good.
+        // Retry only if the engine is unreachable; an error response from the engine is permanent.
         if (!(error instanceof ClusterError) || error.code !== "unavailable") {
           failed(task, error);
           return;
@@ -124,7 +124,7 @@ export function createTaskReader(options: {
       await pause(RETRY_MS);
     }
   };
-  /** Gives the time of the last record. */
+  /** Writes the records that are newer than `sentUntil`, and returns the time of the last record. */
   const copyNewLines = async (log: ContainerLog, sentUntil: string): Promise<string> => {
     let lastTime = sentUntil;
     try {
@@ -179,7 +179,7 @@ async function containerState(
     return parsed.success && parsed.data.State.Running ? "running" : "stopped";
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
-    throw new ClusterError("unavailable", "The Docker Engine's answer was cut off");
+    throw new ClusterError("unavailable", "The Docker Engine's response was truncated");
   } finally {
     stream.close();
   }

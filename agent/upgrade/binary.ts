@@ -1,4 +1,4 @@
-/** The program that runs here: its file, by whose exchange a host is upgraded, and what it says of itself. */
+/** Locates and inspects shoal binaries: the running one, and the candidates that an upgrade places next to it. */
 import { readdirSync, rmSync, statSync } from "node:fs";
 import { arch } from "node:os";
 import { basename, dirname, join } from "node:path";
@@ -7,7 +7,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
 import { VERSION } from "../host/version.ts";
 
-/** What `shoal version --json` says. */
+/** The output of `shoal version --json`. */
 export type ProgramVersion = { version: string; commit: string; level: number };
 export const versionSchema = z.object({
   version: z.string().max(100),
@@ -15,19 +15,19 @@ export const versionSchema = z.object({
   level: z.int().min(1),
 } satisfies { [K in keyof ProgramVersion]: z.ZodType });
 
-/** The running program's own file, also when its name was given to another one. */
+/** The running binary, even after another file has taken its name. */
 export const OWN_FILE = "/proc/self/exe";
-/** Of a program that is tried, or was and runs since: its name ends with the beginning of its SHA-256. */
+/** An upgrade runs the new binary under a name that ends with the first 12 digits of its SHA-256. */
 const TRIED_SUFFIX = /\.[0-9a-f]{12}$/;
 const VERSION_TIMEOUT_MS = 30_000;
-/** Of the ELF header. Source: elf(5), e_machine. */
+/** Architectures by the e_machine field of the ELF header. Source: elf(5). */
 const MACHINES: Record<number, string> = { 62: "x86-64", 183: "arm64" };
 
 export const ownVersion = (): ProgramVersion => ({ ...VERSION, level: OWN_LEVEL });
 
 /**
- * Where whoever starts the agent expects its program. Undefined for one that runs from its sources, which is not a
- * file that could be exchanged.
+ * Returns the path from which the init system starts the agent. Returns undefined when shoal runs from source, because
+ * there is no binary to replace then.
  */
 export function programPath(): string | undefined {
   if (!Bun.main.startsWith("/$bunfs/")) return undefined;
@@ -43,12 +43,12 @@ export function isSameFile(one: string, other: string): boolean {
   return a !== undefined && a.ino === b?.ino && a.dev === b.dev;
 }
 
-/** Removes programs that were tried beside this one, but for those in `kept`. */
+/** Removes the binaries that earlier upgrades left next to `program`, except for the paths in `kept`. */
 export function sweepTried(program: string, kept: readonly string[]): void {
   const dir = dirname(program);
   for (const name of readdirSync(dir)) {
     const path = join(dir, name);
-    // One that was cut off while it was unpacked has another ending.
+    // A binary whose unpacking was interrupted still has the suffix .part.
     const whole = name.replace(/\.part$/, "");
     const wasTried =
       TRIED_SUFFIX.test(whole) && whole.replace(TRIED_SUFFIX, "") === basename(program);
@@ -56,7 +56,7 @@ export function sweepTried(program: string, kept: readonly string[]): void {
   }
 }
 
-/** `x86-64`, `arm64`; undefined for what is no program of Linux that we know. */
+/** Returns `x86-64` or `arm64` from an ELF header, or undefined for any other file. */
 export function architectureOf(head: Uint8Array): string | undefined {
   const isElf = Buffer.from(head.subarray(0, 4)).toString("latin1") === "\x7fELF";
   return isElf ? MACHINES[(head[18] ?? 0) | ((head[19] ?? 0) << 8)] : undefined;
@@ -66,10 +66,15 @@ export function ownArchitecture(): string {
   return arch() === "x64" ? "x86-64" : arch();
 }
 
-/** @throws {ClusterError} failed-precondition when the file cannot be run here, or is no shoal that can be carried. */
+/**
+ * Runs the binary to get its version.
+ * @throws {ClusterError} failed-precondition if it cannot run on this host or is not an upgradable shoal binary.
+ */
 export async function askVersion(path: string): Promise<ProgramVersion> {
   const refuse = (why: string, cause?: unknown) =>
-    new ClusterError("failed-precondition", `The new program does not run here: ${why}`, { cause });
+    new ClusterError("failed-precondition", `The new binary does not run on this host: ${why}`, {
+      cause,
+    });
   let child: Bun.Subprocess<"ignore", "pipe", "pipe">;
   try {
     const env = { PATH: process.env["PATH"] ?? "" };
@@ -83,7 +88,10 @@ export async function askVersion(path: string): Promise<ProgramVersion> {
     });
   } catch (error) {
     const why = reasonOf(error);
-    throw refuse(/EACCES/.test(why) ? `it may not be run: chmod +x ${path}` : why, error);
+    throw refuse(
+      /EACCES/.test(why) ? `the file is not executable; run chmod +x ${path}` : why,
+      error,
+    );
   }
   const [said, complaint] = await Promise.all([
     new Response(child.stdout).text(),
@@ -92,12 +100,14 @@ export async function askVersion(path: string): Promise<ProgramVersion> {
   const code = await child.exited;
   if (code !== 0) {
     const [line = ""] = complaint.trim().split("\n");
-    const how = child.signalCode ? `it was ended by ${child.signalCode}` : `it exits with ${code}`;
+    const how = child.signalCode
+      ? `it was killed by ${child.signalCode}`
+      : `it exited with code ${code}`;
     throw refuse(`${how}${line === "" ? "" : ` (${line.slice(0, 300)})`}`);
   }
   try {
     return versionSchema.parse(JSON.parse(said));
   } catch (error) {
-    throw refuse("it does not say its version as a shoal does", error);
+    throw refuse('"version --json" did not print a shoal version', error);
   }
 }

@@ -1,4 +1,4 @@
-/** What this host does when a manager brings it a new program: take it, look at it, and give the process over to it. */
+/** The host's side of an upgrade: receives a new binary, verifies it, and replaces the agent process with it. */
 import { linkSync, rmSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
@@ -28,49 +28,49 @@ import {
 } from "./trial.ts";
 
 export const PROGRAM_BYTES_MAX = 512 * 1024 * 1024;
-/** What stays free on the disk. */
+/** The disk space that must remain free after unpacking. */
 const RESERVE_BYTES = 64 * 1024 * 1024;
 
-/** What a host says of its program. */
+/** A host's report on its running binary and its upgrade state. */
 export type ProgramReport = ProgramVersion & {
   sha256: string;
   architecture: string;
-  /** How much of the patch that was asked for is here. */
+  /** How many bytes of the requested patch the host has. */
   received: number;
-  /** Of the last program that was tried, unless it went well; `failure` is absent while it is tried. */
+  /** The current or last failed trial of a new binary. `failure` is absent while the trial is running. */
   trial?: Trial;
 };
 
-/** What is to be made of a patch that is here. */
+/** A request to build a binary from an uploaded patch and activate it. */
 export type Exchange = {
-  /** The patch's SHA-256, and the new program's. */
+  /** `id` is the SHA-256 of the patch, and `sha256` is that of the resulting binary. */
   id: string;
   sha256: string;
-  /** Of the program that the patch was made for; absent: it is whole. */
+  /** The SHA-256 of the binary that the patch applies to. Absent if the patch contains the whole binary. */
   base?: string;
   /** The cluster's feature level. */
   level: number;
 };
 
 export type HostUpgrade = {
-  /** `id`: of a patch. */
+  /** Reports on this host's binary and, if `id` is given, on the upload of that patch. */
   report(id?: string): Promise<ProgramReport>;
   take(part: BlobChunk): Promise<number>;
   /**
-   * Resolves when the new program is about to be tried.
-   * @throws {ClusterError} invalid-argument, failed-precondition saying why it will not be; nothing has changed then.
+   * Verifies the new binary and resolves just before the agent restarts with it.
+   * @throws {ClusterError} invalid-argument or failed-precondition if it is rejected; the agent then keeps running.
    */
   exchange(wish: Exchange): Promise<void>;
-  /** `missing`: what this agent lacks to be well. */
+  /** Starts the health check if this binary is on trial. `missing` returns why the agent is not healthy yet. */
   start(missing: () => string | undefined): void;
 };
 
 export function createHostUpgrade(options: {
   dataDir: string;
   log: Logger;
-  /** Why this node must not be away now; looked at last. */
+  /** Returns why this node must not restart now, if there is a reason. It is the last check before the restart. */
   reasonToStay(): Promise<string | undefined>;
-  /** Ends the agent in an orderly way, and runs `then` in place of leaving. */
+  /** Shuts the agent down gracefully, and calls `then` instead of exiting. */
   end(then: () => never): void;
 }): HostUpgrade {
   const { log } = options;
@@ -78,19 +78,23 @@ export function createHostUpgrade(options: {
   const program = programPath();
   const files: TrialFiles | undefined = program === undefined ? undefined : { dir, program };
   const patches = createPatchStore(dir);
-  /** What is being looked at, or about to be tried. */
+  /** The upgrade that is being verified or is about to start. */
   let coming: Trial | undefined;
   let ownSha256: Promise<string> | undefined;
   const own = () => (ownSha256 ??= sha256OfFile(OWN_FILE));
   const trial = files && findTrial(files);
-  if (trial) log.info({ sha256: trial.sha256 }, "This program is on trial");
+  if (trial)
+    log.info(
+      { sha256: trial.sha256 },
+      "Running the new binary on trial until it passes its health check",
+    );
 
   const prepare = async ({ program: path }: TrialFiles, wish: Exchange): Promise<string> => {
     if (!(await patches.verify(wish.id))) {
-      throw refuse("what came is not what was sent; it is to be sent anew");
+      throw refuse("the uploaded patch is missing or has the wrong SHA-256; run the upgrade again");
     }
     if (wish.base !== undefined && wish.base !== (await own())) {
-      throw refuse("it was made for another program than the one that runs here");
+      throw refuse("the patch was made for a different binary than the one running on this host");
     }
     await mustHaveRoom(dirname(path));
     const tried = triedPath(path, wish.sha256);
@@ -102,7 +106,7 @@ export function createHostUpgrade(options: {
         to: fresh,
         bytesMax: PROGRAM_BYTES_MAX,
       });
-      if (made !== wish.sha256) throw refuse("unpacked it is not what was sent");
+      if (made !== wish.sha256) throw refuse("the unpacked binary has the wrong SHA-256");
       await mustFit(fresh, wish.level);
       rmSync(tried, { force: true });
       linkSync(fresh, tried);
@@ -129,11 +133,14 @@ export function createHostUpgrade(options: {
       }),
     exchange: async (wish) => {
       if (!files) {
-        throw refuse("it runs from its sources here, by npm or bun: upgrade it by these");
+        throw refuse("shoal runs from source on this host; upgrade it with npm or bun");
       }
       const last = readTrial(dir);
       if (coming !== undefined || (last && last.failure === undefined)) {
-        throw new ClusterError("in-use", "Another program is being tried here: wait for its end");
+        throw new ClusterError(
+          "in-use",
+          "Another upgrade is in progress on this host; wait for it to finish",
+        );
       }
       coming = { sha256: wish.sha256, atMs: Date.now() };
       const begun = coming;
@@ -142,7 +149,7 @@ export function createHostUpgrade(options: {
         const reason = await options.reasonToStay();
         if (reason !== undefined) throw new ClusterError("unavailable", reason);
         forgetTrial(dir);
-        log.info({ sha256: wish.sha256, path }, "Giving way to a new program");
+        log.info({ sha256: wish.sha256, path }, "Restarting with the new binary");
         options.end(() => beginTrial(files, begun));
       } catch (error) {
         coming = undefined;
@@ -154,9 +161,12 @@ export function createHostUpgrade(options: {
       followTrial(files, trial, {
         missing,
         settled: () => {
-          log.info({ path: files.program }, "This program is well, and stays");
+          log.info(
+            { path: files.program },
+            "Upgrade committed: the new binary passed its health check",
+          );
           patches.sweep(0).catch((error: unknown) => {
-            log.warn({ err: reasonOf(error) }, "What came with the program was not removed");
+            log.warn({ err: reasonOf(error) }, "Failed to remove the uploaded upgrade patch");
           });
         },
       });
@@ -165,10 +175,10 @@ export function createHostUpgrade(options: {
 }
 
 function refuse(why: string): ClusterError {
-  return new ClusterError("failed-precondition", `Cannot exchange the program: ${why}`);
+  return new ClusterError("failed-precondition", `Cannot upgrade this host: ${why}`);
 }
 
-/** What the file system refuses (no room, read-only) is for whoever upgrades, not a fault of this program. */
+/** Reports file system errors (disk full, read-only) to the operator instead of treating them as bugs. */
 function plainly(error: unknown): unknown {
   const isRefusal = error instanceof Error && "syscall" in error && "code" in error;
   return isRefusal ? refuse(error.message) : error;
@@ -180,10 +190,10 @@ async function mustHaveRoom(dir: string): Promise<void> {
   const neededBytes = size + RESERVE_BYTES;
   if (bavail * bsize >= neededBytes) return;
   const mb = (bytes: number) => Math.round(bytes / 1e6);
-  throw refuse(`${dir} has ${mb(bavail * bsize)} MB free, ${mb(neededBytes)} MB are needed`);
+  throw refuse(`${dir} has ${mb(bavail * bsize)} MB free, but ${mb(neededBytes)} MB are needed`);
 }
 
-/** @throws {ClusterError} failed-precondition for a program that could not take this one's place. */
+/** @throws {ClusterError} failed-precondition if the binary has the wrong architecture or too low a feature level. */
 async function mustFit(path: string, level: number): Promise<void> {
   const file = await open(path, "r");
   const head = Buffer.alloc(64);
@@ -192,12 +202,12 @@ async function mustFit(path: string, level: number): Promise<void> {
   const found = architectureOf(head);
   if (found !== ownArchitecture()) {
     throw refuse(
-      `it is for ${found ?? "no machine that we know"}, this host is ${ownArchitecture()}`,
+      `the binary is for ${found ?? "an unknown architecture"}, but this host is ${ownArchitecture()}`,
     );
   }
   const version = await askVersion(path);
   if (version.level >= level) return;
   throw refuse(
-    `shoal ${version.version} understands feature level ${version.level}, the cluster has ${level} already`,
+    `shoal ${version.version} supports feature level ${version.level}, but the cluster is already at level ${level}`,
   );
 }

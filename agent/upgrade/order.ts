@@ -1,8 +1,8 @@
 /**
- * In which order hosts get a new program. Pure.
+ * Decides the order in which hosts are upgraded.
  *
- * Workers come first: one that goes wrong costs least. A few of them alone, then more at once where there are many.
- * Then managers, one at a time, and last who leads, so that the leadership moves once.
+ * Workers go first because their failure costs least: a few one at a time, then in batches if there are many. Managers
+ * follow one at a time, with the leader last, so that leadership moves only once.
  */
 
 export type Host = {
@@ -12,13 +12,13 @@ export type Host = {
   isLeader: boolean;
 };
 
-/** So many are upgraded alone before several are at once. */
+/** How many workers are upgraded one at a time before batches start. */
 const ALONE_MIN = 3;
-/** At once: this part of all workers, and no more than so many. */
+/** The batch size is this fraction of all workers, up to AT_ONCE_MAX. */
 const PART = 0.1;
 const AT_ONCE_MAX = 10;
 
-/** Those of one group are upgraded at the same time. */
+/** Splits the hosts into consecutive batches. The hosts of one batch are upgraded concurrently. */
 export function groupsOf<T extends Host>(hosts: readonly T[]): T[][] {
   const byName = hosts.toSorted((a, b) => (a.name < b.name ? -1 : 1));
   const workers = byName.filter(({ role }) => role === "worker");
@@ -34,8 +34,8 @@ export function groupsOf<T extends Host>(hosts: readonly T[]): T[][] {
 }
 
 /**
- * Why no manager may be taken away now: the others that answer must be a majority without it. With one or two managers
- * they never are, and the cluster takes no changes for a moment.
+ * Returns why manager `id` must not restart now: another manager is unreachable, and the rest would have no quorum. A
+ * cluster of one or two healthy managers may proceed, and rejects writes during the restart.
  */
 export function quorumProblem(
   managers: readonly { id: string; name: string; isReachable: boolean }[],
@@ -45,5 +45,5 @@ export function quorumProblem(
   const away = others.filter(({ isReachable }) => !isReachable).map((manager) => manager.name);
   if (away.length === 0) return undefined;
   if ((others.length - away.length) * 2 > managers.length) return undefined;
-  return `manager ${away.join(", ")} is away, and without this one as well there would be no majority`;
+  return `manager ${away.join(", ")} is unreachable, so restarting this manager would lose quorum`;
 }

@@ -1,14 +1,14 @@
 /**
- * A program as its difference from another one that the host has already, compressed: two releases share their runtime,
- * which is most of them. Without another one it is the whole program.
+ * Encodes a binary as a zstd-compressed difference from a base binary that the host already has. Two releases share
+ * their runtime, which is most of the file. Without a base, the patch contains the whole binary.
  *
- * Unpacked it is records of 9 bytes: what to do, and two numbers (u32, little endian).
+ * The uncompressed patch is a sequence of 9-byte records: an opcode and two little-endian u32 operands.
  *
- * | | numbers | |
+ * | opcode | operands | meaning |
  * |---|---|---|
- * | `L` | length, 0 | so many bytes follow, and are the program's |
- * | `C` | offset, length | the same bytes as there in the other program |
- * | `E` | 0, 0 | the end: one that was cut off has none |
+ * | `L` | length, 0 | append the `length` literal bytes that follow |
+ * | `C` | offset, length | copy this range of the base binary |
+ * | `E` | 0, 0 | end of the patch; a truncated patch lacks it |
  */
 import { open } from "node:fs/promises";
 import { createReadStream } from "node:fs";
@@ -16,13 +16,13 @@ import { Readable } from "node:stream";
 import { constants, createZstdCompress, createZstdDecompress } from "node:zlib";
 import { ClusterError } from "../../core/errors.ts";
 
-/** What is looked for in the other program, at any place of the new one. */
+/** The size of the base blocks that are searched for at every offset of the new binary. */
 const BLOCK_BYTES = 4_096;
 const RECORD_BYTES = 9;
 const COPY_BYTES = 1024 * 1024;
 const ZSTD_LEVEL = 9;
 const [LITERAL, COPY, END] = [0x4c, 0x43, 0x45];
-/** Of the rolling sum: any large odd number does. */
+/** The multiplier of the rolling hash. Any large odd number works. */
 const FACTOR = 0x01000193;
 
 export async function makePatch(
@@ -41,7 +41,7 @@ export async function makePatch(
   }
   literal(done, target.length);
   parts.push(record(END, 0, 0));
-  // As a stream: a copy of the whole program would be much for a small manager.
+  // Compress as a stream, because another copy of the whole binary could exhaust a small manager's memory.
   const { ZSTD_c_compressionLevel } = constants;
   const packer = createZstdCompress({ params: { [ZSTD_c_compressionLevel]: ZSTD_LEVEL } });
   const packed: Buffer[] = [];
@@ -57,7 +57,7 @@ function record(what: number, first: number, second: number): Uint8Array {
   return bytes;
 }
 
-/** Stretches of the target that the base has as well, in order. */
+/** Yields, in order, the ranges of the target that also occur in the base. */
 function* matches(
   base: Uint8Array,
   target: Uint8Array,
@@ -67,7 +67,7 @@ function* matches(
     const sum = sumOf(base, at);
     if (!places.has(sum)) places.set(sum, at);
   }
-  /** What the byte that leaves the window has added to the sum. */
+  /** The weight of the oldest byte in the rolling hash. */
   let leaving = 1;
   for (let step = 1; step < BLOCK_BYTES; step++) leaving = Math.imul(leaving, FACTOR);
   let from = 0;
@@ -104,18 +104,18 @@ function sameBytes(base: Uint8Array, at: number, target: Uint8Array, from: numbe
 }
 
 /**
- * Writes the program that the patch describes to `to`; its SHA-256. Keeps no more of it in memory than a part.
- * @throws {ClusterError} invalid-argument when it is no patch, is cut off, or makes more than `bytesMax`.
+ * Writes the binary that the patch describes to `to`, one chunk at a time, and returns its SHA-256.
+ * @throws {ClusterError} invalid-argument if the patch is invalid or truncated, or the result exceeds `bytesMax`.
  */
 export async function applyPatch(options: {
   patch: string;
-  /** The other program. */
+  /** The path of the binary that the patch applies to. */
   base: string;
   to: string;
   bytesMax: number;
 }): Promise<string> {
   const broken = (what: string) =>
-    new ClusterError("invalid-argument", `Cannot unpack the program: ${what}`);
+    new ClusterError("invalid-argument", `Cannot unpack the new binary: ${what}`);
   const hash = new Bun.CryptoHasher("sha256");
   const [base, to] = [await open(options.base, "r"), await open(options.to, "w", 0o755)];
   let written = 0;
@@ -130,13 +130,14 @@ export async function applyPatch(options: {
     for (let done = 0; done < length; ) {
       const size = Math.min(buffer.length, length - done);
       const { bytesRead } = await base.read(buffer, 0, size, offset + done);
-      if (bytesRead === 0) throw broken("it was made for another program than this host's");
+      if (bytesRead === 0)
+        throw broken("the patch was made for a different binary than this host's");
       await write(buffer.subarray(0, bytesRead));
       done += bytesRead;
     }
   };
   let held: Buffer = Buffer.alloc(0);
-  /** Bytes of the record under way that are still to come. */
+  /** The remaining bytes of the current literal record. */
   let literal = 0;
   let hasEnded = false;
   const take = async () => {
@@ -154,7 +155,7 @@ export async function applyPatch(options: {
       if (what === LITERAL) literal = first;
       else if (what === COPY) await copy(first, second);
       else if (what === END) hasEnded = true;
-      else throw broken("it has another form than this version knows");
+      else throw broken("the patch has an unsupported format");
     }
   };
   try {
@@ -163,7 +164,7 @@ export async function applyPatch(options: {
       held = held.length === 0 ? bytes : Buffer.concat([held, bytes]);
       await take();
     }
-    if (!hasEnded) throw broken("it ends too early");
+    if (!hasEnded) throw broken("the patch is truncated");
     await to.sync();
     return hash.digest("hex");
   } catch (error) {

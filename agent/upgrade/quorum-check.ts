@@ -1,8 +1,10 @@
-/** Whether a manager may be away for a moment, as it is at this moment: two commands may upgrade a site at once. */
+/** Checks quorum immediately before a manager restarts, because two upgrade commands may run at the same time. */
 import type { ApiPorts } from "../node/lifecycle/node-api.ts";
 import { quorumProblem } from "./order.ts";
 
-/** Why this node must stay. @throws {ClusterError} as ApiPorts.clusterStatus. */
+/**
+ * Returns why this node must not restart now, if there is a reason. @throws {ClusterError} as ApiPorts.clusterStatus.
+ */
 export async function reasonToStay(
   api: Pick<ApiPorts, "localNode" | "clusterStatus" | "logs">,
 ): Promise<string | undefined> {

@@ -1,9 +1,9 @@
 /**
- * A new program on trial. The file that the host's init system starts stays the old one until the new one is well:
- * whatever ends the new one before that (a crash, the guard, a power cut), the next start is the old one's.
+ * Runs a new binary on trial. The file that the init system starts remains the old binary until the new one is healthy,
+ * so any earlier failure (a crash, the watchdog, a power failure) rolls the upgrade back.
  *
- * `trial.json` is written before the old agent gives its process over, and removed when the new program has the old
- * one's name. A start that finds it, and is not the new program's, knows that this one failed.
+ * `trial.json` is written before the old agent executes the new binary, and removed once the new binary has replaced
+ * the old file. If the old binary finds it at startup, the trial has failed.
  */
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -13,22 +13,22 @@ import type { UnixMs } from "../../core/ids.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
 import { isSameFile, sweepTried, triedPath } from "./binary.ts";
 
-/** How long the new program may take until it is well. With the old one's start it is less than two minutes. */
+/** How long the new binary has to become healthy. Including the rollback, a failed trial takes under two minutes. */
 export const TRIAL_MS = 80_000;
-/** It must have been well for so long: one that ends a moment later would be there for good otherwise. */
+/** How long the agent must stay healthy, so that a binary that crashes just after startup is not committed. */
 const WELL_MS = 10_000;
 const LOOK_PERIOD_MS = 500;
-/** How long an init system may take to start an agent again that has ended. */
+/** How long the watchdog waits for the init system to restart an agent that has exited. */
 const INIT_S = 15;
-/** After so long the guard has done what it can: a process does not end by SIGKILL, or the old program hangs. */
+/** The watchdog gives up after this long, for example if a process survives SIGKILL or the old binary hangs. */
 const GUARD_S = 300;
 
 export type Trial = {
-  /** Of the new program. */
+  /** The SHA-256 of the new binary. */
   sha256: string;
-  /** When the host was asked for it, by its own clock. */
+  /** When the upgrade was requested, by the host's clock. */
   atMs: UnixMs;
-  /** Absent while it is tried. */
+  /** Why the trial failed. Absent while it is running. */
   failure?: string;
 };
 const trialSchema = z.object({
@@ -40,15 +40,15 @@ const trialSchema = z.object({
 export type TrialFiles = { dir: string; program: string };
 
 const trialPath = (dir: string) => join(dir, "trial.json");
-/** What the new program says is still missing, for the old one to tell. */
+/** The new binary records here why it is not healthy yet, so that the old binary can report it after a rollback. */
 const missingPath = (dir: string) => join(dir, "missing");
-/** Made by the guard before it ends the new program. */
+/** The watchdog creates this file before it kills the new binary for missing the deadline. */
 const latePath = (dir: string) => join(dir, "late");
 
 /**
- * Ends the new program when it is not well in time, and starts the old one where no init system does. A shell, which is
- * there on every host and needs neither of the two. $1 the agent's pid, $2 new program, $3 folder, $4 old program,
- * then the agent's arguments.
+ * The watchdog kills the new binary if it is not healthy in time, and starts the old binary if no init system does. It
+ * is a shell script so that it depends on neither binary. Arguments: the agent's PID, the new binary, the state
+ * directory, the old binary, and then the agent's own arguments.
  */
 const GUARD = `
 pid=$1 tried=$2 dir=$3 program=$4
@@ -80,14 +80,14 @@ while [ -e "$dir/trial.json" ] && ! grep -q '"failure"' "$dir/trial.json"; do
 done
 `;
 
-/** Undefined when there was none, or the last one went well. */
+/** Reads `trial.json`. Returns undefined if there has been no trial or the last one succeeded. */
 export function readTrial(dir: string): Trial | undefined {
   const text = readText(trialPath(dir));
   if (text === undefined) return undefined;
   try {
     return trialSchema.parse(JSON.parse(text));
   } catch {
-    // Written by a version that has another form: whatever it was, it is over.
+    // Treat a file in another version's format as a finished trial.
     return undefined;
   }
 }
@@ -99,8 +99,8 @@ function writeTrial(dir: string, trial: Trial): void {
 }
 
 /**
- * Gives this process over to the new program, with the same arguments. Does not return.
- * @throws {Error} when the kernel does not take the file.
+ * Starts the watchdog and replaces this process with the new binary, keeping the arguments.
+ * @throws {Error} if execve fails.
  */
 export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
   const path = triedPath(program, trial.sha256);
@@ -108,19 +108,22 @@ export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
   writeTrial(dir, trial);
   const args = process.argv.slice(2);
   const guard = ["sh", "-c", GUARD, "shoal-upgrade", String(process.pid), path, dir, program];
-  // An agent that it starts goes on with this one's log.
+  // An agent that the watchdog starts inherits this agent's log output.
   const stdio = ["ignore", "inherit", "inherit"] as const;
   Bun.spawn([...guard, ...args], { stdio: [...stdio], detached: true }).unref();
-  if (!process.execve) throw new Error("This runtime cannot give its process over");
+  if (!process.execve)
+    throw new Error("Cannot start the new binary: this runtime does not support execve");
   return process.execve(path, [path, ...args], process.env);
 }
 
-/** To be called when an agent starts. The trial is given when this is the new program's. */
+/**
+ * Call at agent startup. Returns the trial if this process is the binary on trial; otherwise records a failed trial.
+ */
 export function findTrial({ dir, program }: TrialFiles): Trial | undefined {
   const trial = readTrial(dir);
   const path = trial && trial.failure === undefined ? triedPath(program, trial.sha256) : undefined;
   const isTried = path === process.execPath;
-  // It was well, and ended before it could say so.
+  // The new binary was committed, but exited before it removed trial.json.
   const isSettled = path !== undefined && isSameFile(path, program);
   sweepTried(program, [process.execPath]);
   if (isSettled) forgetTrial(dir);
@@ -134,12 +137,12 @@ function failureOf(dir: string): string {
   const missing = readText(missingPath(dir))?.trim();
   const isLate = readText(latePath(dir)) !== undefined;
   const how = isLate
-    ? `it was not well within ${TRIAL_MS / 1_000} s`
-    : "it ended, or its host did, before it was well";
-  return missing === undefined ? `${how}, and said nothing` : `${how}: ${missing}`;
+    ? `it did not become healthy within ${TRIAL_MS / 1_000} s`
+    : "it exited, or the host restarted, before it became healthy";
+  return missing === undefined ? `${how}, and reported no reason` : `${how}: ${missing}`;
 }
 
-/** Puts the new program in the old one's place once it is well. */
+/** Polls the agent's health, and commits the new binary once it has been healthy for WELL_MS. */
 export function followTrial(
   files: TrialFiles,
   trial: Trial,
@@ -147,7 +150,7 @@ export function followTrial(
     missing,
     settled,
   }: {
-    /** Why it is not well yet; undefined when it is. */
+    /** Returns why the agent is not healthy yet, or undefined if it is. */
     missing(): string | undefined;
     settled(): void;
   },
@@ -171,7 +174,7 @@ export function followTrial(
   }, LOOK_PERIOD_MS);
 }
 
-/** For people alone: without room on the disk they read it in the log. */
+/** Writes a diagnostic file. Failures are ignored because the log has the same information. */
 function tell(path: string, text: string): void {
   try {
     writeFileSync(path, text);
@@ -180,7 +183,7 @@ function tell(path: string, text: string): void {
   }
 }
 
-/** This process goes on under the name it has, which stays until the next start. */
+/** Replaces the old binary atomically. This process keeps running under its trial name until the next start. */
 function settleTrial({ dir, program }: TrialFiles, path: string): void {
   const fresh = `${program}.new`;
   rmSync(fresh, { force: true });

@@ -1,21 +1,20 @@
 /**
- * What a container has used, from the files of its control groups: a few reads, where the engine's API takes a second
- * of its time for each container. They are found by its process, so that it does not matter which driver the engine
- * has (`/docker/<id>`, `system.slice/docker-<id>.scope`), which parent a container was given, nor whether the host has
- * version 1, version 2, or both side by side.
+ * Reads a container's resource usage from its cgroup files. That takes a few reads, whereas the engine's stats API
+ * takes a second per container. The cgroups are found through the container's process, so this works with any cgroup
+ * driver (`/docker/<id>`, `system.slice/docker-<id>.scope`), any cgroup parent, and cgroup v1, v2 or both.
  *
- * Source: the kernel's Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst; netdata/netdata#1157 (disks that count
- * twice).
+ * Source: the kernel's Documentation/admin-guide/cgroup-v1 and cgroup-v2.rst; netdata/netdata#1157 (disks that are
+ * counted twice).
  */
 import { readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { type Counters, fieldOf, interfaceBytes, sum } from "./counters.ts";
 
-/** Where each controller of version 1 is mounted, and version 2 under the name `""`. */
+/** The mount point of each cgroup v1 controller. The cgroup v2 hierarchy has the key `""`. */
 export type Hierarchies = ReadonlyMap<string, { at: string; root: string }>;
 type Group = { dir: string; isUnified: boolean };
 
-/** Of /proc/self/mountinfo. */
+/** Parses the cgroup mounts from the contents of /proc/self/mountinfo. */
 export function readHierarchies(mountinfo: string): Hierarchies {
   const found = new Map<string, { at: string; root: string }>();
   for (const line of mountinfo.split("\n")) {
@@ -23,13 +22,13 @@ export function readHierarchies(mountinfo: string): Hierarchies {
     const [, , , root = "/", at = ""] = left.split(" ");
     const [type, , options = ""] = right.split(" ");
     const names = type === "cgroup2" ? [""] : type === "cgroup" ? options.split(",") : [];
-    // Of several mounts the first is the host's own.
+    // If a hierarchy is mounted several times, the first mount is the host's own.
     for (const name of names) if (!found.has(name)) found.set(name, { at, root });
   }
   return found;
 }
 
-/** `groups`: of /proc/<pid>/cgroup. */
+/** Returns a process's cgroup directory for one controller. `groups` is the content of /proc/<pid>/cgroup. */
 export function groupOf(
   hierarchies: Hierarchies,
   groups: string,
@@ -61,7 +60,7 @@ export function containerGroups(processGroups: string, id: string): string {
   return lines.join("\n");
 }
 
-/** Undefined when it does not run any more; its process id may be another's by now. */
+/** Returns the container's counters, or undefined if it has exited, even if its PID has been reused. */
 export function containerCounters(
   hierarchies: Hierarchies,
   { id, pid }: { id: string; pid: number },
@@ -106,7 +105,7 @@ function memoryOf(
   const used = read(join(group.dir, names.used));
   if (used === undefined) return undefined;
   const cache = fieldOf(read(join(group.dir, "memory.stat")) ?? "", names.cache) ?? 0;
-  // `max`, or in version 1 a number that no host reaches, says that there is none.
+  // Without a limit, cgroup v2 reports `max` and cgroup v1 reports a huge number.
   const limit = Number(read(join(group.dir, names.limit)));
   return {
     memoryBytes: Math.max(0, Number(used) - cache),
@@ -125,8 +124,9 @@ function diskBytesOf(group: Group | undefined): number | undefined {
 }
 
 /**
- * Of either version's file. What is made of other disks (LVM, RAID, encryption) is left out: they count the same bytes.
- * @param isMade of a device as `<major>:<minor>`
+ * Sums the bytes read and written in a cgroup v1 or v2 I/O statistics file.
+ * @param isMade returns whether the device `<major>:<minor>` is stacked on other disks (LVM, RAID, encryption). Such
+ * devices are skipped because their bytes would count twice.
  */
 export function bytesOfDisks(text: string, isMade: (device: string) => boolean): number {
   const counted = text.matchAll(/(\d+:\d+) (?:rbytes=(\d+) wbytes=(\d+)|(?:Read|Write) (\d+))/g);
@@ -145,7 +145,7 @@ function isMadeOfOthers(device: string): boolean {
   }
 }
 
-/** Undefined for a container in the host's own network: what is counted there is the host's. */
+/** Returns undefined for a container on the host network, whose counters are the host's. */
 function ownNetworkBytes(pid: number): number | undefined {
   try {
     if (statSync(`/proc/${pid}/ns/net`).ino === statSync("/proc/self/ns/net").ino) return undefined;
@@ -156,7 +156,7 @@ function ownNetworkBytes(pid: number): number | undefined {
   return text === undefined ? undefined : sum(interfaceBytes(text).values());
 }
 
-/** Undefined when there is no such file, or no such process any more. */
+/** Returns the file's content, or undefined if the file or its process no longer exists. */
 export function read(path: string): string | undefined {
   try {
     return readFileSync(path, "utf8");

@@ -1,23 +1,23 @@
-/** What the kernel has counted of a host or a container so far; two readings give what is used between them. */
+/** The kernel's cumulative counters for a host or container. Usage is the difference between two readings. */
 export type Counters = {
   cpuSeconds: number;
-  /** In use now, without what the kernel can take back at once. */
+  /** The memory currently in use, excluding cache that the kernel can reclaim at once. */
   memoryBytes: number;
-  /** Absent where nothing but the host's own memory is the limit. */
+  /** Absent for a container without a memory limit. */
   memoryLimitBytes?: number;
-  /** Read and written; absent where the kernel does not tell. */
+  /** Reads plus writes. Absent if the kernel does not report them. */
   diskBytes?: number;
-  /** Received and sent; absent where the kernel does not tell, or counts the host's alone. */
+  /** Received plus sent. Absent if the kernel does not report them, or the container uses the host network. */
   networkBytes?: number;
 };
 
-/** `name 123` on a line of its own, as in /proc/meminfo and the kernel's `*.stat` files. */
+/** Returns the number from a `name 123` line, as in /proc/meminfo and the kernel's `*.stat` files. */
 export function fieldOf(text: string, name: string): number | undefined {
   const found = new RegExp(`^${name}:?\\s+(\\d+)`, "m").exec(text)?.[1];
   return found === undefined ? undefined : Number(found);
 }
 
-/** Bytes of /proc/net/dev by interface, in both directions; without the loopback. */
+/** Parses /proc/net/dev into received plus sent bytes per interface, excluding the loopback interface. */
 export function interfaceBytes(text: string): Map<string, number> {
   const found = new Map<string, number>();
   for (const line of text.split("\n").slice(2)) {

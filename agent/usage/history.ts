@@ -1,7 +1,7 @@
 /**
- * What was used over the last hours, on the host's own disk: a line of text for each sample, in files of eight hours
- * each, of which two are kept. Lines wait in memory for ten minutes, so that the disk is written to 144 times a day,
- * some 3 MB for twenty tasks. Nothing depends on them: one that is lost is a gap in a curve.
+ * Stores the recent usage history on the host's disk: one line per sample, in files of eight hours each, of which two
+ * are kept. Lines are buffered for ten minutes, which makes 144 writes and about 3 MB a day for twenty tasks. A lost
+ * sample only leaves a gap in a chart.
  */
 import { appendFileSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
@@ -11,19 +11,19 @@ import { read } from "./cgroups.ts";
 
 export const PAST_MS = 8 * 3_600_000;
 const FLUSH_MS = 600_000;
-/** How many tasks a line has at most: with them some 15 MB are written a day. */
+/** The limit on tasks per sample, at which about 15 MB are written a day. */
 const TASKS_MAX = 300;
 const FILE_NAME = /^use-(\d+)$/;
 const HOST = "host";
 
 type Numbers = Omit<UsePoint, "atMs">;
-/** In the order of `FIELDS`; null for what was not known. */
+/** `of` maps "host" or a task ID to its values in the order of `FIELDS`. Unknown values are null. */
 type Line = { atMs: number; of: Record<string, (number | null)[]> };
 const FIELDS = ["cpus", "memoryBytes", "diskBytesPerS", "networkBytesPerS"] as const;
 
 export type Past = {
   add(atMs: number, host: Numbers | undefined, tasks: ReadonlyMap<string, Numbers>): void;
-  /** From oldest to newest; of a task, or of the host. */
+  /** Returns the history of a task, or of the host if `taskId` is undefined, oldest first. */
   of(taskId: string | undefined, nowMs: number): UsePoint[];
   flush(): void;
   forget(): void;
@@ -48,11 +48,11 @@ export function openPast(dir: string): Past {
       mkdirSync(dir, { recursive: true, mode: 0o700 });
       for (const [number, those] of lines) {
         appendFileSync(pathOf(number), `${those.join("\n")}\n`, { mode: 0o600 });
-        // Also what a clock that was wrong has left.
+        // Also remove files from the future, which a wrong clock leaves behind.
         removeFiles((other) => other < number - 1 || other > number + 1);
       }
     } catch (error) {
-      // A full disk is told elsewhere.
+      // Ignore disk errors; a full disk is reported elsewhere.
       if (!(error instanceof Error && "code" in error)) throw error;
     }
   };
@@ -76,7 +76,7 @@ export function openPast(dir: string): Past {
           .filter((line) => line.includes(`"${taskId}"`))
           .flatMap((line) => pointOf(line, taskId))
           .filter(({ atMs }) => atMs > nowMs - PAST_MS && atMs <= nowMs)
-          // A clock that was put back has written some hours twice.
+          // Samples can be out of order if the clock was set back.
           .toSorted((one, other) => one.atMs - other.atMs)
           .slice(-USAGE_POINTS_MAX)
       );
@@ -84,7 +84,7 @@ export function openPast(dir: string): Past {
     flush,
     forget: () => {
       waiting = [];
-      // Nothing was written yet, or the disk does not take it.
+      // The directory is missing if nothing was ever written.
       if (statSync(dir, { throwIfNoEntry: false })?.isDirectory()) removeFiles(() => true);
     },
   };
@@ -97,10 +97,10 @@ function pack(numbers: Numbers): (number | null)[] {
   });
 }
 
-/** None for a line that was cut off. */
+/** Extracts one object's point from a stored line. A truncated line yields no point. */
 function pointOf(text: string, id: string): UsePoint[] {
   try {
-    // Written by this file's own code.
+    // Only this module writes these lines.
     const { atMs, of } = JSON.parse(text) as Line;
     const [cpus = null, memoryBytes = null, disk = null, network = null] = of[id] ?? [];
     if (cpus === null || memoryBytes === null) return [];

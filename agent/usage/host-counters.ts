@@ -1,11 +1,11 @@
-/** What the host as a whole has used, from /proc; and how full the disk is that the engine's data are on. */
+/** Reads the whole host's resource counters from /proc, and the free space on the engine's data disk. */
 import { existsSync, statfsSync } from "node:fs";
 import { read } from "./cgroups.ts";
 import { type Counters, fieldOf, interfaceBytes, sum } from "./counters.ts";
 
-/** The kernel counts time for programs in hundredths of a second, on every architecture that engines run on. */
+/** /proc/stat counts CPU time in hundredths of a second on every architecture that Docker supports. */
 const TICKS_PER_SECOND = 100;
-/** As /proc/diskstats counts, whatever the disk's own sectors are. */
+/** /proc/diskstats always counts 512-byte sectors, regardless of the disk's real sector size. */
 const SECTOR_BYTES = 512;
 
 export function hostCounters(): Counters | undefined {
@@ -25,7 +25,7 @@ export function hostCounters(): Counters | undefined {
   };
 }
 
-/** Of all processors together: what they were not idle, nor waiting for a disk, nor taken by the host below. */
+/** Returns the busy time of all CPUs from /proc/stat, which excludes idle, I/O wait and steal time. */
 export function busySeconds(stat: string): number | undefined {
   const fields = /^cpu +(.*)$/m.exec(stat)?.[1]?.split(" ").map(Number);
   if (!fields) return undefined;
@@ -33,7 +33,7 @@ export function busySeconds(stat: string): number | undefined {
   return (user + nice + system + irq + softirq) / TICKS_PER_SECOND;
 }
 
-/** Of real disks alone: what is made of them (LVM, RAID, partitions) would count twice. */
+/** Sums the I/O of physical disks only. Partitions, LVM and RAID devices would count the same bytes twice. */
 export function diskBytesOf(
   diskstats: string,
   isReal: (name: string) => boolean,
@@ -49,8 +49,8 @@ export function diskBytesOf(
 }
 
 /**
- * Through the host's own network cards. A host that is a container itself has none: there, what is neither a bridge nor
- * in one leads out.
+ * Sums the traffic of the physical network interfaces. A host that is itself a container has none, so every interface
+ * that is neither a bridge nor a bridge port counts instead.
  */
 function uplinkBytes(netDev: string): number | undefined {
   const all = [...interfaceBytes(netDev)];
@@ -72,7 +72,7 @@ function hasDevice(dir: string): (name: string) => boolean {
 
 export type Space = { sizeBytes: number; freeBytes: number };
 
-/** Undefined when there is no such folder here. */
+/** Returns the size and free space of the directory's file system, or undefined if the directory does not exist. */
 export function spaceOf(dir: string | undefined): Space | undefined {
   if (dir === undefined || !existsSync(dir)) return undefined;
   const { blocks, bavail, bsize } = statfsSync(dir);

@@ -1,10 +1,9 @@
 /**
- * What this host and its tasks use: looked at every two minutes for the curves, and whenever somebody asks for now.
- * Both are the difference of two readings of the kernel's counters, so that nothing runs in between.
+ * Samples the resource usage of this host and its tasks: every two minutes for the history, and on request for current
+ * values. Both are the difference between two readings of the kernel's counters, so nothing runs in between.
  *
- * 1. Where there is no reading before, nothing is told: a number that covers all time since a program's start would be
- *    taken for a peak.
- * 2. Who asks while another one is being answered gets the same answer.
+ * A container without an earlier reading is omitted, because its total since startup would look like a spike.
+ * Concurrent requests share one measurement.
  */
 import type { TaskUse, Use, UseHere } from "../../net/rpc/methods.ts";
 import type { Counters } from "./counters.ts";
@@ -12,33 +11,33 @@ import type { Space } from "./host-counters.ts";
 import { openPast } from "./history.ts";
 
 const PERIOD_MS = 120_000;
-/** A host that has just started has its first point soon: who has set it up looks at it. */
+/** The first sample is taken early, so that a newly installed host soon has a chart. */
 const FIRST_MS = 15_000;
-/** The least time between two readings that says something of now, and the longest that still does. */
+/** The shortest and longest interval between two readings that count as current usage. */
 const NOW_MS_MIN = 1_000;
 const NOW_MS_MAX = 20_000;
 
-/** A task's container that runs. */
+/** A task's running container. */
 export type Running = { taskId: string; id: string; pid: number };
 export type SamplerPorts = {
-  /** Where the files of the last hours lie. */
+  /** The directory of the history files. */
   dir: string;
   running(): Iterable<Running>;
   host(): Counters | undefined;
   container(one: Running): Counters | undefined;
-  /** Of the disk that the engine's data are on. */
+  /** Returns the size and free space of the disk that holds the engine's data. */
   space(): Space | undefined;
   nowMs(): number;
-  /** Goes on evenly, whatever is done to the host's clock. */
+  /** A monotonic clock. */
   steadyMs(): number;
   sleep(ms: number): Promise<void>;
 };
 export type Sampler = {
-  /** `past`: also the curve of the host, or of a task by its id. */
+  /** Returns the current usage. `past` ("host" or a task ID) adds that object's history. */
   use(past?: string): Promise<UseHere>;
-  /** One point of the curves. */
+  /** Adds one sample to the history. */
   sample(): void;
-  /** What was gathered is no more: the node leaves its cluster. */
+  /** Deletes the history. Called when the node leaves its cluster. */
   forget(): void;
   stop(): void;
 };
@@ -46,7 +45,7 @@ export type Sampler = {
 type Reading = {
   steadyMs: number;
   host: Counters | undefined;
-  /** By container. */
+  /** Keyed by container ID. */
   containers: Map<string, { taskId: string; counters: Counters }>;
 };
 
@@ -119,7 +118,7 @@ function useBetween(
   seconds: number,
 ): Use | undefined {
   if (!before || !after || seconds <= 0) return undefined;
-  /** Undefined also when it has begun anew, as an interface does that was made again. */
+  /** Also undefined if the counter was reset, for example because an interface was recreated. */
   const rate = (from: number | undefined, to: number | undefined) =>
     from === undefined || to === undefined || to < from ? undefined : (to - from) / seconds;
   const cpus = rate(before.cpuSeconds, after.cpuSeconds);

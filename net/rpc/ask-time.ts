@@ -1,9 +1,7 @@
 /**
- * What time it is, by the word of the cluster's CA: a manager has it sign a certificate for a key that was made for
- * this question, and the CA writes into each when its life begins. So the manager itself need not be believed: who has
- * but the key of an old certificate has no such signature.
- *
- * The certificate is used for nothing else.
+ * Gets a trustworthy time from the cluster's CA. A manager has the CA sign a certificate for a newly generated key, and
+ * the certificate's start date reveals the CA's time. The manager itself need not be trusted, because the holder of an
+ * old node key cannot produce that signature. The certificate is then discarded.
  */
 import { X509Certificate } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
@@ -13,10 +11,16 @@ import { BACKDATE_MS, createKeyAndCsr } from "../pki/issue.ts";
 import { checkNewCertificate, readCertificate } from "../pki/read.ts";
 import { connectRpc } from "./client.ts";
 
-/** The cluster's own CA has signed at `untilMs`; another one dates certificates back by less, and may have earlier. */
+/**
+ * The interval in which the certificate was signed. The cluster's own CA signed at `untilMs`; an external CA backdates
+ * certificates by less, so it may have signed earlier.
+ */
 export type ProvenTime = { fromMs: UnixMs; untilMs: UnixMs };
 
-/** @throws {ClusterError} as connectRpc and the manager's answer; unauthenticated when that proves nothing. */
+/**
+ * Asks the manager at `addr` for proof of the current time.
+ * @throws {ClusterError} the errors of connectRpc and of the manager; unauthenticated if the proof is invalid.
+ */
 export async function askTime(options: {
   addr: string;
   tls: TlsIdentity;
@@ -31,11 +35,14 @@ export async function askTime(options: {
       { csrPem },
       { timeoutMs },
     );
-    // By the roots that this node trusts, not by those that come along.
+    // Verify against the roots that this node already trusts, not the roots in the response.
     checkNewCertificate({ certificatePem, keyPem, caCertificatePem: tls.caCertificatePem });
     const { nodeId } = readCertificate(tls.certificatePem);
     if (readCertificate(certificatePem).nodeId !== nodeId) {
-      throw new ClusterError("unauthenticated", `The answer of ${addr} is for another node`);
+      throw new ClusterError(
+        "unauthenticated",
+        `The manager at ${addr} issued a certificate for a different node`,
+      );
     }
     const fromMs = Date.parse(new X509Certificate(certificatePem).validFrom);
     return { fromMs, untilMs: fromMs + BACKDATE_MS };

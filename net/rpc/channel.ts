@@ -1,13 +1,11 @@
 /**
- * One end of a conversation with a peer, whatever carries its messages: a socket of its own (connection.ts) or another
- * manager (relayed.ts). Owns its life, from hello to the end, and what comes goes from here to its parts: own requests
- * (requests.ts), the peer's (serving.ts). Who the peer is and what it may call is given.
+ * One end of an RPC conversation, independent of the transport: a TLS socket (connection.ts) or a relaying manager
+ * (relayed.ts). It handles the hello and the shutdown, and dispatches responses to requests.ts and incoming calls to
+ * serving.ts. The caller supplies the peer's verified identity.
  *
- * Invariants:
- * 1. Every request ends: answered, refused, past its deadline, or unavailable when we close.
- * 2. No queue grows without bound: pending requests, requests served at once, bytes to write. A peer that takes nothing
- *    loses notes first, then its connection.
- * 3. Nothing a peer sends throws out of here.
+ * 1. Every request settles: with a result, an error, a timeout, or `unavailable` when the connection closes.
+ * 2. All queues are bounded. A peer that stops reading first loses notes and then its connection.
+ * 3. No input from the peer causes an uncaught exception.
  */
 import {
   ClusterError,
@@ -33,61 +31,61 @@ import { createRequests, type Requests } from "./requests.ts";
 import { type Serving, type ServingOptions, createServing, encodeError } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
-/** `admit` is asked at a certified peer's hello too. */
+/** `admit` is also called for the hello of a peer that has a certificate. */
 export type ExchangeOptions = Omit<ServingOptions, "answer"> & {
   peer: PeerIdentity;
   side: "client" | "server";
   writer: Writer;
-  /** The largest message that is put together of parts. */
+  /** The size limit of a message that is reassembled from parts. */
   bytesMax: number;
-  /** What this end says that it understands. @default OWN_LEVEL */
+  /** The feature level that this end announces. @default OWN_LEVEL */
   level?: number;
-  /** What time it is, as the peer is told, and as it is known here. @default the host's clock */
+  /** Supplies the time that is sent to the peer and the time it is compared with. @default the host's clock */
   clock?: ConnectionClock;
-  /** What its hello told to whoever brings its messages. @default the peer says it here, first of all */
+  /** For a relayed peer: the hello that it sent to the relay. Otherwise the peer's first message must be a hello. */
   known?: PeerHello;
   localAddress?: string | undefined;
   setTick(tickMs: number): void;
-  /** It has ended; called before all handlers of `onClose`. */
+  /** Called when the channel closes, before the `onClose` handlers. */
   onEnd(): void;
 };
 
-/** Undefined where it is not known well enough. */
+/** Each function returns undefined if the time is not known reliably. */
 export type ConnectionClock = { toldMs(): number | undefined; nowMs(): number | undefined };
 
 export type PeerHello = { level: number; aheadMs?: number };
 
-/** A connection and what only its owner (server.ts, client.ts) may do with it. */
+/** A connection with the operations that only its owner (server.ts, client.ts) may use. */
 export type OwnedConnection = {
   connection: RpcConnection;
-  /** Resolves with the peer's hello; rejects with why there is none. */
+  /** Resolves when the peer's hello arrives, and rejects if the connection closes first. */
   opened: Promise<void>;
-  /** Closes after telling the peer why. */
+  /** Sends the error to the peer and closes the connection. */
   refuse(error: ClusterError): void;
 };
 
 export type Exchange = OwnedConnection & {
   readonly isClosed: boolean;
-  /** What its hello told; `level` counts from it on. */
+  /** The contents of the peer's hello, with default values until it arrives. */
   readonly hello: PeerHello;
-  /** A message of the peer's, as it came. */
+  /** Processes one encoded message from the peer. */
   take(payload: Uint8Array): void;
   close(reason: string, code?: ErrorReason): void;
 };
 
 const HOST_CLOCK: ConnectionClock = { toldMs: () => Date.now(), nowMs: () => Date.now() };
 
-/** Begins at once: the client's hello goes out. */
+/** Creates a channel. The client side sends its hello immediately. */
 export function createExchange(options: ExchangeOptions): Exchange {
   const { peer, side, writer, bytesMax, clock = HOST_CLOCK, known } = options;
   let isOpen = known !== undefined;
-  /** Known from its hello on, before which it is served nothing. */
+  /** No request is served before the peer's hello has set this. */
   let hello: PeerHello = known ?? { level: FIRST_LEVEL };
   let closedReason: string | undefined;
   let closeError: ClusterError | undefined;
   const closeHandlers: ((reason: string, error?: ClusterError) => void)[] = [];
   const opening = Promise.withResolvers<void>();
-  // Nobody has to wait for it.
+  // Avoid an unhandled rejection if no caller awaits `opened`.
   opening.promise.catch(() => undefined);
   if (isOpen) opening.resolve();
 
@@ -121,13 +119,13 @@ export function createExchange(options: ExchangeOptions): Exchange {
       if (reason === undefined) closeHandlers.push(handler);
       else queueMicrotask(() => handler(reason, closeError));
     },
-    close: () => close("closed here"),
+    close: () => close("closed locally"),
   };
   const serving = createServing(connection, {
     ...options,
     answer: (payload) => {
       writer.add(payload);
-      if (writer.isStuck) close("the peer does not read its answers");
+      if (writer.isStuck) close("the peer is not reading its responses");
     },
   });
 
@@ -174,7 +172,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
       return;
     }
     if (isOpen) {
-      close("a second hello");
+      close("the peer sent a second hello");
       return;
     }
     isOpen = true;
@@ -220,14 +218,19 @@ function createReceiver(
   },
 ) {
   const { writer, bytesMax, requests, serving, isOpen, onHello, close, refuse } = options;
-  /** The parts of a message that has not come whole yet. */
+  /** The parts received so far of a split message. */
   let parts: Uint8Array[] = [];
   let partsBytes = 0;
   const onPart = ({ isLast, bytes }: Extract<RpcMessage, { kind: "part" }>) => {
     parts.push(bytes);
     partsBytes += bytes.length;
     if (partsBytes > bytesMax) {
-      refuse(new ClusterError("invalid-argument", `Cannot read a message of ${partsBytes} bytes`));
+      refuse(
+        new ClusterError(
+          "invalid-argument",
+          `Cannot read a message of ${partsBytes} bytes: it exceeds the size limit`,
+        ),
+      );
       return;
     }
     if (!isLast) return;
@@ -235,7 +238,7 @@ function createReceiver(
     parts = [];
     partsBytes = 0;
     if (message?.kind === "note") serving.note(message);
-    else close("a malformed message");
+    else close("the peer sent a malformed message");
   };
   const onMessage = (message: RpcMessage | OversizedRequest) => {
     if (
@@ -244,7 +247,7 @@ function createReceiver(
       message.kind !== "bye" &&
       message.kind !== "ping"
     ) {
-      close(`"${message.kind}" before hello`);
+      close(`the peer sent "${message.kind}" before its hello`);
       return;
     }
     switch (message.kind) {
@@ -255,7 +258,7 @@ function createReceiver(
         serving.request(message);
         return;
       case "oversized": {
-        const text = `Cannot read the parameters of "${message.method.slice(0, 64)}": they have ${message.bytes} bytes, at most ${paramsBytesMax(message.method)} are allowed`;
+        const text = `Cannot read the parameters of "${message.method.slice(0, 64)}": they have ${message.bytes} bytes, but the limit is ${paramsBytesMax(message.method)}`;
         writer.add(encodeError(message.id, { code: "invalid-argument", message: text }));
         return;
       }
@@ -282,7 +285,7 @@ function createReceiver(
     take: (payload: Uint8Array) => {
       const message = decodeMessage(payload, paramsBytesMax);
       if (message) onMessage(message);
-      else close("a malformed message");
+      else close("the peer sent a malformed message");
     },
     discard: () => {
       parts = [];
@@ -290,13 +293,13 @@ function createReceiver(
   };
 }
 
-/** What becomes of requests when the connection ends, unless the peer has said why. */
+/** Creates the error for pending requests when the connection closes without an error from the peer. */
 function endedBy(reason: string, code?: ErrorReason): ClusterError {
   const details = code ? reasonDetails(code) : {};
-  return new ClusterError("unavailable", `The connection ended: ${reason}`, { details });
+  return new ClusterError("unavailable", `Connection closed: ${reason}`, { details });
 }
 
-/** Why the two ends have no protocol in common, in words that are true at both; undefined when they have one. */
+/** Returns an error if the two ends share no protocol version. Its text makes sense on both nodes. */
 function protocolProblem(
   { oldest, newest }: ProtocolRange,
   side: ExchangeOptions["side"],
@@ -304,16 +307,16 @@ function protocolProblem(
   const isPeerOlder = newest < PROTOCOL.oldest;
   if (!isPeerOlder && oldest <= PROTOCOL.newest) return undefined;
   const spoken = isPeerOlder ? [newest, PROTOCOL.oldest] : [PROTOCOL.newest, oldest];
-  const ends = ["the node that calls", "the one that is called"];
+  const ends = ["the calling node", "the called node"];
   const [older, newer] = isPeerOlder === (side === "server") ? ends : ends.toReversed();
   return new ClusterError(
     "failed-precondition",
-    `Cannot talk: the shoal of ${older} speaks protocol ${spoken[0]} at most, that of ${newer} ${spoken[1]} at least; upgrade the older one`,
+    `Incompatible shoal versions: ${older} supports RPC protocol ${spoken[0]} at most, but ${newer} requires at least ${spoken[1]}; upgrade the older node`,
     { details: { isProtocolUnknown: true } },
   );
 }
 
-/** Of a peer that was refused at its hello. */
+/** Returns whether a peer was rejected because it shares no protocol version with this node. */
 export function isProtocolUnknown(error: unknown): error is ClusterError {
   return error instanceof ClusterError && error.details["isProtocolUnknown"] === true;
 }

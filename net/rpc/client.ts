@@ -1,4 +1,4 @@
-/** Connecting to a manager: with the node's certificate, or as a joining node with a token. */
+/** Connects to a manager, either with this node's certificate or as a joining node with a token. */
 import { X509Certificate } from "node:crypto";
 import { type DetailedPeerCertificate, type TLSSocket, connect } from "node:tls";
 import { assert } from "../../core/assert.ts";
@@ -14,58 +14,58 @@ import { clusterTimeMs, type TlsIdentity } from "../pki/identity.ts";
 import { contextOptions, describeEnd, type Ended, judgePeer, trustOf, trustOfNode } from "./tls.ts";
 
 const DEFAULT_PORT = 2377;
-/** Certificates looked at in a presented chain. */
+/** How many certificates of a presented chain are examined. */
 const CHAIN_MAX = 5;
 
 export type ConnectOptions = {
   /** `host:port` or `[IPv6]:port`. */
   addr: string;
-  /** This node's certificate; absent while joining, then `caCertificatePem` says whom to believe. */
+  /** This node's certificate. A joining node has none, and passes the trusted root in `caCertificatePem` instead. */
   tls?: TlsIdentity;
   caCertificatePem?: string;
   /**
-   * Also a manager whose certificate has ended by our time, for a question whose answer proves itself (ask-time.ts).
+   * Also accept a manager whose certificate has expired by this node's clock. Only for requests whose response can be
+   * verified independently (ask-time.ts).
    * @default false
    */
   mayHaveEnded?: boolean;
-  /** How long connect, handshake and hello may take together. */
+  /** The total timeout for the TCP connection, the TLS handshake and the hello. */
   timeoutMs: number;
-  /** Refuse another node at this address. */
+  /** Fail if a different node responds at this address. */
   expectNodeId?: string;
-  /** @default manager: the others listen only while none is in reach (agent/node/offline/peer-health.ts) */
+  /** Workers listen only in special cases, such as agent/node/offline/peer-health.ts. @default manager */
   expectRole?: NodeRole | "any";
-  /** Refuse a manager whose program understands less (core/store/levels.ts). */
+  /** Fail if the manager's feature level is lower (core/store/levels.ts). */
   minLevel?: number;
   notes?: RpcNoteHandlers;
-  /** What the manager may ask over this connection. @default nothing */
+  /** The methods that the manager may call over this connection. @default none */
   handlers?: RpcHandlers;
-  /** Told of bugs in `handlers`. */
+  /** Called when a handler throws an unexpected error. */
   onHandlerError?: (method: string, error: unknown) => void;
-  /** Told how many bytes have come, as they come. */
+  /** Called with the size of each received chunk. */
   onBytes?: (count: number) => void;
-  /** Period of the proof of life (connection.ts). */
+  /** The keepalive interval (keepalive.ts). */
   tickMs?: number;
-  /** Bytes that may wait to be written before notes are dropped. @default as connection.ts */
+  /** The send queue size above which notes are dropped. @default 16 MiB */
   queueBytesMax?: number;
 };
 
 /**
- * An open connection: the server is a certified manager of our cluster and has accepted us (its
- * hello says so; with TLS 1.3 a refused client would at first see itself connected).
- * @throws {ClusterError} unavailable when it cannot be reached or is not the node that is meant,
- * deadline, unauthenticated when one side does not accept the other's certificate, or the refusal that
- * the server gives.
+ * Connects to a node of this cluster, verifies its certificate and waits for its hello. Only the hello proves that the
+ * server accepted this client: with TLS 1.3, a rejected client's handshake appears to succeed.
+ * @throws {ClusterError} unavailable if the node is unreachable or a different node responds; deadline; unauthenticated
+ * if either side rejects the other's certificate; or the server's own error.
  */
 export async function connectRpc(options: ConnectOptions): Promise<RpcConnection> {
   const { addr, timeoutMs, tls, expectNodeId, expectRole = "manager" } = options;
   const caCertificatePem = tls?.caCertificatePem ?? options.caCertificatePem;
-  assert(caCertificatePem !== undefined, "A client knows the CA of the cluster");
+  assert(caCertificatePem !== undefined, "connectRpc() requires the cluster's CA certificate");
   const trust = tls ? trustOfNode(tls) : trustOf(caCertificatePem);
   const endsAtMs = performance.now() + timeoutMs;
   const socket = await openSocket(addr, timeoutMs, {
     ...(tls ? contextOptions(tls) : {}),
     ca: trust.authorities.map((authority) => authority.toString()),
-    // judgePeer() does: the library knows the host's clock only.
+    // judgePeer() verifies the certificate instead, because the TLS library can only use the host's clock.
     rejectUnauthorized: false,
   });
   try {
@@ -73,11 +73,11 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
     const refuse = (why: string) =>
       new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${why}`);
     if (hasEnded && !options.mayHaveEnded) throw expired(addr, hasEnded);
-    if (peer.nodeId === undefined) throw refuse("it shows no certificate");
+    if (peer.nodeId === undefined) throw refuse("it presented no certificate");
     if (expectRole !== "any" && peer.role !== expectRole)
       throw refuse(`it is a ${peer.role}, not a ${expectRole}`);
     if (expectNodeId !== undefined && peer.nodeId !== expectNodeId) {
-      // Another machine has the address now; of the node itself that says nothing.
+      // Another machine has taken over the address. The expected node may still be healthy, so allow a retry.
       throw new ClusterError(
         "unavailable",
         `Cannot use the node at ${addr}: it is node ${peer.nodeId}, not ${expectNodeId}`,
@@ -96,7 +96,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       ...(options.tickMs === undefined ? {} : { tickMs: options.tickMs }),
       ...(options.queueBytesMax === undefined ? {} : { queueBytesMax: options.queueBytesMax }),
     });
-    // Not known by the clock afterwards: a timer may be a little early.
+    // Use a flag instead of comparing times afterwards, because a timer can fire slightly early.
     let isLate = false;
     const timer = setTimeout(
       () => {
@@ -117,7 +117,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       connection.close();
       throw new ClusterError(
         "unavailable",
-        `Cannot use the manager at ${addr}: its shoal is older than the cluster (feature level ${connection.level}, needed is ${minLevel}); install the cluster's version there`,
+        `Cannot use the manager at ${addr}: its shoal version is older than the cluster's (feature level ${connection.level}, required ${minLevel}); upgrade that manager`,
         { retry: "later" },
       );
     }
@@ -129,11 +129,10 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
 }
 
 /**
- * The root CA of the cluster at `addr`, recognised by the token's digest. Nothing is sent to the
- * server: its chain is taken without trust, the CA in it must have the digest, and must have
- * signed the server's certificate, which must be a manager's.
- * @throws {ClusterError} invalid-argument for a malformed token; failed-precondition `remote CA does
- * not match fingerprint. …`; unauthenticated when the chain is not a manager's; unavailable; deadline.
+ * Fetches the root CA of the cluster at `addr` without sending any data. The presented chain must contain a CA that
+ * matches the join token's digest, and that CA must have issued a manager certificate to the server.
+ * @throws {ClusterError} invalid-argument for a malformed token; failed-precondition if no CA matches the digest;
+ * unauthenticated if the server is not a manager of that CA; unavailable; deadline.
  */
 export async function fetchRootCa(options: {
   addr: string;
@@ -154,8 +153,8 @@ export async function fetchRootCa(options: {
     const shown = candidates.map(({ pem }) => caDigest(pem)).join(", ") || "none";
     throw new ClusterError(
       "failed-precondition",
-      // Docker's words, and what they lack.
-      `remote CA does not match fingerprint. Expected: ${expected}, the node at ${addr} shows: ${shown}; use the join token of the cluster that this node belongs to`,
+      // The message starts with Docker's text and adds the details that Docker omits.
+      `remote CA does not match fingerprint. Expected: ${expected}, but the node at ${addr} presented: ${shown}; use the join token of the cluster that this node belongs to`,
       { details: { expected, shown } },
     );
   }
@@ -165,22 +164,22 @@ export async function fetchRootCa(options: {
       `Cannot use the node at ${addr}: its certificate is ${why}`,
     );
   if (!leaf || !isSignedBy(leaf, [found.certificate])) {
-    throw refuse("not signed by the CA it shows");
+    throw refuse("not signed by the CA that it presented");
   }
   const ended = { endMs: Date.parse(leaf.validTo), nowMs: Date.now() };
   if (ended.nowMs > ended.endMs) {
     throw refuse(
-      `not valid any more: ${describeEnd(ended)}. If this host's clock is wrong, set it and join again`,
+      `expired (${describeEnd(ended)}). If this host's clock is wrong, correct it and join again`,
     );
   }
   const identity = identityOf(leaf);
-  if (identity?.role !== "manager") throw refuse("not a manager's");
+  if (identity?.role !== "manager") throw refuse("not a manager certificate");
   return found.pem;
 }
 
 /**
- * The CA that the node at `addr` shows, taken without trust: for messages that need none, since they are
- * sealed by a secret that both sides have.
+ * Fetches the CA that the node at `addr` presents, without verifying it. Use it only for messages that a shared secret
+ * already protects.
  * @throws {ClusterError} unavailable, deadline.
  */
 export async function fetchShownCa(options: { addr: string; timeoutMs: number }): Promise<string> {
@@ -188,27 +187,27 @@ export async function fetchShownCa(options: { addr: string; timeoutMs: number })
   const ca = presentedChain(socket).find((certificate) => certificate.ca);
   socket.destroy();
   if (ca) return encodePem("CERTIFICATE", ca.raw);
-  throw new ClusterError("unavailable", `The node at ${options.addr} shows no CA`);
+  throw new ClusterError("unavailable", `The node at ${options.addr} presented no CA certificate`);
 }
 
-/** Host and port of `host:port`, `[IPv6]:port`, or either without a port. */
+/** Splits `host:port` or `[IPv6]:port`. The port defaults to 2377. */
 export function splitAddress(addr: string): { host: string; port: number } {
   const match = /^(?:\[([^\]]+)\]|([^:]+))(?::(\d{1,5}))?$/.exec(addr);
   const host = match?.[1] ?? match?.[2];
   const port = match?.[3] === undefined ? DEFAULT_PORT : Number(match[3]);
   if (host === undefined || port < 1 || port > 65_535) {
-    throw new ClusterError("invalid-argument", `Cannot use address "${addr}": write host:port`);
+    throw new ClusterError("invalid-argument", `Invalid address "${addr}": expected host:port`);
   }
   return { host, port };
 }
 
 function late(addr: string, timeoutMs: number): ClusterError {
-  return new ClusterError("deadline", `${addr} did not answer in ${timeoutMs} ms`, {
+  return new ClusterError("deadline", `${addr} did not respond within ${timeoutMs} ms`, {
     retry: "later",
   });
 }
 
-/** A socket through its handshake; the server's certificate is not judged yet. */
+/** Opens a socket and completes the TLS handshake. The caller must verify the server's certificate. */
 export function openSocket(
   addr: string,
   timeoutMs: number,
@@ -221,7 +220,7 @@ export function openSocket(
       host,
       port,
       minVersion: "TLSv1.3",
-      // A node is known by CN, OU and O of its certificate, not by where it is reached.
+      // A node is identified by the CN, OU and O of its certificate, not by its address.
       checkServerIdentity: () => undefined,
     });
     const timer = setTimeout(() => {
@@ -240,7 +239,7 @@ export function openSocket(
       clearTimeout(timer);
       socket.off("error", onError);
       socket.off("close", onClose);
-      // Until the connection takes over; an unheard error would end the process.
+      // An error event without a listener would crash the process before the caller adds its own.
       socket.on("error", () => undefined);
       socket.setNoDelay(true);
       resolve(socket);
@@ -249,26 +248,26 @@ export function openSocket(
 }
 
 /**
- * It passes: a manager that was off renews its certificate as soon as it finds the others, or itself leads. Or this
- * host's clock is wrong, which askTime() finds out.
+ * The error is temporary: a manager that was powered off renews its certificate once it finds a leader or becomes one.
+ * The other possible cause is a wrong clock on this host, which askTime() detects.
  */
 function expired(addr: string, ended: Ended): ClusterError {
   return new ClusterError(
     "unavailable",
-    `Cannot use the manager at ${addr} yet: its certificate has expired, and it has not renewed it: ${describeEnd(ended)}`,
+    `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeEnd(ended)})`,
     { retry: "later", details: { [EXPIRED]: true } },
   );
 }
 const EXPIRED = "hasCertificateExpired";
 
-/** Whether a connection failed by nothing but the end of the manager's certificate. */
+/** Returns whether a connection failed only because the manager's certificate has expired. */
 export function isExpired(error: unknown): boolean {
   return error instanceof ClusterError && error.details[EXPIRED] === true;
 }
 
 function connectError(addr: string, cause: unknown): ClusterError {
   const code = cause instanceof Error && "code" in cause ? String(cause.code) : "";
-  // OpenSSL's verdicts on the server's certificate; the rest are the network's.
+  // These OpenSSL codes concern the server's certificate. All other errors are network errors.
   if (/CERT|SELF_SIGNED|VERIFY|ISSUER|ALTNAME/.test(code)) {
     return new ClusterError(
       "unauthenticated",
@@ -282,10 +281,10 @@ function connectError(addr: string, cause: unknown): ClusterError {
   });
 }
 
-/** Leaf first. */
+/** Returns the server's certificate chain, leaf first. */
 function presentedChain(socket: TLSSocket): X509Certificate[] {
   const chain: X509Certificate[] = [];
-  // Bun leaves fields out where Node's type has them: without certificate, at the chain's end.
+  // Unlike Node's types, Bun omits fields when there is no certificate and at the end of the chain.
   let next: Partial<DetailedPeerCertificate> | undefined | null = socket.getPeerCertificate(true);
   while (next?.raw && chain.length < CHAIN_MAX) {
     const certificate = new X509Certificate(next.raw);

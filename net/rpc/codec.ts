@@ -1,10 +1,9 @@
 /**
- * Messages as bytes: one msgpack array per frame, `[kind, …]`. Bodies made of objects travel as
- * JSON bytes inside it (2–4 times faster than msgpack of objects), bodies that are bytes (raft,
- * forwarded proposals) as msgpack itself.
+ * Encodes each message as one MessagePack array, `[kind, …]`. Object bodies are embedded as JSON bytes, which is 2–4
+ * times faster than MessagePack. Bodies that contain bytes (Raft messages, forwarded proposals) use MessagePack.
  *
- * Decoding never trusts the peer: what is not a message is undefined, and a body is unknown until
- * its schema (schemas.ts) has seen it. The options are fixed here once; both ends need the same.
+ * Decoding does not trust the peer: invalid input yields undefined, and a body stays `unknown` until its schema
+ * (methods.ts) has validated it. Both ends must use the same MessagePack options.
  */
 import { Packr } from "msgpackr";
 import { unreachable } from "../../core/assert.ts";
@@ -12,31 +11,30 @@ import type { ErrorBody, ErrorCode } from "../../core/errors.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
 
 /**
- * The versions of this protocol that this program speaks, told in the hello. Two peers speak the newest that both
- * know. A change that the other end would not understand raises `newest`; `oldest` follows when no program that knows
- * nothing newer is in use any more.
+ * The range of protocol versions that this binary supports, sent in the hello. Two peers use the newest version that
+ * both support. Raise `newest` for an incompatible change, and `oldest` once no older binary is in use.
  */
 export const PROTOCOL: ProtocolRange = { oldest: 1, newest: 1 };
 export type ProtocolRange = { oldest: number; newest: number };
 
 export type RpcMessage =
   /**
-   * First in both directions. The server's answer says that it has judged our certificate. `atMs`: what time it is, by
-   * the client's clock, and as the server knows it.
+   * The first message in both directions. The server's hello confirms that it accepted the client's certificate. `atMs`
+   * is the client's host time, or the server's cluster time.
    */
   | { kind: "hello"; protocol: ProtocolRange; level: number; atMs?: number }
   | { kind: "request"; id: number; method: string; params: unknown }
   | { kind: "answer"; id: number; result: unknown }
   | { kind: "error"; id: number; error: ErrorBody }
   | { kind: "note"; note: string; body: unknown }
-  /** Says only that its sender lives; not answered. */
+  /** A keepalive. The peer does not respond to it. */
   | { kind: "ping" }
-  /** Last message: why the connection ends. */
+  /** The last message, which gives the reason for closing. */
   | { kind: "bye"; error: ErrorBody }
-  /** Some of the bytes of a large message, to peers of PARTS_LEVEL; others may come between its parts. */
+  /** A fragment of a large message, for peers at PARTS_LEVEL or above. Other messages may arrive between fragments. */
   | { kind: "part"; isLast: boolean; bytes: Uint8Array };
 
-/** A request whose parameters were not read, for their size. */
+/** A request whose parameters were too large to be parsed. */
 export type OversizedRequest = { kind: "oversized"; id: number; method: string; bytes: number };
 
 const KINDS = ["hello", "request", "answer", "error", "note", "ping", "bye", "part"] as const;
@@ -46,7 +44,7 @@ const KIND_NUMBERS = Object.fromEntries(KINDS.map((kind, index) => [kind, index]
   number
 >;
 
-/** Error codes that may come from a peer; others (of a newer build) become `internal`. */
+/** The known error codes. Unknown codes from a newer version become `internal`. */
 const ERROR_CODES: Record<ErrorCode, true> = {
   "invalid-argument": true,
   "failed-precondition": true,
@@ -71,19 +69,19 @@ const packr = new Packr({
   useRecords: false,
   int64AsType: "number",
   encodeUndefinedAsNil: true,
-  // Bytes get memory of their own: they go on to other threads, and a clone of a view copies all of
-  // the memory behind it, here everything that came in one read.
+  // Copy byte fields into their own buffers. They are posted to other threads, and cloning a view would copy the whole
+  // underlying read buffer.
   copyBuffers: true,
 });
 const textEncoder = new TextEncoder();
 const textDecoder = new TextDecoder("utf-8", { fatal: true });
 
-/** A message as one array that begins with its kind's number; its body as `encodeBody` says. */
+/** Encodes a message as an array that starts with the number of its kind. */
 export function encodeMessage(message: RpcMessage): Uint8Array {
   const kind = KIND_NUMBERS[message.kind];
   switch (message.kind) {
     case "hello":
-      // The first release reads one version, and leaves alone what follows.
+      // 0.1.0 reads only the first version number and ignores the remaining elements.
       return packr.pack([
         kind,
         message.protocol.oldest,
@@ -110,40 +108,40 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
   }
 }
 
-/** True for a message that is about the connection by which it comes, and not for whoever speaks through it. */
+/** Returns whether the message concerns the connection itself (hello, ping, bye) and so must not be relayed. */
 export function isOfConnection(payload: Uint8Array): boolean {
-  // An array of up to 15, and its first item: a small number. Source: MessagePack specification.
+  // Byte 0 is a fixarray header and byte 1 is the kind as a fixint. Source: MessagePack specification.
   const kind = KINDS[payload[1] ?? KINDS.length];
   return kind === "hello" || kind === "ping" || kind === "bye";
 }
 
 /**
- * The name of a note, read without the rest; `part` for a part of one. Undefined for other messages, and for names that
- * are longer than any of ours.
+ * Returns a note's name without decoding its body, or `part` for a fragment. Returns undefined for other messages and
+ * for names longer than 31 bytes, which no note has.
  */
 export function nameOfNote(payload: Uint8Array): string | undefined {
   const kind = KINDS[payload[1] ?? KINDS.length];
   if (kind === "part") return kind;
-  // A text of up to 31 bytes: its length, then itself. Source: MessagePack specification.
+  // A fixstr has its length, at most 31, in the low five bits of its first byte. Source: MessagePack specification.
   const head = payload[2] ?? 0;
   if (kind !== "note" || head >> 5 !== 0b101) return undefined;
   return Buffer.from(payload.subarray(3, 3 + (head & 31))).toString("latin1");
 }
 
-/** What goes before a part's bytes, in the form of `encodeMessage`: they are not copied for each of many peers. */
+/** Encodes only the header of a `part` message, so that the fragment's bytes need not be copied for each peer. */
 export function encodePartHead(isLast: boolean, byteCount: number): Uint8Array {
   const head = Buffer.allocUnsafe(PART_HEAD_BYTES);
-  // An array of three: the kind, a boolean, bytes with a length of 32 bits. Source: MessagePack specification.
+  // A fixarray of three elements: the kind, a boolean and a bin32. Source: MessagePack specification.
   head.set([0x93, KIND_NUMBERS.part, isLast ? 0xc3 : 0xc2, 0xc6]);
   head.writeUInt32BE(byteCount, 4);
   return head;
 }
 const PART_HEAD_BYTES = 8;
 
-/** The bytes of notes that go to many peers. */
+/** Caches the encoding of broadcast notes by their body. */
 const encodedNotes = new WeakMap<object, Uint8Array>();
 
-/** A note as bytes. One that goes to many is encoded once for its body, which must not change. */
+/** Encodes a note. A broadcast note is encoded once per body object, so the body must not be modified afterwards. */
 export function encodeNote(note: string, body: object): Uint8Array {
   const known = encodedNotes.get(body);
   if (known) return known;
@@ -154,8 +152,8 @@ export function encodeNote(note: string, body: object): Uint8Array {
 const NOTE_TO_MANY = "shared";
 
 /**
- * Undefined when the bytes are no message of this protocol. Never throws. `paramsBytesMax`: of a method; to read
- * more takes time from everybody, and is not done.
+ * Decodes a message, or returns undefined if the bytes are invalid. Never throws. Parameters larger than
+ * `paramsBytesMax(method)` are not parsed, because parsing them would block the event loop.
  */
 export function decodeMessage(
   payload: Uint8Array,
@@ -164,7 +162,7 @@ export function decodeMessage(
   try {
     return readMessage(payload, paramsBytesMax);
   } catch {
-    // Whatever the codec makes of hostile bytes (RangeError, SyntaxError, its own Error): no message.
+    // The decoder throws various error types on malformed input.
     return undefined;
   }
 }
@@ -220,7 +218,7 @@ function readMessage(
   }
 }
 
-/** Bytes in one of the body's fields keep it msgpack; everything else is JSON. */
+/** Encodes the body as JSON, unless one of its fields holds bytes, in which case MessagePack encodes it. */
 function encodeBody(body: unknown): unknown {
   if (typeof body === "object" && body !== null) {
     for (const value of Object.values(body)) if (value instanceof Uint8Array) return body;
@@ -242,7 +240,7 @@ function readError(body: unknown): ErrorBody | undefined {
   const code = isErrorCode(body.code) ? body.code : "internal";
   const details = "details" in body ? body.details : undefined;
   if (typeof details !== "object" || details === null) return { code, message: body.message };
-  // Values stay unknown; who reads one checks it.
+  // The values stay `unknown`, so each reader must validate them.
   return { code, message: body.message, details: details as Record<string, unknown> };
 }
 

@@ -1,15 +1,12 @@
 /**
- * One end of an RPC connection over a TLS socket; the same code at both ends. What is said over it is channel.ts's;
- * here it becomes frames and bytes.
+ * Runs an RPC channel (channel.ts) over a TLS socket. Client and server use the same code.
  *
- * 1. Messages arrive in the order in which they were queued, but that the notes of BULK_NOTES, in an order of their
- *    own, wait for all others: what a node must have never holds up a sign of life. Notes are dropped whole or sent.
- * 2. A peer that sends nothing at all for SILENT_TICKS_MAX ticks is gone (cut cable, stopped
- *    machine). Each side sends at least a ping per idle tick. Ticks are counted, not read from a
- *    clock: when we ourselves stood still, the peer is not blamed.
- * 3. A connection may be handed over, once: then the peer speaks with somebody else through this end (relay.ts).
+ * 1. Messages arrive in the order in which they were queued, except that all others overtake bulk notes, so assignments
+ *    never delay heartbeats. A note is sent whole or dropped whole.
+ * 2. The connection closes if the peer stops sending keepalives (keepalive.ts).
+ * 3. A connection can be handed over once, after which the peer's messages go to a relay (relay.ts).
  *
- * It does not reconnect (pool.ts) and resends nothing: a request cut off may or may not have run.
+ * It neither reconnects (see pool.ts) nor retransmits: an interrupted request may or may not have run.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -21,9 +18,9 @@ import type { HandOver, PeerIdentity } from "./peer.ts";
 import { watchSilence } from "./keepalive.ts";
 import { createWriter } from "./writer.ts";
 
-/** The largest frame of a peer without certificate: a join request is some kilobytes. */
+/** The frame size limit for a peer without a certificate. A join request has a few kilobytes. */
 const FRAME_BYTES_MAX_UNAUTHENTICATED = 64 * 1024;
-/** The largest frame of a worker to a manager: reports, logs. */
+/** The frame size limit for a worker's messages to a manager, such as status reports and logs. */
 export const FRAME_BYTES_MAX_WORKER = 16 * 1024 * 1024;
 
 export type ConnectionOptions = Omit<
@@ -31,22 +28,22 @@ export type ConnectionOptions = Omit<
   "writer" | "bytesMax" | "known" | "localAddress" | "setTick" | "onEnd"
 > & {
   socket: TLSSocket;
-  /** Told how many bytes have come, as they come. */
+  /** Called with the size of each received chunk. */
   onBytes?: (count: number) => void;
   tickMs?: number;
-  /** Bytes that may wait to be written before notes are dropped. @default 16 MiB */
+  /** The send queue size above which notes are dropped. @default 16 MiB */
   queueBytesMax?: number;
 };
 
 /**
- * Takes over a socket whose TLS handshake is done and begins at once: the client's hello goes out,
- * and silence is counted. `peer` decides which methods and sizes are allowed.
+ * Takes over a socket after its TLS handshake, starts the keepalive, and sends the hello on the client side. `peer`
+ * determines which methods and frame sizes are allowed.
  */
 export function createConnection(options: ConnectionOptions): OwnedConnection {
   const { socket, peer, side } = options;
   const bytesMax = frameBytesMax(peer, side);
   const decoder = createFrameDecoder(bytesMax);
-  /** Whoever has been given the peer's messages. */
+  /** Receives the peer's messages after a handover. */
   let taker: ((payload: Uint8Array) => void) | undefined;
 
   const writer = createWriter(
@@ -58,7 +55,10 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
     tickMs: options.tickMs,
     onTick: () => writer.addIfIdle(encodeMessage({ kind: "ping" })),
     onSilent: (ticks) => {
-      exchange.close(`the peer was silent for ${ticks} s`, "keepalive-timeout");
+      exchange.close(
+        `keepalive timeout: the peer sent nothing for ${ticks} s`,
+        "keepalive-timeout",
+      );
       socket.destroy();
     },
   });
@@ -98,11 +98,11 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
     }
   });
   socket.on("error", (error) => close(describe(error)));
-  socket.on("end", () => close("the peer closed it"));
-  socket.on("close", () => close("the peer closed it"));
+  socket.on("end", () => close("the peer disconnected"));
+  socket.on("close", () => close("the peer disconnected"));
 
-  // Its events may be over already; nobody would tell us again.
-  if (socket.destroyed) queueMicrotask(() => close("the peer closed it"));
+  // A socket that is already destroyed may emit no further event.
+  if (socket.destroyed) queueMicrotask(() => close("the peer disconnected"));
   return { connection: Object.assign(connection, { handOver }), opened, refuse };
 }
 
@@ -111,7 +111,7 @@ function frameBytesMax(peer: PeerIdentity, side: ConnectionOptions["side"]): num
   return side === "server" && peer.role === "worker" ? FRAME_BYTES_MAX_WORKER : FRAME_BYTES_MAX;
 }
 
-/** An error's message with its code (ECONNRESET, …), which some messages of the runtime leave out. */
+/** Returns the error's message with its code, such as ECONNRESET, which some runtime messages omit. */
 export function describe(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return "code" in error && typeof error.code === "string" && !error.message.includes(error.code)

@@ -1,16 +1,16 @@
 /**
- * Frames on a byte stream: a u32 length (big endian), then that many bytes. Pure.
+ * Splits a byte stream into frames: a big-endian u32 length, followed by that many bytes.
  *
- * The decoder keeps what has arrived and nothing more: a peer that announces a large frame makes us
- * allocate only as fast as it sends, and not beyond the limit.
+ * The decoder buffers only the bytes that have arrived, so a peer cannot force a large allocation just by announcing a
+ * large frame.
  */
 import { assert } from "../../core/assert.ts";
 
-/** Largest payload between certified nodes; raft snapshots are sent in smaller pieces. */
+/** The largest payload between authenticated nodes. Raft snapshots are sent in smaller chunks. */
 export const FRAME_BYTES_MAX = 64 * 1024 * 1024;
 export const FRAME_HEAD_BYTES = 4;
 
-/** The length prefix of a payload; they are written one after the other. */
+/** Encodes the length prefix, which the caller writes before the payload. */
 export function encodeFrameHead(payloadBytes: number): Uint8Array {
   assert(payloadBytes <= FRAME_BYTES_MAX, `A frame of ${payloadBytes} bytes is too long`);
   const head = new Uint8Array(FRAME_HEAD_BYTES);
@@ -20,22 +20,21 @@ export function encodeFrameHead(payloadBytes: number): Uint8Array {
 
 export type FrameDecoder = {
   /**
-   * Takes the next bytes, returns the payloads they complete. A payload may share the memory of
-   * `chunk`, which belongs to the decoder from now on.
-   * @throws {RangeError} when a frame is announced that is longer than `bytesMax`: the stream cannot
-   * be read on.
+   * Takes the next chunk and returns the payloads that are now complete. Payloads may share memory with `chunk`, so the
+   * caller must not reuse it.
+   * @throws {RangeError} if a frame exceeds the limit. The stream is unusable afterwards.
    */
   push(chunk: Uint8Array): Uint8Array[];
-  /** Raises or lowers the limit for the frames to come. */
+  /** Changes the size limit for subsequent frames. */
   setLimit(bytesMax: number): void;
 };
 
-/** A decoder for one stream, at its beginning; `bytesMax` limits a payload. */
+/** Creates a decoder for one stream. `bytesMax` limits the size of each payload. */
 export function createFrameDecoder(bytesMax: number): FrameDecoder {
   let limit = bytesMax;
   let chunks: Uint8Array[] = [];
   let size = 0;
-  /** Bytes that must be there before there is anything to do. */
+  /** How many bytes must be buffered before decoding can continue. */
   let wanted = FRAME_HEAD_BYTES;
 
   const join = () => {
@@ -59,9 +58,7 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
         if (rest < wanted) break;
         const length = view.getUint32(offset);
         if (length > limit) {
-          throw new RangeError(
-            `Cannot read a message of ${length} bytes: at most ${limit} are allowed`,
-          );
+          throw new RangeError(`Cannot read a message of ${length} bytes: the limit is ${limit}`);
         }
         wanted += length;
         if (rest < wanted) break;

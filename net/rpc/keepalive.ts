@@ -1,31 +1,31 @@
 /**
- * The proof of life of a connection: each end says something in every tick, and one that has said nothing for
- * SILENT_TICKS_MAX ticks is gone (cut cable, stopped machine). Ticks are counted, not read from a clock: when we
- * ourselves stood still, the peer is not blamed.
+ * Detects dead connections. Each end sends at least one message per tick, and a peer that sends nothing for
+ * SILENT_TICKS_MAX ticks is considered gone. Ticks are counted instead of timed, so that a pause of this process does
+ * not count against the peer.
  */
 const TICK_MS = 1_000;
-/** A connection is closed after 5 to 6 s of silence. */
+/** With the default tick, a connection closes after 5 to 6 s without data. */
 const SILENT_TICKS_MAX = 5;
-/** Where heartbeats are as far apart as this, nothing is said between them. */
+/** From this heartbeat period on, no keepalives are sent between heartbeats. */
 const QUIET_PERIOD_MS = 10_000;
 
 /**
- * The tick of a connection that carries a session. Where heartbeats are far apart it is they that tell when one of the
- * two is gone.
+ * Returns the keepalive interval for a session's connection. With a long heartbeat period, the heartbeats themselves
+ * detect a dead peer.
  */
 export function tickOfSession(heartbeatPeriodMs: number): number {
   return heartbeatPeriodMs < QUIET_PERIOD_MS ? TICK_MS : 2 * heartbeatPeriodMs;
 }
 
 export type SilenceWatch = {
-  /** Something has come from the peer. */
+  /** Records that data has arrived from the peer. */
   heard(): void;
-  /** Counts anew, if this is another tick. */
+  /** Changes the keepalive interval, and restarts the count if it differs. */
   setTick(tickMs: number): void;
   stop(): void;
 };
 
-/** `onTick` is called at each tick, to say something; `onSilent` instead of it once the peer counts as gone. */
+/** Calls `onTick` at each tick to send a keepalive, or `onSilent` once the peer has timed out. */
 export function watchSilence(options: {
   tickMs?: number | undefined;
   onTick(): void;

@@ -2,14 +2,14 @@ import type { ClusterError } from "../../core/errors.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { NodeRole, ShownCertificate } from "../../core/objects/node.ts";
 
-/** Who is at the other end, from its verified certificate; all absent without one. */
+/** The peer's identity from its verified certificate. Without a certificate, only `address` is set. */
 export type PeerIdentity = {
   nodeId?: string;
   clusterId?: string;
   role?: NodeRole;
-  /** Instead of the three: whose certificate has expired, not too long ago. It may ask for the next one only. */
+  /** Set instead of the three fields above if the certificate expired recently. The peer may only renew it. */
   expiredNodeId?: string;
-  /** What it shows; absent without. */
+  /** The key hash and issue time of the presented certificate. */
   certificate?: ShownCertificate;
   /** Remote IP address. */
   address: string;
@@ -18,39 +18,36 @@ export type PeerIdentity = {
 /** One mutual-TLS connection; requests and notes go both ways over it. */
 export type RpcConnection = {
   readonly peer: PeerIdentity;
-  /** This host's address, as it has it itself. */
+  /** The local IP address of the socket, before any NAT. */
   readonly localAddress?: string | undefined;
-  /** What the peer's program understands (core/store/levels.ts), by its hello. */
+  /** The peer's feature level (core/store/levels.ts), from its hello. */
   readonly level: number;
   /**
-   * By how much the time that the peer told in its hello was ahead of the one known here. Absent where one of the two
-   * does not know it; the first release does not tell it.
+   * How far the time in the peer's hello was ahead of this node's time. Absent if either side has no reliable time, or
+   * the peer runs 0.1.0.
    */
   readonly peerAheadMs?: number | undefined;
-  /** @throws {ClusterError} what the peer answered; unavailable when the connection ends; deadline. */
+  /** @throws {ClusterError} the peer's error; unavailable if the connection closes; deadline. */
   request<M extends RpcMethod>(
     method: M,
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
-  /** Queued; false when the connection's queue is full and the note was dropped. */
+  /** Queues a one-way message. Returns false if the queue is full and the message was dropped. */
   note<N extends RpcNote>(note: N, body: RpcNotes[N]["body"]): boolean;
   onNote<N extends RpcNote>(note: N, handler: (body: RpcNotes[N]["body"]) => void): void;
-  /**
-   * How often each end says that it lives, when it has nothing else to say, and looks whether the other one did. Both
-   * ends are to be told the same.
-   */
+  /** Sets the keepalive interval. Both ends must use the same value. */
   setTick(tickMs: number): void;
   /** `reason` is for display; `error` carries the code and the `ErrorReason`, if any. */
   onClose(handler: (reason: string, error?: ClusterError) => void): void;
   close(): void;
-  /** Absent where the peer is already spoken with through another one. */
+  /** Absent on a connection that is itself relayed. */
   readonly handOver?: HandOver;
 };
 
 /**
- * Hands the peer over: what it says from now on goes to `take`, message by message as it came, and to nobody else.
- * Gives what sends a message to it as it is; false when there is no room for it, or the connection has ended.
+ * Redirects all further messages from the peer, still encoded, to `take`. Returns a function that sends an encoded
+ * message to the peer, and returns false if the queue is full or the connection is closed.
  */
 export type HandOver = (
   take: (message: Uint8Array) => void,

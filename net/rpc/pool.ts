@@ -1,16 +1,14 @@
 /**
- * One kept connection to each manager, for raft messages and forwarded requests.
+ * Keeps one connection to each manager, for Raft messages and forwarded requests.
  *
- * 1. At most one connection or attempt per peer; it is made when something is to be sent, and again
- *    when it was lost, not earlier than the back-off allows (100 ms doubling to 2 s, jittered).
- * 2. Notes wait for a connection that is being made, a bounded number; otherwise they are dropped
- *    and the caller learns it (false, and `onUnreachable`). Raft repeats what it needs.
- * 3. Somebody waits for a request, so it does not wait the back-off out: what is known of a failed peer is
- *    at most 100 ms old, then the next request tries anew (once for all that wait). A peer that is back,
- *    or has renewed its certificate, is not refused for what it was.
- * 4. A worker asks seldom: its connections end when nothing was asked over them for a while, for each end says every
- *    second that it lives, which is much on a poor line.
- * 5. The peer is the node it should be (CN of its certificate), whatever answers at its address.
+ * 1. Each peer has at most one connection or attempt. It is opened on demand, with a jittered back-off of 100 ms to 2 s
+ *    after failures.
+ * 2. A bounded number of notes wait for a connection attempt. Others are dropped, which the caller learns; Raft
+ *    retransmits as needed.
+ * 3. A request waits at most 100 ms of the back-off, so a peer that has recovered is usable at once. Waiting requests
+ *    share one attempt.
+ * 4. Workers close idle connections, because one keepalive per second is expensive on a slow WAN link.
+ * 5. The CN of the peer's certificate must match the expected node ID.
  */
 import { backOffMs, scatterMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -23,14 +21,14 @@ import type { TlsIdentity } from "../pki/identity.ts";
 export const BACKOFF_MS_MIN = 100;
 export const BACKOFF_MS_MAX = 2_000;
 const CONNECT_TIMEOUT_MS = 5_000;
-/** Notes waiting for a connection under way; the oldest are of least use to raft, but order counts. */
+/** The limit on notes that wait for a connection attempt. New notes are dropped first, which preserves the order. */
 export const WAITING_NOTES_MAX = 64;
 export const WAITING_BYTES_MAX = 8 * 1024 * 1024;
-/** Peers remembered; managers are few, the bound is against a leak of removed ones. */
+/** Clusters have few managers; this limit only keeps removed managers from accumulating. */
 const PEERS_MAX = 64;
 
 export type RpcPool = {
-  /** False when the note was dropped. `addr` is where the peer is now; a changed one reconnects. */
+  /** Sends a note, or returns false if it was dropped. If `addr` has changed, the pool reconnects. */
   note<N extends RpcNote>(
     nodeId: string,
     addr: string,
@@ -38,8 +36,8 @@ export type RpcPool = {
     body: RpcNotes[N]["body"],
   ): boolean;
   /**
-   * `timeoutMs` covers connecting and answering.
-   * @throws {ClusterError} what the peer answered; unavailable, deadline, unauthenticated, busy.
+   * Sends a request. `timeoutMs` includes the time to connect.
+   * @throws {ClusterError} the peer's error; unavailable, deadline, unauthenticated, busy.
    */
   request<M extends RpcMethod>(
     nodeId: string,
@@ -48,21 +46,21 @@ export type RpcPool = {
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
-  /** Forgets the peers that are not named (members removed). */
+  /** Closes and forgets all peers that are not in `nodeIds`. */
   retain(nodeIds: string[]): void;
-  /** Ends all connections; they are made again with the identity of then (role change). */
+  /** Closes all connections, so that they reopen with the current certificate, for example after a role change. */
   reset(): void;
   close(): void;
 };
 
 export type PoolOptions = {
-  /** Asked at each attempt, so that a renewed certificate is used from then on. */
+  /** Called for each connection attempt, so that a renewed certificate takes effect. */
   tls: () => TlsIdentity;
-  /** The same as `minLevel` of connectRpc. */
+  /** See `minLevel` of connectRpc. */
   minLevel?: () => number;
-  /** For how long a connection is kept over which nothing is asked. @default for good */
+  /** How long a connection without requests stays open. @default forever */
   idleMs?: () => number | undefined;
-  /** An attempt failed, a connection ended or notes were dropped. Advisory. */
+  /** Called when an attempt fails, a connection closes or notes are dropped. It is only a hint. */
   onUnreachable?: (nodeId: string, reason: string) => void;
   log?: (message: string) => void;
   connect?: (options: ConnectOptions) => Promise<RpcConnection>;
@@ -75,25 +73,22 @@ type Peer = {
   addr: string;
   connection?: RpcConnection;
   attempt?: Promise<RpcConnection>;
-  /** The attempt that requests wait for until the back-off allows it. */
+  /** The next connection attempt, which requests wait for during the back-off. */
   nextAttempt?: Promise<RpcConnection>;
-  /** Requests under way. */
+  /** The number of requests in flight. */
   askingCount: number;
   idleTimer?: Timer;
-  /** What to send once connected, with its size. */
+  /** The notes to send once the peer is connected. */
   waiting: ((connection: RpcConnection) => void)[];
   waitingBytes: number;
   failures: number;
-  /** When a new attempt may be made for a note. */
+  /** The earliest time at which a note may trigger a connection attempt. */
   retryAtMs: number;
-  /** The same for a request. */
+  /** The earliest time at which a request may trigger a connection attempt. */
   requestRetryAtMs: number;
 };
 
-/**
- * A pool without connections: each is made at its first use. A peer that cannot be reached is tried
- * again after 50 ms to 2 s, and only when there is something for it.
- */
+/** Creates an empty pool. Each connection is opened on first use. */
 export function createPool(options: PoolOptions): RpcPool {
   const { connect = connectRpc, jitter = Math.random } = options;
   const peers = new Map<string, Peer>();
@@ -109,7 +104,7 @@ export function createPool(options: PoolOptions): RpcPool {
   const peerAt = (nodeId: string, addr: string): Peer => {
     const known = peers.get(nodeId);
     if (known?.addr === addr) return known;
-    // It moved: what is kept of the old address is of no use.
+    // The peer has a new address, so discard the old connection and back-off.
     if (known) forget(known);
     if (peers.size >= PEERS_MAX) {
       const [oldest] = peers.values();
@@ -148,7 +143,7 @@ export function createPool(options: PoolOptions): RpcPool {
       connection.onClose((reason) => {
         delete peer.connection;
         backOff(peer, reason);
-        // One that lasted may be made again at once; one that is cut again and again may not.
+        // Reset the back-off only after a long-lived connection, so that a flapping peer is still throttled.
         if (performance.now() - openedAtMs < BACKOFF_MS_MAX) return;
         peer.failures = 0;
         peer.retryAtMs = 0;
@@ -165,12 +160,12 @@ export function createPool(options: PoolOptions): RpcPool {
     }
   };
 
-  /** The attempt under way, or a new one. */
+  /** Returns the connection attempt in progress, or starts one. */
   const reach = (peer: Peer): Promise<RpcConnection> => {
     if (peer.attempt) return peer.attempt;
     const attempt = open(peer);
     peer.attempt = attempt;
-    // Whoever waits for it sees the error; without anybody it is told by onUnreachable. Bugs stay loud.
+    // Callers and `onUnreachable` already report connection errors. Only bugs become unhandled rejections.
     attempt.catch((error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;
     });
@@ -184,7 +179,9 @@ export function createPool(options: PoolOptions): RpcPool {
     return peer.connection ?? reach(peer);
   };
 
-  /** One promise for all that wait: timers of their own would fire before and after a quick refusal. */
+  /**
+   * All waiting requests share one promise. With separate timers, some would fire just after a fast failure and retry.
+   */
   const connectionTo = (peer: Peer): Promise<RpcConnection> => {
     const waitMs = peer.requestRetryAtMs - performance.now();
     if (peer.attempt || (!peer.nextAttempt && waitMs <= 0)) return reach(peer);
@@ -207,7 +204,7 @@ export function createPool(options: PoolOptions): RpcPool {
       const peer = peerAt(nodeId, addr);
       if (peer.connection) {
         const isQueued = peer.connection.note(note, body);
-        if (!isQueued) options.onUnreachable?.(nodeId, "its queue is full");
+        if (!isQueued) options.onUnreachable?.(nodeId, "the send queue is full");
         return isQueued;
       }
       if (!peer.attempt && performance.now() < peer.retryAtMs) return false;
@@ -216,7 +213,7 @@ export function createPool(options: PoolOptions): RpcPool {
       return queueNote(peer, sizeBytes, (connection) => void connection.note(note, body));
     },
     request: async (nodeId, addr, method, params, { timeoutMs = 10_000 } = {}) => {
-      if (isClosed) throw new ClusterError("unavailable", "This node stops");
+      if (isClosed) throw new ClusterError("unavailable", "This node is shutting down");
       const endsAtMs = performance.now() + timeoutMs;
       const peer = peerAt(nodeId, addr);
       peer.askingCount++;
@@ -281,13 +278,13 @@ function takeQueuedNotes(peer: Peer): Peer["waiting"] {
   return peer.waiting.splice(0);
 }
 
-/** The pool has been closed, or was told another address, or to forget the peer. */
+/** Creates the error for an attempt that became obsolete: the pool closed, or the peer moved or was removed. */
 function movedOn(peer: Peer): ClusterError {
-  const text = `Manager ${peer.nodeId} is not at ${peer.addr} now`;
+  const text = `Connection to manager ${peer.nodeId} at ${peer.addr} cancelled: its address or this node's configuration changed`;
   return new ClusterError("unavailable", text, { retry: "later" });
 }
 
 function notAnswered(peer: Peer, timeoutMs: number): ClusterError {
-  const text = `Manager ${peer.nodeId} at ${peer.addr} did not answer in ${timeoutMs} ms`;
+  const text = `Manager ${peer.nodeId} at ${peer.addr} did not respond within ${timeoutMs} ms`;
   return new ClusterError("deadline", text, { retry: "later" });
 }

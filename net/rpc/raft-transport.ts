@@ -1,23 +1,22 @@
 /**
- * Connections of the consensus thread to the other managers' ports. What consensus sends would
- * otherwise wake the main thread for each message, twice in every write; what comes in still comes
- * through it, for one port serves all.
+ * The Raft thread's own outgoing connections to the other managers. Without them, every outgoing message would wake the
+ * main thread, twice per write. Incoming messages still arrive through the main thread, which owns the port.
  *
- * Main says who the peers are and where (`configure`): it alone knows of roaming managers, of members
- * cut off, and of the certificate. A peer that is not among them is main's to reach.
+ * The main thread supplies the peers and the certificate (`configure`), because only it knows about moved and excluded
+ * managers. It also delivers the messages for any peer that is not configured here.
  */
 import type { NodeId } from "../../core/ids.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
 import type { LineSettings, PeerLines } from "../../core/threads/protocol.ts";
 import { createPool } from "./pool.ts";
 
-/** `failed`: something could not be brought to the peer; advisory. */
+/** Creates the transport. `failed` is called, as a hint, when a message could not be delivered to a peer. */
 export function createPeerLines(failed: (nodeId: NodeId) => void): PeerLines {
   let settings: LineSettings | undefined;
   let addresses = new Map<NodeId, string>();
   const pool = createPool({
     tls: () => {
-      if (!settings) throw new Error("Lines are configured before they are used");
+      if (!settings) throw new Error("The Raft transport was used before it was configured");
       return settings.tls;
     },
     minLevel: () => settings?.level ?? FIRST_LEVEL,

@@ -1,10 +1,10 @@
 /**
- * A manager that brings the sessions of nodes to the leader: it speaks TLS with each of them, and with the leader once
- * for all. What a node and the leader say to each other goes through as it is; what the leader says to many comes once.
+ * Relays node sessions to the leader. This manager terminates each node's TLS connection and keeps one connection to
+ * the leader. Messages pass through unchanged, and the leader sends each broadcast only once per relay.
  *
- * When another one leads, or that connection ends, it ends the sessions that it brought. Their nodes ask it again, and
- * it waits for the next leader with them: a change of leader costs that one no flood of handshakes. Merely not to know
- * who leads changes nothing: it may be this manager that is cut off from the others, or out of disk.
+ * When the leader changes or that connection closes, the relayed sessions end. The nodes reconnect here and wait for
+ * the next leader, which spares the new leader a flood of handshakes. Not knowing the leader does not end the sessions:
+ * this manager itself may be partitioned or out of disk space.
  */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -13,33 +13,38 @@ import { nameOfNote } from "./codec.ts";
 import { isBulkNote, type ManagerAddress, type RpcMethods } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
 
-/** What may wait between two managers: the own parts of hundreds of nodes at once, with their configs. */
+/** The send queue limit between managers. It must hold the assignments and configs of hundreds of nodes at once. */
 export const RELAY_QUEUE_BYTES_MAX = 256 * 1024 * 1024;
 /**
- * How long a node waits here for a leader. There may be one that this manager does not see, and that counts the node's
- * silence: 4 s by the default heartbeat, of which the node has spent up to two.
+ * How long a node waits here for a leader. A leader that this manager cannot see may be counting the node's missed
+ * heartbeats: the default timeout is 4 s, of which up to 2 s have already passed.
  */
 const LEADER_WAIT_MS = 800;
 const ALIVE_PERIOD_MS = 400;
 const RETRY_MS_MIN = 100;
 const RETRY_MS_MAX = 2_000;
-/** When a node that could not be brought to the leader has been told so, and has ended the connection itself. */
+/**
+ * The delay before closing a rejected node's connection, which gives the node time to read the error and disconnect.
+ */
 const REFUSED_CLOSE_MS = 2_000;
-const LEADER_LOST = "the leader has changed, or is out of reach";
+const LEADER_LOST = "the leader has changed or is unreachable";
 
 type Open = RpcMethods["session-open"];
 
 export type Relay = {
-  /** Another manager leads. */
+  /** Starts relaying to this leader. */
   follow(leader: ManagerAddress): void;
-  /** No other one is to be brought nodes to: this manager leads, or the cluster has become small. */
+  /** Stops relaying, because this manager is the leader or the cluster has become small. */
   rest(): void;
-  /** From now on the peer speaks with the leader. @throws {ClusterError} what the leader answers; not-leader */
+  /**
+   * Opens the node's session with the leader, and relays all its further messages.
+   * @throws {ClusterError} the leader's error; not-leader if no leader is connected.
+   */
   open(params: Open["params"], connection: RpcConnection): Promise<Open["result"]>;
   stop(): void;
 };
 
-/** A connection to the leader that it takes nodes by. */
+/** The connection to the leader and the nodes that are relayed over it. */
 type Trunk = { connection: RpcConnection; nodes: Map<number, Node>; timer: Timer };
 type Node = {
   connection: RpcConnection;
@@ -47,7 +52,7 @@ type Node = {
   sessionId?: string;
 };
 
-/** `notLeader`: the answer to a node while there is no leader to bring it to. */
+/** Creates a relay. `notLeader` creates the error for nodes while no leader is connected. */
 export function createRelay(options: {
   connect(leader: ManagerAddress): Promise<RpcConnection>;
   notLeader(): ClusterError;
@@ -55,12 +60,12 @@ export function createRelay(options: {
   let leader: ManagerAddress | undefined;
   let trunk: Trunk | undefined;
   let isStopped = false;
-  /** Whom a loop is trying to reach. */
+  /** The leader that the retry loop is currently connecting to. */
   let reached: ManagerAddress | undefined;
-  /** The leader is of an older version, and takes nobody by others. */
+  /** Set if the leader runs an older version that does not support relays. */
   let isRefused = false;
   let nextId = 1;
-  /** Nodes that wait for a leader. */
+  /** Callbacks that wake the nodes waiting for a leader. */
   const waiting = new Set<() => void>();
 
   const lose = (lost: Trunk) => {
@@ -98,7 +103,7 @@ export function createRelay(options: {
     });
     for (const resolve of waiting) resolve();
   };
-  /** Tries for as long as that one leads. */
+  /** Retries the connection for as long as `target` remains the leader. */
   const reach = async (target: ManagerAddress) => {
     if (reached === target) return;
     reached = target;
@@ -137,7 +142,7 @@ export function createRelay(options: {
   return {
     follow: (next) => {
       if (next.nodeId === leader?.nodeId && next.addr === leader.addr) {
-        // It may have been upgraded since.
+        // The leader may have been upgraded since it last rejected the relay.
         if (isRefused) reach(leader).catch(crash);
         return;
       }
@@ -153,8 +158,8 @@ export function createRelay(options: {
         isGone = true;
       });
       const by = connection.handOver ? await trunkSoon() : undefined;
-      // It has another session by now, perhaps.
-      if (isGone) throw new ClusterError("unavailable", "The node has hung up");
+      // The node may have opened another session in the meantime, which this request must not replace.
+      if (isGone) throw new ClusterError("unavailable", "The node has disconnected");
       const { nodeId, clusterId, role, certificate, address } = connection.peer;
       if (!by || !connection.handOver || !nodeId || !clusterId || !role) throw options.notLeader();
       const id = nextId++;
@@ -205,7 +210,7 @@ function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
   const down = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
     for (const id of body.ids) {
       const node = nodes.get(id);
-      // It does not read: a node that misses something begins anew.
+      // The node's queue is full. Disconnect it, because a node that misses a message needs a new session.
       if (node && !node.send(body.message, isBulk)) node.connection.close();
     }
   };

@@ -1,7 +1,7 @@
 /**
- * The leader's end of what other managers bring (relay.ts): a connection for each node that speaks through one of them,
- * which serves as its own would. Who the node is, is the manager's word, which has seen its certificate; a manager
- * could as well sign itself one.
+ * The leader's end of relayed sessions (relay.ts). Each relayed node gets a virtual connection that behaves like a
+ * direct one. The leader trusts the relay's claim about the node's identity, since any manager could also issue itself
+ * that node's certificate.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -14,34 +14,34 @@ import type { RpcHandlers, RpcNoteHandlers, ServingOptions } from "./serving.ts"
 import type { Writer } from "./writer.ts";
 
 const LOOK_PERIOD_MS = 400;
-/** After so many looks without a word from a manager it is that one who is silent, not its nodes. */
+/** After this many checks without a keepalive, the relay counts as unresponsive and its nodes are excused. */
 const SILENT_LOOKS = 2;
 
 export type Relayed = {
   handlers: Pick<RpcHandlers, "relay-begin" | "relay-open">;
   notes: Pick<RpcNoteHandlers, "relay-up" | "relay-up-bulk" | "relay-end" | "relay-alive">;
-  /** How many nodes each of the managers brings that may, and whether it says nothing at the moment. */
+  /** Returns, for each relay, how many nodes it carries and whether it is unresponsive. */
   loads(): { managerId: NodeId | undefined; count: number; isSilent: boolean }[];
-  /** Ends those that are meant, telling the peers why. */
+  /** Closes the matching connections and sends `reason` to their peers. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   stop(): void;
 };
 
-/** A manager that brings nodes. */
+/** A manager that relays nodes. */
 type Bringer = { nodes: Map<number, Exchange>; silentLooks: number };
 
 function isSilent({ silentLooks }: Bringer): boolean {
   return silentLooks > SILENT_LOOKS;
 }
 
-/** Where the connections of relayed nodes lead. */
+/** Maps each virtual connection to its relay's connection and its ID there. */
 const ways = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
 
 export function isRelayed(connection: RpcConnection): boolean {
   return ways.has(connection);
 }
 
-/** The same note to many: to each manager that brings some of them it goes once. Gives those that cannot take it. */
+/** Broadcasts a note, with only one copy per relay. Returns the connections on which it could not be queued. */
 export function noteToAll<N extends RpcNote>(
   connections: Iterable<RpcConnection>,
   note: N,
@@ -68,8 +68,8 @@ export function noteToAll<N extends RpcNote>(
 }
 
 /**
- * `mustTake` refuses a manager that may not bring nodes now. `serving`: what all connections of this manager serve.
- * `onSilent`: these nodes' manager says nothing.
+ * Creates the leader's end of relays. `mustTake` throws if the manager may not relay now. `serving` returns the
+ * handlers for the virtual connections. `onSilent` receives the nodes of a relay that is unresponsive or gone.
  */
 export function createRelayed(options: {
   mustTake(manager: RpcConnection): void;
@@ -103,10 +103,10 @@ export function createRelayed(options: {
     });
     ways.set(exchange.connection, { by, id });
     nodes.set(id, exchange);
-    /** Without a word to the manager: it has the refusal to pass on. */
+    /** Closes without sending `relay-end`, because the relay must still forward the error to the node. */
     const refuse = () => {
       writer.forget();
-      exchange.close("its session was refused");
+      exchange.close("the node's session was rejected");
     };
     return { exchange, refuse };
   };
@@ -124,9 +124,10 @@ export function createRelayed(options: {
         bringers.set(connection, bringer);
         connection.onClose(() => {
           bringers.delete(connection);
-          // They have their whole time from now on to find another way.
+          // Restart the nodes' heartbeat timeouts, so that they have time to find another manager.
           spare(bringer);
-          for (const exchange of nodes.values()) exchange.close("its manager is gone");
+          for (const exchange of nodes.values())
+            exchange.close("the relaying manager disconnected");
         });
         return {};
       },
@@ -136,7 +137,10 @@ export function createRelayed(options: {
         const nodes = bringers.get(connection)?.nodes;
         const openSession = handlers["session-open"];
         if (!nodes || !openSession || nodes.has(params.id)) {
-          throw new ClusterError("failed-precondition", "Say relay-begin first, and each id once");
+          throw new ClusterError(
+            "failed-precondition",
+            "Invalid relay-open request: relay-begin must come first, and each ID may be used only once",
+          );
         }
         admit?.(params.peer, { level: params.level, role: "worker" });
         const { exchange, refuse } = open(connection, nodes, params);
@@ -178,12 +182,12 @@ export function createRelayed(options: {
 
 type OpenParams = Parameters<NonNullable<RpcHandlers["relay-open"]>>[0];
 
-/** Writes to a node through the manager that brings it, whose own queue has the bounds. */
+/** Creates a writer that sends to a node through its relay. The relay connection's queue enforces the limits. */
 function writerOver(
   by: RpcConnection,
   id: number,
   onFull: (reason: string) => void,
-): Writer & { /** Says nothing more, not that it ends either. */ forget(): void } {
+): Writer & { /** Stops writing without sending `relay-end`. */ forget(): void } {
   let isEnded = false;
   return {
     forget: () => {
@@ -192,8 +196,8 @@ function writerOver(
     add: (message, isBulk = false) => {
       if (isEnded) return;
       if (by.note(isBulk ? "relay-down-bulk" : "relay-down", { ids: [id], message })) return;
-      // Not at once: whoever adds it is not done yet.
-      queueMicrotask(() => onFull("its manager takes no more"));
+      // Close later, because the caller of `add` is still running.
+      queueMicrotask(() => onFull("the send queue to the relaying manager is full"));
     },
     addIfIdle: () => {},
     hasRoom: () => !isEnded,
@@ -202,7 +206,7 @@ function writerOver(
     end: () => {
       if (isEnded) return;
       isEnded = true;
-      by.note("relay-end", { id, reason: "the leader has ended it" });
+      by.note("relay-end", { id, reason: "the leader closed the connection" });
     },
   };
 }

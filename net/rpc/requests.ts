@@ -1,6 +1,6 @@
 /**
- * This end's requests to one peer: each ends, by the peer's answer, by its deadline or with the connection. They are
- * bounded in number and size; one beyond that is refused here, and nothing is sent.
+ * Tracks the requests that this end has sent to one peer. Each ends with a response, a timeout or the connection. A
+ * request that exceeds the count or size limit fails locally and is not sent.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { encodeMessage } from "./codec.ts";
@@ -10,15 +10,15 @@ import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import type { Writer } from "./writer.ts";
 
 const REQUEST_TIMEOUT_MS = 10_000;
-/** Requests waiting for an answer; more are refused as busy. */
+/** The limit on requests that await a response. Further requests fail with `busy`. */
 const PENDING_MAX = 1_000;
 
 export type Requests = {
   send: RpcConnection["request"];
-  /** The peer's answers. One that comes after the deadline is dropped. */
+  /** Resolves a pending request. A response that arrives after the timeout is dropped. */
   answered(id: number, result: unknown): void;
   failed(id: number, error: Error): void;
-  /** Ends all that wait. */
+  /** Rejects all pending requests. */
   end(failure: Error): void;
 };
 
@@ -28,7 +28,7 @@ type Waiter = {
   timer: Timer;
 };
 
-/** No request waits yet. */
+/** Creates the request tracker for one connection. */
 export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
   const pending = new Map<number, Waiter>();
   let nextId = 1;
@@ -43,14 +43,14 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
     if (pending.size >= PENDING_MAX || !writer.hasRoom(payload)) {
       throw new ClusterError(
         "busy",
-        `The connection to ${peer.address} has ${pending.size} requests and ${writer.byteCount} bytes waiting`,
+        `The connection to ${peer.address} is overloaded: ${pending.size} requests and ${writer.byteCount} bytes are pending`,
         { retry: "later" },
       );
     }
     if (payload.length > FRAME_BYTES_MAX) {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot send "${method}": ${payload.length} bytes, at most ${FRAME_BYTES_MAX} are possible`,
+        `Cannot send "${method}": the request has ${payload.length} bytes, but the limit is ${FRAME_BYTES_MAX}`,
       );
     }
   };
@@ -61,7 +61,7 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
       params: RpcMethods[M]["params"],
       { timeoutMs = REQUEST_TIMEOUT_MS }: { timeoutMs?: number } = {},
     ) =>
-      // What is thrown in here rejects.
+      // An exception in the executor rejects the promise.
       new Promise<RpcMethods[M]["result"]>((resolve, reject) => {
         const id = nextId++;
         const payload = encodeMessage({ kind: "request", id, method, params });
@@ -71,12 +71,12 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
           reject(
             new ClusterError(
               "deadline",
-              `${peer.nodeId ?? peer.address} did not answer "${method}" in ${timeoutMs} ms`,
+              `${peer.nodeId ?? peer.address} did not respond to "${method}" within ${timeoutMs} ms`,
               { retry: "later" },
             ),
           );
         }, timeoutMs);
-        // The peer's build decides the result's shape; managers are trusted with it.
+        // Results are not validated here. Managers are trusted, and askNode() validates the results of workers.
         const settled = (result: unknown) => resolve(result as RpcMethods[M]["result"]);
         pending.set(id, { resolve: settled, reject, timer });
         writer.add(payload);

@@ -1,7 +1,6 @@
 /**
- * What waits to be written to one peer, as the bytes of its frames. There are two lines, each in its order: urgent
- * messages go before bulk ones. A large bulk message goes in parts, if the peer takes them, so that a sign of life
- * waits for one part of it at most, on a slow line too.
+ * The send queue of one connection. It has two FIFO lanes, and urgent messages go before bulk messages. A large bulk
+ * message is split into parts if the peer supports that, so a heartbeat waits for at most one part.
  */
 import { encodePartHead } from "./codec.ts";
 import { encodeFrameHead, FRAME_HEAD_BYTES } from "./frame.ts";
@@ -11,21 +10,21 @@ const PART_BYTES = 64 * 1024;
 
 export type Outgoing = {
   add(payload: Uint8Array, isBulk: boolean): void;
-  /** What is written next; undefined when nothing waits. */
+  /** Returns the next bytes to write, or undefined if the queue is empty. */
   next(): Uint8Array | undefined;
-  /** The size of all that waits. */
+  /** The total size of the queued data. */
   readonly byteCount: number;
   clear(): void;
 };
 
-/** `takesParts` is asked at each large message: it is known once the peer has said hello. */
+/** Creates a send queue. `takesParts` is checked for each large message, because only the peer's hello decides it. */
 export function createOutgoing(takesParts: () => boolean): Outgoing {
   let urgent: Uint8Array[] = [];
   let bulk: Uint8Array[] = [];
-  /** The bytes of frames that go out whole before any other begins. */
+  /** The remaining bytes of started frames, which must be written before any other frame. */
   let begun: Uint8Array[] = [];
   let byteCount = 0;
-  /** The first bulk payload is the rest of one that has begun. */
+  /** Set while the first bulk payload is the remainder of a partly sent message. */
   let isInParts = false;
 
   const goesInParts = (payload: Uint8Array) =>

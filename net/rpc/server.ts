@@ -1,12 +1,11 @@
 /**
- * The one listening port of a manager. Owns the listener, its certificate and the bounds on who may
- * hold a connection; each connection is connection.ts's.
+ * The RPC listener. It owns the port, the server certificate and the connection limits.
  *
- * 1. Role and cluster come from a verified certificate (tls.ts); a peer that shows a certificate we
- *    do not accept is told so and closed. Without certificate only methods of role `any` are
- *    served, a few connections at once, for a short time.
- * 2. A new certificate (setTls) counts for new connections; those that exist go on. But when a root is not
- *    trusted any more, whatever was opened by its certificates ends.
+ * 1. A peer's role and cluster come from its verified certificate (tls.ts). A peer with an invalid certificate receives
+ *    the reason and is disconnected. Peers without a certificate are limited in number and time, and may only call
+ *    methods of role `any`.
+ * 2. A new certificate (setTls) applies to new connections. Existing connections stay open unless the root that signed
+ *    the peer's certificate is no longer trusted.
  */
 import type { X509Certificate } from "node:crypto";
 import { type Server, type TLSSocket, createServer } from "node:tls";
@@ -30,34 +29,34 @@ import {
 
 export type { Admit, Call, RpcHandlers, RpcNoteHandlers } from "./serving.ts";
 
-/** Sockets in all; more are closed at once. */
+/** The limit on open sockets. Further sockets are closed at once. */
 export const CONNECTIONS_MAX = 10_000;
-/** Sockets that have not finished their handshake and hello; more are closed at once. */
+/** The limit on sockets that have not finished the handshake and hello. */
 export const OPENING_MAX = 1_024;
-/** Open connections without certificate: joins under way. */
+/** The limit on connections without a certificate, which are mostly joining nodes. */
 export const UNAUTHENTICATED_MAX = 64;
-/** Life of a connection without certificate, and of a handshake. */
+/** The time limit for a handshake, and for a connection without a certificate. */
 export const UNAUTHENTICATED_LIFE_MS = 10_000;
 
 export type RpcServerOptions = {
   host: string;
-  /** 0: any free one. */
+  /** 0 selects any free port. */
   port: number;
   tls: TlsIdentity;
-  /** Absent: the one that the own certificate names. */
+  /** @default the cluster ID in this node's certificate */
   clusterId?: string;
   handlers: RpcHandlers;
   notes?: RpcNoteHandlers;
-  /** Asked at a certified peer's hello and before each of its requests and notes; throws the refusal. */
+  /** Called for an authenticated peer's hello, requests and notes. Throws to reject them. */
   admit?: Admit;
-  /** A peer has said hello. */
+  /** Called after a peer's hello. */
   onConnection?: (connection: RpcConnection) => void;
-  /** A node of the cluster has dialled a line (stream/dial.ts); whoever takes it ends it. @default refused */
+  /** Receives each incoming stream (net/stream) and must close it eventually. @default streams are rejected */
   onLine?: (socket: TLSSocket, nodeId: string) => void;
-  /** Bugs in handlers and refused peers, for the log. */
+  /** Receives handler bugs and rejected connections, for logging. */
   onError?: (where: string, error: unknown) => void;
   limits?: Partial<RpcServerLimits>;
-  /** What this end says that it understands. @default OWN_LEVEL */
+  /** The feature level that this end announces. @default OWN_LEVEL */
   level?: number;
 };
 export type RpcServerLimits = {
@@ -78,17 +77,19 @@ const DEFAULT_LIMITS: RpcServerLimits = {
 
 export type RpcServer = {
   readonly port: number;
-  /** @throws {ClusterError} invalid-argument when the certificate is unreadable; the old one stays. */
+  /**
+   * @throws {ClusterError} invalid-argument if the certificate is unreadable; the old certificate then stays in use.
+   */
   setTls(identity: TlsIdentity): void;
-  /** The connections whose peers said hello. */
+  /** Returns the connections that have completed the hello. */
   connections(): RpcConnection[];
-  /** Ends those that are meant, telling the peers why. */
+  /** Closes the matching connections and sends `reason` to their peers. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
-  /** Ends the listener and every connection. */
+  /** Closes the listener and every connection. */
   close(): Promise<void>;
 };
 
-/** @throws {ClusterError} unavailable when the address cannot be listened on. */
+/** Starts the RPC listener. @throws {ClusterError} unavailable if the address cannot be bound. */
 export async function startRpcServer(options: RpcServerOptions): Promise<RpcServer> {
   const limits = { ...DEFAULT_LIMITS, ...options.limits };
   const { sockets, opening, onSocket, ready } = trackSockets(limits);
@@ -99,12 +100,12 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       ? trustOfNode(identity)
       : trustOf(identity.caCertificatePem, options.clusterId, identity.clock);
   let trust = trustFor(options.tls);
-  /** One that is only the last known would mislead the others. */
+  /** Returns the time to announce to peers. A time that is only a guess is withheld, because it would mislead them. */
   const toldMs = () => (trust.clock?.isGuess ? undefined : clusterTimeMs(trust.clock));
   const tlsOptions = (identity: TlsIdentity) => ({
     ...contextOptions(identity),
     requestCert: true,
-    // We judge ourselves (tls.ts): a joining node has no certificate yet.
+    // verifyPeer() checks certificates instead, because a joining node has none yet.
     rejectUnauthorized: false,
     ALPNProtocols: [STREAM_ALPN],
   });
@@ -117,9 +118,13 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     try {
       peer = verifyPeer(socket, trust);
       if (peer.nodeId === undefined && unauthenticatedCount >= limits.unauthenticatedMax) {
-        refusal = new ClusterError("busy", `${unauthenticatedCount} nodes are joining right now`, {
-          retry: "later",
-        });
+        refusal = new ClusterError(
+          "busy",
+          `Too many nodes are joining at once (${unauthenticatedCount}); try again shortly`,
+          {
+            retry: "later",
+          },
+        );
       }
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -153,10 +158,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     if (peer.nodeId === undefined) {
       unauthenticatedCount++;
       const timer = setTimeout(
-        () =>
-          owned.refuse(
-            new ClusterError("deadline", "A connection without certificate ends after a while"),
-          ),
+        () => owned.refuse(new ClusterError("deadline", "Unauthenticated connection timed out")),
         limits.unauthenticatedLifeMs,
       );
       connection.onClose(() => {
@@ -172,7 +174,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
         connection.onClose(() => open.delete(connection));
         options.onConnection?.(connection);
       },
-      // Whoever was closed before its hello, or is not admitted, is told so and knows by itself what to do.
+      // Log only protocol mismatches. A peer that is rejected for another reason receives the error and handles it.
       (error: unknown) => {
         if (!isProtocolUnknown(error)) return;
         options.onError?.(`connection of ${peer.nodeId ?? "a node"} at ${peer.address}`, error);
@@ -181,7 +183,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
   };
 
   const server: Server = createServer(
-    // Half open: for lines. An RPC connection ends with its first half.
+    // Streams need half-open sockets. An RPC connection closes as soon as either direction ends.
     {
       ...tlsOptions(options.tls),
       allowHalfOpen: true,
@@ -189,7 +191,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     },
     onSecure,
   );
-  // In Bun this is the TLSSocket itself, before its handshake.
+  // In Bun, this event delivers the TLSSocket itself, before its handshake.
   server.on("connection", (socket) => onSocket(socket as TLSSocket));
   server.on("tlsClientError", (_error, socket) => socket?.destroy());
 
@@ -206,7 +208,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       trust = next;
       const reason = new ClusterError(
         "unauthenticated",
-        "The cluster's root CA has changed, and this connection was opened by a certificate of the old one",
+        "The cluster's root CA has changed, and this connection used a certificate from the old CA",
         { retry: "later" },
       );
       for (const { certificate, refuse } of open.values()) {
@@ -219,7 +221,9 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     },
     close: async () => {
       const closed = new Promise<void>((resolve) => server.close(() => resolve()));
-      const reason = new ClusterError("unavailable", "This manager stops", { retry: "later" });
+      const reason = new ClusterError("unavailable", "This manager is shutting down", {
+        retry: "later",
+      });
       for (const owned of open.values()) owned.refuse(reason);
       for (const socket of opening.keys()) socket.destroy();
       const lingering = setTimeout(() => {
@@ -235,7 +239,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
 /** Enforces the limits on sockets, and closes each socket that is not `ready` within the handshake timeout. */
 function trackSockets(limits: RpcServerLimits) {
   const sockets = new Set<TLSSocket>();
-  /** Sockets that are not yet through handshake and hello. */
+  /** The sockets that have not finished the handshake and hello, with their timeouts. */
   const opening = new Map<TLSSocket, Timer>();
   const onSocket = (socket: TLSSocket) => {
     if (sockets.size >= limits.connectionsMax || opening.size >= limits.openingMax) {
@@ -247,7 +251,7 @@ function trackSockets(limits: RpcServerLimits) {
       socket,
       setTimeout(() => socket.destroy(), limits.unauthenticatedLifeMs),
     );
-    // Until the connection takes over; an unheard error would end the process.
+    // An error event without a listener would crash the process before the connection adds its own.
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       sockets.delete(socket);

@@ -1,6 +1,6 @@
 /**
- * What the peer of one connection asks and tells: whether it may, whether it can be read, and who here serves it. The
- * number of requests served at once is bounded. Nothing that a peer sends throws out of here.
+ * Serves the requests and notes that arrive on one connection: checks the peer's role, validates the parameters and
+ * calls the handler. Concurrent requests are bounded, and no input from the peer causes an uncaught exception.
  */
 import { AssertionError } from "../../core/assert.ts";
 import { ClusterError, type ErrorBody, toErrorBody } from "../../core/errors.ts";
@@ -21,7 +21,7 @@ import {
 } from "./methods.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 
-/** Answers of this end. A method without handler is answered not-implemented. */
+/** The request handlers of this end. A method without a handler fails with not-implemented. */
 export type RpcHandlers = {
   [M in RpcMethod]?: (
     params: RpcMethods[M]["params"],
@@ -32,28 +32,28 @@ export type RpcNoteHandlers = {
   [N in RpcNote]?: (body: RpcNotes[N]["body"], connection: RpcConnection) => void;
 };
 
-/** What a peer is to be admitted to: a method's role, or for a hello what the least of the nodes may. */
+/** The access that a peer requests: the role that the method requires, or `worker` for a hello. */
 export type Call = {
-  /** What the peer's program understands (core/store/levels.ts). */
+  /** The peer's feature level (core/store/levels.ts). */
   level: number;
   role: NodeRole;
 };
 export type Admit = (peer: PeerIdentity, call: Call) => void;
 
-/** All that a node with an expired certificate may ask. */
+/** The only method that a node with an expired certificate may call. */
 const METHOD_OF_EXPIRED: RpcMethod = "renew-certificate";
-/** The peer's requests being served; more are answered busy. Without certificate: a few. */
+/** The limit on concurrently served requests per connection. Further requests fail with `busy`. */
 const SERVING_MAX = 1_000;
 const SERVING_UNAUTHENTICATED_MAX = 4;
 
 export type ServingOptions = {
   handlers?: RpcHandlers | undefined;
   notes?: RpcNoteHandlers | undefined;
-  /** Asked before each request and note of a certified peer; throws the refusal. */
+  /** Called before each request and note from an authenticated peer. Throws to reject it. */
   admit?: Admit | undefined;
-  /** Failures that are no refusals: bugs in handlers. */
+  /** Called when a handler throws anything but a ClusterError, which indicates a bug. */
   onHandlerError?: ((method: string, error: unknown) => void) | undefined;
-  /** Takes the message that answers a request. */
+  /** Sends an encoded response. */
   answer(payload: Uint8Array): void;
 };
 
@@ -63,11 +63,11 @@ export type Serving = {
   onNote: RpcConnection["onNote"];
 };
 
-/** The peer is that of the connection, which handlers are given too. */
+/** Creates the server side of a connection. Handlers receive `connection` to identify the caller. */
 export function createServing(connection: RpcConnection, options: ServingOptions): Serving {
   const { peer } = connection;
   const { handlers = {}, notes = {}, answer } = options;
-  /** Each is of its note, whose schema the body has passed. */
+  /** The handlers for each note. They receive only bodies that passed that note's schema. */
   const noteHandlers = new Map<RpcNote, ((body: unknown) => void)[]>();
   let servingCount = 0;
 
@@ -81,14 +81,17 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     check(method, METHODS[method].role);
     const handler = handlers[method];
     if (!handler) {
-      throw new ClusterError("not-implemented", `"${method}" is not served here`);
+      throw new ClusterError(
+        "not-implemented",
+        `This node does not serve the RPC method "${method}"`,
+      );
     }
     const parsed = METHODS[method].params.safeParse(params);
     if (!parsed.success) {
       const [issue] = parsed.error.issues;
       throw new ClusterError(
         "invalid-argument",
-        `Cannot read the parameters of "${method}": ${issue?.path.join(".") ?? ""}: ${issue?.message ?? "invalid"}`,
+        `Invalid parameters for "${method}": ${issue?.path.join(".") ?? ""}: ${issue?.message ?? "invalid"}`,
       );
     }
     return handler(parsed.data, connection);
@@ -98,16 +101,16 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     let payload: Uint8Array;
     try {
       if (!isRpcMethod(method)) {
-        throw new ClusterError("not-implemented", `"${method.slice(0, 64)}" is no method`);
+        throw new ClusterError("not-implemented", `Unknown RPC method "${method.slice(0, 64)}"`);
       }
       payload = encodeMessage({ kind: "answer", id, result: await call(method, params) });
       if (payload.length > FRAME_BYTES_MAX) {
-        throw new ClusterError("internal", `The answer has ${payload.length} bytes, too many`);
+        throw new ClusterError("internal", `The response is too large (${payload.length} bytes)`);
       }
     } catch (error) {
       if (!(error instanceof ClusterError)) options.onHandlerError?.(method, error);
       payload = encodeError(id, toErrorBody(error));
-      // A broken invariant is for nobody to catch.
+      // A failed assertion means that the state is corrupt, so the process must exit.
       if (error instanceof AssertionError) crash(error);
     } finally {
       servingCount--;
@@ -116,7 +119,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
   };
 
   const onNote: RpcConnection["onNote"] = (note, handler) => {
-    // The body's type is the note's: it is checked by the note's schema.
+    // The cast is safe because the note's schema validates the body before the handler runs.
     const anyBody = handler as (body: unknown) => void;
     noteHandlers.set(note, [...(noteHandlers.get(note) ?? []), anyBody]);
   };
@@ -130,7 +133,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     request: ({ id, method, params }) => {
       const most = peer.nodeId === undefined ? SERVING_UNAUTHENTICATED_MAX : SERVING_MAX;
       if (servingCount >= most) {
-        const message = `This connection has ${servingCount} requests under way, at most ${most} are allowed`;
+        const message = `This connection has reached its limit of ${most} concurrent requests`;
         answer(encodeError(id, { code: "busy", message }));
         return;
       }
@@ -142,11 +145,11 @@ export function createServing(connection: RpcConnection, options: ServingOptions
       try {
         check(note, NOTES[note].role);
       } catch (error) {
-        // One-way: there is nobody to tell. It is dropped.
+        // Notes have no response, so a rejected note is dropped silently.
         if (error instanceof ClusterError) return;
         throw error;
       }
-      // Consensus sends thousands a second, and checks the bytes itself.
+      // Skip the schema for Raft notes: thousands arrive per second, and Raft validates the bytes itself.
       const parsed = isRaftBody(note, body) ? { data: body } : NOTES[note].body.safeParse(body);
       if (!parsed.data) return;
       for (const handler of noteHandlers.get(note) ?? []) handler(parsed.data);
@@ -155,23 +158,23 @@ export function createServing(connection: RpcConnection, options: ServingOptions
   };
 }
 
-/** An error as the message that answers request `id`. */
+/** Encodes an error response to request `id`. */
 export function encodeError(id: number, error: ErrorBody): Uint8Array {
   return encodeMessage({ kind: "error", id, error });
 }
 
-/** @throws {ClusterError} unauthenticated, forbidden: the certificate is not one for this. */
+/** @throws {ClusterError} unauthenticated or forbidden if the peer's certificate does not have the required role. */
 function checkCertificate(peer: PeerIdentity, name: string, role: NodeRole): void {
   if (peer.nodeId === undefined) {
     const isExpired = peer.expiredNodeId !== undefined;
     if (isExpired && name === METHOD_OF_EXPIRED) return;
     const needed = isExpired ? "a certificate that has not expired" : "a node certificate";
-    throw new ClusterError("unauthenticated", `"${name}" needs ${needed}`);
+    throw new ClusterError("unauthenticated", `RPC "${name}" requires ${needed}`);
   }
   if (role === "manager" && peer.role !== "manager") {
     throw new ClusterError(
       "forbidden",
-      `"${name}" needs a manager's certificate, node ${peer.nodeId} has a ${peer.role}'s`,
+      `RPC "${name}" requires a manager certificate, but node ${peer.nodeId} has a ${peer.role} certificate`,
     );
   }
 }

@@ -1,4 +1,4 @@
-/** The outcome of `work`, or, when that does not come within `ms`, a rejection with what `late` gives. */
+/** Awaits `work`, but rejects with the error from `late` if it takes longer than `ms`. */
 export async function within<T>(work: Promise<T>, ms: number, late: () => Error): Promise<T> {
   const end = Promise.withResolvers<never>();
   const timer = setTimeout(() => end.reject(late()), ms);

@@ -1,11 +1,11 @@
 /**
- * Who a TLS peer is. The TLS library's verdict comes first, then ours: signed by the cluster's own
- * CA, a node's certificate, of our cluster. An unverified certificate's subject is never looked at:
- * a foreign CA writes whatever OU it likes.
+ * Authenticates TLS peers. After the TLS library's own verification, the certificate must be a node certificate of this
+ * cluster, signed directly by the cluster's CA. The subject of an unverified certificate is never read, because a
+ * foreign CA can put any OU into it.
  *
- * The library judges dates by the host's clock, which may be wrong. So of dates it is not believed, neither when it
- * finds fault with them nor when it finds none: they are judged here, by the time as far as it is known. Only the end
- * counts. That a certificate begins later than now says that one of two clocks is wrong, not that its holder is.
+ * The library checks dates against the host's clock, which may be wrong, so its result on dates is ignored and the
+ * expiry is checked here against the cluster's time. A start date in the future is accepted: it only shows that one of
+ * the two clocks is wrong.
  */
 import { createHash, X509Certificate } from "node:crypto";
 import type { SecureContextOptions, TLSSocket } from "node:tls";
@@ -18,18 +18,18 @@ import type { PeerIdentity } from "./peer.ts";
 import { type ClockError, judgingTimeMs, type TlsIdentity } from "../pki/identity.ts";
 
 /**
- * A node whose certificate has expired may ask for the next one for so long: it was switched off, or cut off.
- * Stock has no way back but to leave and join.
+ * How long after expiry a node that was offline may still renew its certificate. Docker Swarm requires such a node to
+ * leave and rejoin.
  */
 export const EXPIRED_MS_MAX = 90 * 86_400_000;
 
-/** Whom we believe: certificates of these CAs that name this cluster (any, while joining), by our time. */
+/** The trusted CAs, the required cluster ID (absent while joining), and the clock for checking expiry. */
 export type Trust = { authorities: X509Certificate[]; clusterId?: string } & Pick<
   TlsIdentity,
   "clock" | "heardAtMs"
 >;
 
-/** `clusterId`: absent while joining; `clock`: where the host's is wrong. */
+/** Builds the trust settings. Omit `clusterId` while joining. `clock` corrects a wrong host clock. */
 export function trustOf(caCertificatePem: string, clusterId?: string, clock?: ClockError): Trust {
   const authorities = decodeCertificates(caCertificatePem).map((der) => new X509Certificate(der));
   return {
@@ -39,14 +39,14 @@ export function trustOf(caCertificatePem: string, clusterId?: string, clock?: Cl
   };
 }
 
-/** Trust of a certified node: its CA and the cluster that its own certificate names. */
+/** Builds a member node's trust settings from its CA and the cluster ID in its own certificate. */
 export function trustOfNode(identity: TlsIdentity): Trust {
   const { caCertificatePem, certificatePem, clock, heardAtMs } = identity;
   const trust = trustOf(caCertificatePem, readCertificate(certificatePem).clusterId, clock);
   return heardAtMs === undefined ? trust : { ...trust, heardAtMs };
 }
 
-/** The chain goes along (leaf, then CA), so that a joining node can compare the CA's digest. */
+/** Returns the TLS options for this node. The chain includes the CA, so that a joining node can check its digest. */
 export function contextOptions(identity: TlsIdentity): SecureContextOptions {
   return {
     cert: identity.certificatePem + identity.caCertificatePem,
@@ -58,13 +58,13 @@ export function contextOptions(identity: TlsIdentity): SecureContextOptions {
   };
 }
 
-/** `hasEnded`: nobody is to believe the peer, for its certificate was good until then. */
+/** `hasEnded` is set if the certificate has expired, in which case `peer` must not be trusted. */
 export type JudgedPeer = { peer: PeerIdentity; hasEnded?: Ended };
 export type Ended = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
 
 /**
- * The peer's identity; without certificate only its address.
- * @throws {ClusterError} unauthenticated when it shows a certificate that never was one of our cluster.
+ * Verifies the peer's certificate and reports an expiry separately. Without a certificate, only the address is set.
+ * @throws {ClusterError} unauthenticated if the certificate was not issued by this cluster.
  */
 export function judgePeer(socket: TLSSocket, trust: Trust): JudgedPeer {
   const address = plainAddress(socket.remoteAddress);
@@ -74,17 +74,19 @@ export function judgePeer(socket: TLSSocket, trust: Trust): JudgedPeer {
     new ClusterError("unauthenticated", `Cannot accept the certificate of ${address}: ${why}`);
   if (!socket.authorized) {
     const verdict = authorizationErrorOf(socket);
-    // It names one of several faults. What a date may hide is looked for here.
+    // The library reports only one fault. If that is a date, repeat the checks whose failure it could be hiding.
     if (!DATE_VERDICTS.has(verdict) || !isForNodes(certificate)) {
-      throw refuse(`it is not valid here (${verdict})`);
+      throw refuse(`TLS verification failed (${verdict})`);
     }
   }
   const issuer = trust.authorities.find((authority) => isSignedBy(certificate, [authority]));
   if (!issuer) throw refuse("it is not signed by this cluster's CA");
   const identity = identityOf(certificate);
-  if (!identity) throw refuse("it is no node's certificate");
+  if (!identity) throw refuse("it is not a node certificate");
   if (trust.clusterId !== undefined && identity.clusterId !== trust.clusterId) {
-    throw refuse(`it is of cluster "${identity.clusterId}", this is "${trust.clusterId}"`);
+    throw refuse(
+      `it belongs to cluster "${identity.clusterId}", but this is cluster "${trust.clusterId}"`,
+    );
   }
   const { nodeId, clusterId, role } = identity;
   const peer = { nodeId, clusterId, role, certificate: shownCertificate(certificate), address };
@@ -93,7 +95,7 @@ export function judgePeer(socket: TLSSocket, trust: Trust): JudgedPeer {
   return nowMs > endMs ? { peer, hasEnded: { nodeId, endMs, nowMs } } : { peer };
 }
 
-/** OpenSSL's names, which Bun and Node give. */
+/** OpenSSL's error codes for invalid dates, as Bun and Node report them. */
 const DATE_VERDICTS = new Set(["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"]);
 /** Server and client authentication. Source: RFC 5280 §4.2.1.12. */
 const NODE_USAGES = ["1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2"];
@@ -103,10 +105,9 @@ function isForNodes({ keyUsage }: { keyUsage?: string[] | undefined }): boolean 
 }
 
 /**
- * The peer's identity; without certificate only its address. One whose certificate has ended not long ago is
- * `expiredNodeId` only.
- * @throws {ClusterError} unauthenticated when it shows a certificate that is not a valid one of our
- * cluster.
+ * Returns the peer's verified identity. Without a certificate, only the address is set. A recently expired certificate
+ * sets `expiredNodeId` instead of the node's identity.
+ * @throws {ClusterError} unauthenticated if the certificate is not valid in this cluster.
  */
 export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
   const { peer, hasEnded } = judgePeer(socket, trust);
@@ -124,7 +125,7 @@ export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
 
 export function describeEnd({ endMs, nowMs }: Omit<Ended, "nodeId">): string {
   const text = (ms: UnixMs) => `${new Date(ms).toISOString().slice(0, 19)}Z`;
-  return `it ended ${text(endMs)}, and here it is ${text(nowMs)}`;
+  return `expiry time ${text(endMs)}, current time on this node ${text(nowMs)}`;
 }
 
 function shownCertificate({ publicKey, validFrom }: X509Certificate): ShownCertificate {
@@ -132,16 +133,16 @@ function shownCertificate({ publicKey, validFrom }: X509Certificate): ShownCerti
   return { key: key.digest("base64"), atMs: Date.parse(validFrom) };
 }
 
-/** What the peer shows, believed or not. */
+/** Returns the certificate that the peer presented, without verifying it. */
 export function certificateOf(socket: TLSSocket): X509Certificate | undefined {
   const raw = rawCertificate(socket);
   return raw && new X509Certificate(raw);
 }
 
-/** How many certificates of a shown chain are read; no company has more up to its root. */
+/** How many certificates of a presented chain are read. Real corporate chains are shorter. */
 const CHAIN_LENGTH_MAX = 8;
 
-/** What the peer has shown, its own certificate first, then those of the authorities in between. */
+/** Returns the chain that the peer presented: its own certificate, then the intermediate CAs. */
 export function shownChain(socket: TLSSocket): X509Certificate[] {
   type Shown = { raw?: Uint8Array; issuerCertificate?: Shown };
   const chain: X509Certificate[] = [];
@@ -154,7 +155,7 @@ export function shownChain(socket: TLSSocket): X509Certificate[] {
   return chain;
 }
 
-/** Undefined without a certificate; Bun then gives an object without fields. */
+/** Returns undefined if the peer sent no certificate, in which case Bun returns an empty object. */
 function rawCertificate(socket: TLSSocket): Uint8Array | undefined {
   const shown: { raw?: Uint8Array } | null | undefined = socket.getPeerCertificate();
   return shown?.raw;
@@ -165,7 +166,7 @@ function authorizationErrorOf(socket: TLSSocket): string {
   return reasonOf(error);
 }
 
-/** IPv4 addresses on a dual-stack socket come as ::ffff:a.b.c.d. */
+/** Strips the ::ffff: prefix that IPv4 addresses have on a dual-stack socket. */
 function plainAddress(address: string | undefined): string {
   return (address ?? "").replace(/^::ffff:(?=\d+\.\d+\.\d+\.\d+$)/, "");
 }

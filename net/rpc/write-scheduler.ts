@@ -1,24 +1,23 @@
 /**
- * The turns in which connections write what can wait. A step of what all nodes have goes to thousands of them, each
- * with an encryption of its own.
+ * Schedules bulk writes across connections. One update of the shared assignments goes to thousands of connections, each
+ * with its own TLS encryption.
  *
- * 1. At once that would hold up this thread, and with it the word by which managers keep a leader: so it is done in
- *    slices, between which everything else has its time.
- * 2. All of them begun together would all end late, and fill the memory of both ends: so some are served whole before
- *    others begin. One whose line is slow gives its place away after a while, and goes on beside them.
+ * 1. Writing to all at once would block the event loop and delay Raft heartbeats, so writes run in short time slices.
+ * 2. Starting all writes together would finish them all late and fill both ends' memory, so only a few connections
+ *    write at a time. A slow connection gives up its slot after a while and continues without one.
  */
 const SLICE_MS = 5;
 const PLACES = 64;
 const PLACE_MS = 100;
 
-/** A place among those that write; to be given back, once or more often, when nothing waits or the connection ends. */
+/** A write slot. Call `end` when the queue is empty or the connection closes; repeated calls are harmless. */
 export type Turn = { end(): void };
 
 let waiting: ((turn: Turn) => void)[] = [];
 let taken = 0;
 let isPlanned = false;
 
-/** Calls `write` soon, after those that wait already. */
+/** Queues `write`, which is called once a slot is free. */
 export function takeTurn(write: (turn: Turn) => void): void {
   waiting.push(write);
   plan();
@@ -27,7 +26,7 @@ export function takeTurn(write: (turn: Turn) => void): void {
 function plan(): void {
   if (isPlanned || waiting.length === 0 || taken >= PLACES) return;
   isPlanned = true;
-  // Sockets are read and urgent messages written between two of these.
+  // setImmediate lets socket reads and urgent writes run between two slices.
   setImmediate(writeSlice);
 }
 

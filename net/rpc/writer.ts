@@ -1,38 +1,39 @@
 /**
- * Writes to one peer's socket, no faster than the peer takes it. What is added in one turn goes out in one write; bulk
- * messages alone wait until it is this connection's turn among all (write-scheduler.ts).
- * Owns the bounds of what waits, and the end of the socket.
+ * Writes to one peer's socket with back-pressure, and enforces the send queue limits. Messages added in one event loop
+ * tick go out in one write. Bulk messages wait for a slot from write-scheduler.ts.
  */
 import type { TLSSocket } from "node:tls";
 import { FRAME_BYTES_MAX } from "./frame.ts";
 import { createOutgoing } from "./send-queue.ts";
 import { takeTurn, type Turn } from "./write-scheduler.ts";
 
-/** Bytes waiting to be written above which notes are dropped and requests refused as busy. */
+/** The queue size above which notes are dropped and requests fail with `busy`. */
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
-/** Answers are sent above QUEUE_BYTES_MAX too, up to here; beyond it the peer is not reading. */
+/** Responses may exceed QUEUE_BYTES_MAX up to this size. Beyond it, the peer is assumed not to be reading. */
 const QUEUE_BYTES_LIMIT = 2 * FRAME_BYTES_MAX;
-/** How long a closing side waits until its last bytes are taken. */
+/** How long a closing socket may take to flush its last bytes. */
 const LINGER_MS = 1_000;
 
 export type Writer = {
-  /** Nothing is taken any more after the end. */
+  /** Queues a message. Does nothing after end(). */
   add(payload: Uint8Array, isBulk?: boolean): void;
-  /** Adds it if nothing else was added since the last call of this function. */
+  /** Queues the message only if no urgent message was added since the previous call. */
   addIfIdle(payload: Uint8Array): void;
-  /** One payload may pass the bound when nothing waits, or a large one could never be sent. */
+  /**
+   * Returns whether the payload fits the queue. An empty queue accepts any size, so that large messages can be sent.
+   */
   hasRoom(payload: Uint8Array): boolean;
-  /** The size of all that waits. */
+  /** The total size of the queued data. */
   readonly byteCount: number;
-  /** So much waits that the peer cannot be reading. */
+  /** True if so much is queued that the peer cannot be reading. */
   readonly isStuck: boolean;
-  /** Ends the socket after what it still takes at once. */
+  /** Writes as much as the socket accepts immediately, then closes it. */
   end(): void;
 };
 
 /**
- * `takesParts` is asked at each large message: it is known once the peer has said hello. `queueBytesMax`: above which
- * notes are dropped.
+ * Creates the writer for a socket. `takesParts` returns whether the peer accepts split messages, which its hello
+ * decides. Notes are dropped once `queueBytesMax` bytes are queued.
  */
 export function createWriter(
   socket: TLSSocket,
@@ -52,7 +53,7 @@ export function createWriter(
     while (!isBlocked && !isEnded) {
       const bytes = outgoing.next();
       if (!bytes) break;
-      // False means "taken, but wait": the socket says when it has drained.
+      // write() returns false if it buffered the bytes; wait for the `drain` event then.
       isBlocked = !socket.write(bytes);
     }
     if (isEnded || outgoing.byteCount === 0) turn?.end();
@@ -64,7 +65,7 @@ export function createWriter(
   const add = (payload: Uint8Array, isBulk = false) => {
     if (isEnded) return;
     outgoing.add(payload, isBulk);
-    // What waits for its turn is no sign of life.
+    // A queued bulk message may be delayed, so it does not replace a keepalive.
     if (!isBulk) isIdle = false;
     if (isFlushPlanned || isBlocked) return;
     if (!isBulk) {

@@ -93,7 +93,10 @@ describeLab(
         intervalMs: 50,
       });
       const breaks = () =>
-        lab.hosts.reduce((sum, host) => sum + host.agentLog().split("broke off").length, 0);
+        lab.hosts.reduce(
+          (sum, host) => sum + host.agentLog().split("download interrupted").length,
+          0,
+        );
       const before = breaks();
       await setHostLink(lab.name, ROUTER_PORT, "down");
       await waitFor("the hosts to notice", () => breaks() > before);
@@ -140,7 +143,10 @@ describeLab(
         return [count(1), count(2)];
       };
       const comingCount = () =>
-        lab.hosts.reduce((sum, host) => sum + host.agentLog().split("comes by way").length, 0);
+        lab.hosts.reduce(
+          (sum, host) => sum + host.agentLog().split("through the site cache").length,
+          0,
+        );
       await push(lab, `${repository}:2`, [LAYER_BYTES]);
       await setLine(SLOW_LINE);
       const before = comingCount();

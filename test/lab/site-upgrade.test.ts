@@ -128,7 +128,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     };
     expect(await refusal("--to", "/no/such")).toContain('Cannot read --to "/no/such"');
     expect(await refusal("--to", "/etc/hosts")).toContain("it is not a Linux binary");
-    expect(await refusal("--to", "/bin/true")).toContain("does not say its version as a shoal");
+    expect(await refusal("--to", "/bin/true")).toContain("did not print a shoal version");
     expect(await refusal("--to", files.next, "--only", "h9")).toContain('no host "h9"');
   });
 
@@ -171,7 +171,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await host.powerOn();
     await host.startDockerd();
     const result = await upgrading;
-    expect(result.stderr).toContain("it ended, or its host did, before it was well");
+    expect(result.stderr).toContain("it exited, or the host restarted, before it became healthy");
     expect(await versionOf(host)).toMatchObject({ sha256: old.sha256 });
   });
 });

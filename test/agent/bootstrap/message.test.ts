@@ -54,7 +54,7 @@ test("parsePeers() takes a list of hosts, and names what is wrong with another",
     'peer "h1:2378" in --cluster-peers: bootstrap uses IPv4 on port',
   );
   expect(() => parsePeers("[fd00::1]")).toThrow("bootstrap uses IPv4");
-  expect(() => parsePeers("h1:99999")).toThrow('"h1:99999": write host:port');
+  expect(() => parsePeers("h1:99999")).toThrow('"h1:99999": expected host:port');
   expect(() => parsePeers(Array.from({ length: 16 }, (_, i) => `h${i}`).join())).toThrow(
     "16 peers",
   );

@@ -7,7 +7,7 @@ const settings = (NoProxy = "") => ({
   NoProxy,
 });
 
-test("an address has the proxy of its protocol", () => {
+test("a URL uses the proxy configured for its scheme", () => {
   expect(proxyFor(new URL("http://registry.test/v2/"), settings())).toBe("http://clear.test:3128");
   expect(proxyFor(new URL("https://registry.test/v2/"), settings())).toBe(
     "http://secure.test:3129",
@@ -31,13 +31,13 @@ test.each([
   ["10.1.2.3", "https://10.1.2.3:5000", true],
   ["fd00::/8", "https://[fd12::1]:5000", true],
   ["10.0.0.0/99, nonsense/8", "https://10.1.2.3", false],
-])("NoProxy %p leaves out %s: %p", (noProxy, url, isLeftOut) => {
+])("NoProxy %p excludes %s: %p", (noProxy, url, isLeftOut) => {
   expect(proxyFor(new URL(url), settings(noProxy)) === undefined).toBe(isLeftOut);
 });
 
-test("a proxy whose credentials the engine keeps to itself is refused", () => {
+test("a proxy whose credentials the engine masks is rejected", () => {
   const HttpsProxy = "http://xxxxx:xxxxx@secure.test:3129";
   expect(() => proxyFor(new URL("https://registry.test"), { HttpsProxy })).toThrow(
-    "the engine's proxy wants credentials",
+    "the engine's HTTP proxy requires credentials",
   );
 });

@@ -13,7 +13,7 @@ test.each([
   ["ship:5000/app", "ship:5000", "app", "latest"],
   [`10.0.0.1:5000/a/b/c:x_1@${DIGEST}`, "10.0.0.1:5000", "a/b/c", DIGEST],
   ["[fd00::1]:5000/app:1", "[fd00::1]:5000", "app", "1"],
-])("%s is of registry %s", (reference, registry, repository, version) => {
+])("%s belongs to registry %s", (reference, registry, repository, version) => {
   expect(parseImageName(reference)).toEqual({ registry, repository, version });
 });
 
@@ -26,6 +26,6 @@ test.each([
   "registry.test/a//b",
   "app:1?x=y",
   "app:one two",
-])("%p names no image of a registry", (reference) => {
+])("%p is not a registry image reference", (reference) => {
   expect(parseImageName(reference)).toBeUndefined();
 });

@@ -40,7 +40,7 @@ async function* given(...chunks: Uint8Array[]): AsyncGenerator<Uint8Array> {
   for (const chunk of chunks) yield chunk;
 }
 
-test("a registry that answers without a byte is asked again after a while, not at once", async () => {
+test("an empty registry response is retried after a back-off", async () => {
   let askedCount = 0;
   const { part } = open(async () => {
     askedCount += 1;
@@ -48,11 +48,11 @@ test("a registry that answers without a byte is asked again after a while, not a
   });
   expect((await part(WISH)).bytes.length).toBe(0);
   expect(askedCount).toBeGreaterThan(0);
-  // 100 ms, then 200 ms, and so on.
+  // The delays are 100 ms, 200 ms, and so on.
   expect(askedCount).toBeLessThan(5);
 });
 
-test("an answer of which nothing is read is ended", async () => {
+test("a response whose body is never read is aborted", async () => {
   let given: AbortSignal | undefined;
   const { part } = open(async (_digest, _at, signal) => {
     given = signal;
@@ -62,7 +62,7 @@ test("an answer of which nothing is read is ended", async () => {
   while (!given?.aborted) await Bun.sleep(5);
 });
 
-test("a layer comes in parts, also where the registry begins anew each time", async () => {
+test("a layer resumes even if the registry does not support ranges", async () => {
   const { part } = open(async (_digest, at) => ({
     from: 0,
     chunks: given(BYTES.subarray(0, Math.min(BYTES.length, at + 300))),

@@ -1,10 +1,10 @@
-/** An engine that pulls images from where it is told to, over HTTP, and keeps their layers. */
+/** A mock engine that pulls images over HTTP and stores their layers. */
 import { rmSync } from "node:fs";
 import { sha256 } from "./mock-registry.ts";
 
 export type MockEngine = {
   socket: string;
-  /** Names of images, with their digests. */
+  /** Image references, including their digests. */
   images: Set<string>;
   /** Layers by digest. */
   layers: Map<string, Uint8Array>;

@@ -1,4 +1,4 @@
-/** A registry on loopback with one image, which notes what it is asked and can break off. */
+/** A mock registry on loopback with one image. It records requests and can interrupt responses. */
 import { createServer } from "node:http";
 
 export const sha256 = (bytes: Uint8Array | string) =>
@@ -7,16 +7,16 @@ export const sha256 = (bytes: Uint8Array | string) =>
 export type MockRegistry = {
   /** `127.0.0.1:<port>`. */
   host: string;
-  /** `<method> <path> <range> <authorization>`, as far as there is one. */
+  /** The requests as `<method> <path> <range> <authorization>`, without absent parts. */
   asked: string[];
-  /** Of layers. */
+  /** The layer bytes sent so far. */
   sentBytes: number;
   digest: string;
   layers: { digest: string; bytes: Uint8Array }[];
-  /** Each layer's answer ends after so many bytes, once they are taken: with its connection they may be lost. */
+  /** Interrupts each layer response after this many bytes, once `isTaken` confirms that the client has stored them. */
   breakAfter: number | undefined;
   isTaken: (digest: string, length: number) => boolean;
-  /** Answers this instead, if it gives something. */
+  /** Overrides the response, unless it returns undefined. */
   answer: (path: string, authorization: string | undefined) => Answer | undefined;
   isSilent: boolean;
   stop(): void;

@@ -34,7 +34,7 @@ async function bytesOf(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {
   return Buffer.concat(all);
 }
 
-test("a registry without credentials gives manifests and parts of layers", async () => {
+test("an anonymous registry serves manifests and layer ranges", async () => {
   const registry = open();
   expect((await registry.manifest("latest")).digest).toBe(mock.digest);
   const [layer] = mock.layers;
@@ -43,40 +43,45 @@ test("a registry without credentials gives manifests and parts of layers", async
   expect((await bytesOf(chunks)).length).toBe(10);
 });
 
-test("credentials are sent only when they are asked for, as they are asked for", async () => {
+test("credentials are sent only after a challenge, in the requested scheme", async () => {
   mock.answer = (_path, authorization) =>
     authorization === BASIC
       ? undefined
       : { status: 401, headers: { "WWW-Authenticate": 'Basic realm="lab"' } };
   await open(USER).manifest("1");
   expect(mock.asked).toEqual(["GET /v2/app/manifests/1", `GET /v2/app/manifests/1 ${BASIC}`]);
-  expect(open().manifest("1")).rejects.toThrow("wants credentials");
-  expect(open({ ...USER, password: "x" }).manifest("1")).rejects.toThrow("answered 401");
+  expect(open().manifest("1")).rejects.toThrow("requires credentials");
+  expect(open({ ...USER, password: "x" }).manifest("1")).rejects.toThrow(
+    "responded with status 401",
+  );
 });
 
 test.each([
   [USER, `GET /token?service=s&scope=repository%3Aapp%3Apull ${BASIC}`],
   [{ identitytoken: "refresh" }, "POST /token"],
   [undefined, "GET /token?service=s&scope=repository%3Aapp%3Apull"],
-])("a token is got from the service that the registry names, by %p", async (given, asked) => {
-  mock.answer = (path, authorization) => {
-    if (path.startsWith("/token")) return { status: 200, body: '{"token":"t"}' };
-    if (authorization === "Bearer t") return undefined;
-    const challenge = `Bearer realm="http://${mock.host}/token",service="s",scope="repository:app:pull"`;
-    return { status: 401, headers: { "WWW-Authenticate": challenge } };
-  };
-  const registry = open(given);
-  await registry.manifest("1");
-  await registry.manifest("1");
-  expect(mock.asked).toEqual([
-    "GET /v2/app/manifests/1",
-    asked,
-    "GET /v2/app/manifests/1 Bearer t",
-    "GET /v2/app/manifests/1 Bearer t",
-  ]);
-});
+])(
+  "a token is fetched from the registry's token service with credentials %p",
+  async (given, asked) => {
+    mock.answer = (path, authorization) => {
+      if (path.startsWith("/token")) return { status: 200, body: '{"token":"t"}' };
+      if (authorization === "Bearer t") return undefined;
+      const challenge = `Bearer realm="http://${mock.host}/token",service="s",scope="repository:app:pull"`;
+      return { status: 401, headers: { "WWW-Authenticate": challenge } };
+    };
+    const registry = open(given);
+    await registry.manifest("1");
+    await registry.manifest("1");
+    expect(mock.asked).toEqual([
+      "GET /v2/app/manifests/1",
+      asked,
+      "GET /v2/app/manifests/1 Bearer t",
+      "GET /v2/app/manifests/1 Bearer t",
+    ]);
+  },
+);
 
-test("another host, which a registry sends us to, does not get the credentials", async () => {
+test("credentials do not follow a redirect to another host", async () => {
   const other = await startRegistry();
   mock.answer = (path, authorization) => {
     if (!authorization) return { status: 401, headers: { "WWW-Authenticate": "Basic" } };
@@ -87,16 +92,18 @@ test("another host, which a registry sends us to, does not get the credentials",
   other.stop();
 });
 
-test("a registry that redirects in a circle, or answers nonsense, is refused", async () => {
+test("a redirect loop and invalid manifests are rejected", async () => {
   mock.answer = (path) => ({ status: 302, headers: { Location: path } });
-  expect(open().manifest("1")).rejects.toThrow("redirects without an end");
+  expect(open().manifest("1")).rejects.toThrow("redirected too many times");
   mock.answer = () => ({ status: 200, headers: { "Content-Type": "text/html" }, body: "Welcome" });
-  expect(open().manifest("1")).rejects.toThrow('manifests of type "text/html" are not known');
+  expect(open().manifest("1")).rejects.toThrow('unsupported manifest type "text/html"');
   mock.answer = () => undefined;
-  expect(open().manifest(`sha256:${"0".repeat(64)}`)).rejects.toThrow("manifest is not sha256:000");
+  expect(open().manifest(`sha256:${"0".repeat(64)}`)).rejects.toThrow(
+    "does not match digest sha256:000",
+  );
 });
 
-test("a mirror is asked first, without credentials, and the registry where it fails", async () => {
+test("a mirror is tried first, without credentials, and the registry is the fallback", async () => {
   const mirror = await startRegistry();
   mirror.answer = () => ({ status: 401, headers: { "WWW-Authenticate": "Basic" } });
   const registry = open(USER, [endpoint(`http://${mirror.host}`, true), endpoint()]);
@@ -120,7 +127,7 @@ test.each(["/cache/hub", "/cache/hub/", "/cache/hub/v2/"])(
   },
 );
 
-test("what may pass is told from what does not", async () => {
+test("temporary errors are distinguished from permanent errors", async () => {
   for (const [status, code] of [
     [503, "unavailable"],
     [429, "unavailable"],
@@ -129,32 +136,32 @@ test("what may pass is told from what does not", async () => {
     mock.answer = () => ({ status, body: "why" });
     expect(open().manifest("1")).rejects.toMatchObject({
       code,
-      message: `${mock.host} answered ${status}: why`,
+      message: `${mock.host} responded with status ${status}: why`,
     });
   }
 });
 
-test("a layer that stops coming ends by an error", async () => {
+test("a stalled layer download fails", async () => {
   mock.breakAfter = 1_000;
   const { chunks } = await open().layer(mock.layers[0]?.digest ?? "", 0);
   expect(bytesOf(chunks)).rejects.toMatchObject({ code: "unavailable" });
 });
 
-test("a registry leads to no file of this host, and to no address that is none", async () => {
+test("redirects to local files and invalid URLs are rejected", async () => {
   const path = join(mkdtempSync(join(tmpdir(), "registry-")), "secret");
   writeFileSync(path, "secret");
   const { digest = "" } = mock.layers[0] ?? {};
   mock.answer = () => ({ status: 307, headers: { Location: `file://${path}` } });
-  expect(open().layer(digest, 0)).rejects.toThrow('names "file:"');
+  expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
   const challenge = `Bearer realm="file://${path}"`;
   mock.answer = () => ({ status: 401, headers: { "WWW-Authenticate": challenge } });
-  expect(open().layer(digest, 0)).rejects.toThrow('names "file:"');
+  expect(open().layer(digest, 0)).rejects.toThrow('unsupported scheme "file:"');
   mock.answer = () => ({ status: 307, headers: { Location: "http://[" } });
-  expect(open().layer(digest, 0)).rejects.toThrow("redirects to no address");
+  expect(open().layer(digest, 0)).rejects.toThrow("redirected to an invalid URL");
   rmSync(dirname(path), { recursive: true });
 });
 
-test("a refusal that does not end is told by its beginning", async () => {
+test("only the start of an endless error response is read", async () => {
   let isClosed = false;
   const endless = createServer((_request, response) => {
     response.writeHead(500).write("why ".repeat(100));
@@ -165,12 +172,12 @@ test("a refusal that does not end is told by its beginning", async () => {
   await new Promise<void>((resolve) => endless.listen(0, "127.0.0.1", resolve));
   const { port } = endless.address() as AddressInfo;
   const registry = open(undefined, [endpoint(`http://127.0.0.1:${port}`)]);
-  expect(registry.manifest("1")).rejects.toThrow("answered 500: why why");
+  expect(registry.manifest("1")).rejects.toThrow("responded with status 500: why why");
   while (!isClosed) await Bun.sleep(5);
   endless.close();
 });
 
-test("a registry that answers by TLS, whatever it says, is sent nothing in clear", async () => {
+test("a registry that responds over TLS, even with an error, is never contacted over plain HTTP", async () => {
   const { certificatePem: cert, keyPem: key } = await makeNode(
     await makeCluster("r"),
     "worker",
@@ -184,12 +191,14 @@ test("a registry that answers by TLS, whatever it says, is sent nothing in clear
   });
   const trusting = endpoint(`https://127.0.0.1:${secure.port}`);
   trusting.tls.rejectUnauthorized = false;
-  expect(open(USER, [trusting, endpoint()]).manifest("1")).rejects.toThrow("answered 503: busy");
+  expect(open(USER, [trusting, endpoint()]).manifest("1")).rejects.toThrow(
+    "responded with status 503: busy",
+  );
   expect(mock.asked).toEqual([]);
   await secure.stop(true);
 });
 
-test("a registry on a host's loopback that is not there is not waited for", async () => {
+test("a missing loopback registry fails at once", async () => {
   mock.stop();
   expect(open().manifest("1")).rejects.toMatchObject({ code: "failed-precondition" });
 });

@@ -22,7 +22,7 @@ let dir: string;
 let registry: MockRegistry;
 let port: number;
 let started: Started[] = [];
-/** Small layers of all kinds, so that each host has some of them to get. */
+/** Many small, distinct layers, so that every host downloads some. */
 const LAYERS = Array.from({ length: 12 }, (_, n) => new Uint8Array(100_000 + n).fill(n));
 const BYTES = LAYERS.reduce((sum, { length }) => sum + length, 0);
 
@@ -73,7 +73,7 @@ const seed = ({ images }: Started, version = "1") =>
 const hasAll = ({ engine }: Started) =>
   registry.layers.every(({ digest }) => engine.layers.has(digest));
 
-test("three hosts get an image, of which each byte leaves the registry once", async () => {
+test("three hosts pull an image, and the registry sends each byte once", async () => {
   const hosts = HOSTS.map((host) => start(host));
   const seeds = await Promise.all(hosts.map((host) => seed(host)));
   expect(hosts.map(hasAll)).toEqual([true, true, true]);
@@ -82,12 +82,12 @@ test("three hosts get an image, of which each byte leaves the registry once", as
     expect([...engine.images]).toEqual([expect.stringContaining("127.0.0.1:")]);
     await seeds[n]?.release();
     expect([...engine.images]).toEqual([]);
-    // Each has got a part of it.
+    // No host downloaded all layers.
     expect(readdirSync(own).length).toBeLessThan(LAYERS.length);
   }
 });
 
-test("a host that is away is passed over, and one of another site is not answered", async () => {
+test("an unreachable host is skipped, and a host of another site is rejected", async () => {
   const [a, b] = HOSTS;
   if (!a || !b) throw new Error("There are hosts");
   const [first, stranger] = [start(a), start(b, [b])];
@@ -99,13 +99,13 @@ test("a host that is away is passed over, and one of another site is not answere
   expect(stranger.engine.pulled).toEqual([]);
 });
 
-test("a host whose agent restarts is waited for, and goes on with what it had", async () => {
+test("a host whose agent restarts is waited for and resumes its download", async () => {
   const [a, b] = HOSTS;
   if (!a || !b) throw new Error("There are hosts");
   const first = start(a, [a, b], 60_000);
   const seeding = seed(first);
   while (first.engine.pulled.length === 0) await Bun.sleep(5);
-  // The first layer of which b is asked waits for it.
+  // Host a now waits at the first layer that host b must download.
   await Bun.sleep(200);
   start(b, [a, b]);
   await seeding;
@@ -114,7 +114,7 @@ test("a host whose agent restarts is waited for, and goes on with what it had", 
   expect(readdirSync(join(dir, b.nodeId)).length).toBeGreaterThan(0);
 });
 
-test("an answer that ends too early costs what was missing, and an agent goes on with what the last one had", async () => {
+test("a download resumes after an interrupted response and after an agent restart", async () => {
   const [a] = HOSTS;
   if (!a) throw new Error("There are hosts");
   registry.breakAfter = 60_000;
@@ -125,7 +125,7 @@ test("an answer that ends too early costs what was missing, and an agent goes on
   await seed(first);
   expect(hasAll(first)).toBe(true);
   expect(registry.sentBytes).toBe(BYTES);
-  // Half of a layer is there, and of another one what a power cut has left.
+  // Leave one partial layer, and another that a power failure has corrupted.
   await first.images.end();
   first.engine.stop();
   started = [];
@@ -140,7 +140,7 @@ test("an answer that ends too early costs what was missing, and an agent goes on
   expect(hasAll(second)).toBe(true);
 });
 
-test("what the registry refuses is left to the engine, with the reason in the log", async () => {
+test("after a registry error the pull is left to the engine, and the reason is logged", async () => {
   const [a] = HOSTS;
   if (!a) throw new Error("There are hosts");
   const host = start(a, [a]);
@@ -150,15 +150,15 @@ test("what the registry refuses is left to the engine, with the reason in the lo
   await seed(host);
   await host.images.seed({ reference: "registry.test:99999/app" }, () => undefined);
   expect(host.logged).toEqual([
-    `The engine gets an image by itself: ${registry.host} answered 403: not for you`,
-    "An image comes by way of the site: ",
-    `The engine gets an image by itself: ${registry.host} answered 404`,
-    'The engine gets an image by itself: "registry.test:99999" is no address of a registry',
+    `Site cache unavailable for this image; the engine pulls it directly: ${registry.host} responded with status 403: not for you`,
+    "Pulling image through the site cache: ",
+    `Site cache unavailable for this image; the engine pulls it directly: ${registry.host} responded with status 404`,
+    'Site cache unavailable for this image; the engine pulls it directly: Invalid registry address "registry.test:99999"',
   ]);
   expect([...host.engine.images]).toEqual([]);
 });
 
-test("an image that the engine has is not pulled, and names that another agent has left go", async () => {
+test("an image that the engine has is not pulled, and leftover loopback names are removed", async () => {
   const [a] = HOSTS;
   if (!a) throw new Error("There are hosts");
   const left = `127.0.0.1:4000/shoal-site/${"a".repeat(32)}@${registry.digest}`;

@@ -16,7 +16,7 @@ type FakeStream = {
   more: LogTask[];
   granted: number;
   isClosed: boolean;
-  /** One line of the task with this number. */
+  /** Sends one line of the task with this number. */
   say(task: number, time: number, text?: string): void;
 };
 
@@ -100,7 +100,7 @@ const show = (item: LogItem) =>
     : `${item.isLast ? "last" : "notice"}: ${item.reasons.join(", ")}`;
 
 describe("collectLogs() without follow", () => {
-  test("merges nodes by time and tells at the end what is missing", async () => {
+  test("merges nodes by time and reports missing logs at the end", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     put("t2", "n12");
@@ -128,7 +128,7 @@ describe("collectLogs() without follow", () => {
     ]);
   });
 
-  test("grants a node what the reader has taken, not before", async () => {
+  test("grants bytes to a node only after the reader has consumed them", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, WISH);
@@ -143,7 +143,7 @@ describe("collectLogs() without follow", () => {
     expect(streams[0]?.isClosed).toBe(true);
   });
 
-  test("tries a node again that is ready but between two sessions", async () => {
+  test("retries a ready node that is between two sessions", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, WISH);
@@ -156,7 +156,7 @@ describe("collectLogs() without follow", () => {
     expect(await collection.next()).toBeUndefined();
   });
 
-  test("does not begin a node's log anew when it was lost half way", async () => {
+  test("does not restart a node's log that was interrupted midway", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, WISH);
@@ -169,7 +169,7 @@ describe("collectLogs() without follow", () => {
     expect(streams).toHaveLength(1);
   });
 
-  test("of one task asks its node only", async () => {
+  test("contacts only the task's node for a single task", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     put("t2", "n11");
@@ -179,7 +179,7 @@ describe("collectLogs() without follow", () => {
     collection.close();
   });
 
-  test("of a service without tasks ends at once", async () => {
+  test("ends at once for a service without tasks", async () => {
     const collection = await collectLogs(world().ports, WISH);
     expect(await collection.next()).toBeUndefined();
   });
@@ -188,7 +188,7 @@ describe("collectLogs() without follow", () => {
 describe("collectLogs() with follow", () => {
   const FOLLOW = { ...WISH, follow: true, tail: 0 };
 
-  test("takes in tasks that begin later, on nodes known and new", async () => {
+  test("includes tasks that start later, on known and new nodes", async () => {
     const { ports, streams, put, listeners } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, FOLLOW);
@@ -197,7 +197,7 @@ describe("collectLogs() with follow", () => {
     put("t3", "n12");
     put("t4", "n12", "preparing");
     await until(() => streams.length === 2 && streams[0]?.more.length === 1);
-    // Of a task that begins now, everything is new.
+    // A task that starts later is requested without `tail`.
     expect(streams[0]?.more).toEqual([{ id: "t2", container: "web.1.t2", isTty: false }]);
     expect(streams[1]?.open.tasks.map((task) => task.id)).toEqual(["t3"]);
     streams[0]?.say(1, 11);
@@ -208,7 +208,7 @@ describe("collectLogs() with follow", () => {
     expect(await collection.next()).toBeUndefined();
   });
 
-  test("names a node that is away at once and once, and goes on after the last line", async () => {
+  test("reports an unreachable node once, immediately, and resumes after the last line", async () => {
     const { ports, streams, put } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, { ...WISH, follow: true });
@@ -221,7 +221,7 @@ describe("collectLogs() with follow", () => {
     streams[1]?.sink.end({ taskCount: 0, reason: "node n11 disconnected unexpectedly" });
     await until(() => streams.length === 3);
     expect(streams[2]?.open.tasks[0]?.since).toBe("1767225600.000000011");
-    // The engine gives the last line once more.
+    // The engine repeats the last line.
     streams[2]?.say(0, 11);
     streams[2]?.say(0, 12);
     expect((await collection.next())?.map(show)).toEqual(["n11/t1 12"]);
@@ -235,7 +235,7 @@ describe("collectLogs() with follow", () => {
     await until(() => streams.length === 1);
     streams[0]?.sink.end({ taskCount: 0, reason: "the leader is not available" });
     await until(() => streams.length === 2);
-    // Nothing of the past was wanted, but what was written meanwhile is.
+    // `tail=0` excludes old lines, but the lines written since the request started are needed.
     expect(Number(streams[1]?.open.tasks[0]?.since)).toBeGreaterThan(1_700_000_000);
     collection.close();
     expect(state.isLinkClosed).toBe(true);
@@ -254,7 +254,7 @@ describe("collectLogs() with follow", () => {
     expect(await last).toBeUndefined();
   });
 
-  test("ends when this node is no manager any more", async () => {
+  test("ends when this node is no longer a manager", async () => {
     const { ports, streams, put, listeners } = world();
     put("t1", "n11");
     const collection = await collectLogs(ports, FOLLOW);

@@ -1,10 +1,10 @@
-/** Two ends of an RPC connection without a network: notes arrive in order, in a later turn. */
+/** An in-memory RPC connection pair. Notes arrive in order, in a later event loop tick. */
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { RpcNote } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 
 export type FakeConnection = RpcConnection & {
-  /** Set: notes are not taken, as with a full queue. */
+  /** While set, notes are rejected as if the queue were full. */
   isFull: boolean;
   sent: RpcNote[];
 };
@@ -57,7 +57,7 @@ function fakeEnd(peerId: string): End {
         return true;
       },
       onNote: (note, handler) => {
-        // The body is of the note by note()'s own type.
+        // The cast is safe because note() types the body.
         handlers.set(note, [...(handlers.get(note) ?? []), handler as (body: unknown) => void]);
       },
       onClose: (handler) => void closers.push(handler),

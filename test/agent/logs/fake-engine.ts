@@ -1,4 +1,4 @@
-/** An engine that has containers' logs and nothing else, over the real socket. */
+/** A fake engine on a real socket that serves only container logs. */
 import { mkdtempSync, rmSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
@@ -7,23 +7,23 @@ import { waitFor } from "../../../scripts/lab/command.ts";
 
 export type FakeContainer = {
   isRunning: boolean;
-  /** What the answer's body is now. */
+  /** The log so far. */
   body: Buffer;
-  /** Also after it was answered, while somebody follows. */
+  /** Appends to the log and sends the bytes to current followers. */
   say(bytes: Buffer): void;
   stop(): void;
 };
 export type FakeLogEngine = {
   socketPath: string;
   containers: Map<string, FakeContainer>;
-  /** Targets, in order. */
+  /** The request targets, in order. */
   requests: string[];
   openCount(): number;
   add(name: string, body?: Buffer, isRunning?: boolean): FakeContainer;
   stop(): Promise<void>;
 };
 
-/** One frame of the engine's log, with its time. */
+/** Encodes one timestamped frame of the engine's log stream. */
 export function engineFrame(stream: number, time: string, line: string): Buffer {
   const text = Buffer.from(`${time} ${line}`);
   const head = Buffer.alloc(8);
@@ -32,7 +32,7 @@ export function engineFrame(stream: number, time: string, line: string): Buffer 
   return Buffer.concat([head, text]);
 }
 
-/** `2026-01-01T00:00:00.000000007Z` for 7. */
+/** Returns, for example, `2026-01-01T00:00:00.000000007Z` for 7. */
 export function timeOf(number: number): string {
   return `2026-01-01T00:00:00.${String(number).padStart(9, "0")}Z`;
 }
@@ -100,7 +100,7 @@ export async function startFakeLogEngine(): Promise<FakeLogEngine> {
   return engine;
 }
 
-/** Waits until it is so. */
+/** Polls until the condition holds. */
 export async function until(condition: () => boolean): Promise<void> {
   await waitFor(String(condition), condition, { intervalMs: 2 });
 }

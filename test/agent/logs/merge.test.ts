@@ -22,7 +22,7 @@ const collect = async (sources: RecordSource<LogRecord>[]) => {
   return out;
 };
 
-test("mergeByTime() gives all records in the order of time", async () => {
+test("mergeByTime() yields all records in timestamp order", async () => {
   const batch = fc.array(fc.nat(50), { maxLength: 8 });
   await fc.assert(
     fc.asyncProperty(fc.array(fc.array(batch, { maxLength: 4 }), { maxLength: 9 }), async (all) => {
@@ -42,7 +42,7 @@ test("mergeByTime() gives all records in the order of time", async () => {
   );
 });
 
-test("mergeByTime() keeps the order of a source whose times step back", async () => {
+test("mergeByTime() keeps the order of a source whose timestamps jump backwards", async () => {
   const merged = await collect([
     sourceOf([[record(0, 5), record(0, 3), record(0, 6)]]),
     sourceOf([[record(1, 4)]]),
@@ -55,7 +55,7 @@ test("mergeByTime() keeps the order of a source whose times step back", async ()
   ]);
 });
 
-test("mergeByTime() gives what it has before it waits", async () => {
+test("mergeByTime() yields pending records before it waits for a source", async () => {
   const gate = Promise.withResolvers<LogRecord[] | undefined>();
   const slow = [[record(0, 1)]];
   const merged = mergeByTime([

@@ -30,7 +30,7 @@ describe("records", () => {
     );
   });
 
-  test("that are cut off are none", () => {
+  test("are rejected when truncated", () => {
     const bytes = encodeRecords([{ stream: 1, task: 0, payload: Buffer.from("abc") }], 11);
     expect(decodeRecords(bytes.subarray(0, 10))).toBeUndefined();
     expect(decodeRecords(bytes.subarray(0, 5))).toBeUndefined();
@@ -45,7 +45,7 @@ describe("utcTime()", () => {
     ["2026-01-01T00:30:00.123456789+01:00", "2025-12-31T23:30:00.123456789Z"],
     ["2026-11-22", undefined],
     ["hello", undefined],
-  ])("makes of %s %p", (text, expected) => {
+  ])("converts %s to %p", (text, expected) => {
     expect(utcTime(text)).toBe(expected);
   });
 
@@ -55,7 +55,7 @@ describe("utcTime()", () => {
 });
 
 describe("createFrameSplitter()", () => {
-  test("finds the frames wherever the stream is cut", () => {
+  test("finds the frames wherever the stream is split", () => {
     const frames = [1, 2, 3].map((n) => engineFrame((n % 2) + 1, timeOf(n), `line ${n}\n`));
     const bytes = Buffer.concat(frames);
     fc.assert(
@@ -74,14 +74,14 @@ describe("createFrameSplitter()", () => {
     );
   });
 
-  test("puts times into UTC", () => {
+  test("converts timestamps to UTC", () => {
     const split = createFrameSplitter(0);
     const [record] = split(engineFrame(1, "2026-01-01T02:00:00.5+02:00", "x\n"));
     expect(record && recordTime(record)).toBe("2026-01-01T00:00:00.500000000Z");
     expect(Buffer.from(record?.payload ?? []).toString()).toEndWith("Z x\n");
   });
 
-  test("refuses what is no log", () => {
+  test("rejects data that is not a log stream", () => {
     expect(() => createFrameSplitter(0)(Buffer.from("HTTP/1.1 200 OK"))).toThrow("frame of");
     const error = engineFrame(3, "Error", "grabbing logs: EOF\n");
     expect(() => createFrameSplitter(0)(error)).toThrow("grabbing logs");
@@ -89,7 +89,7 @@ describe("createFrameSplitter()", () => {
 });
 
 describe("createLineSplitter()", () => {
-  test("makes a record of each line, and of what is left at the end", () => {
+  test("makes a record of each line, including an unterminated last line", () => {
     const split = createLineSplitter(1);
     expect(split(Buffer.from(`${timeOf(1)} a`))).toEqual([]);
     expect(texts(split(Buffer.from(`b\r\n${timeOf(2)} $ `)))).toEqual([

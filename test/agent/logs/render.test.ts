@@ -24,7 +24,7 @@ const frames = (bytes: Buffer) => {
 };
 
 describe("renderItems()", () => {
-  test("frames lines by stream, with what was asked for before them", () => {
+  test("frames lines by stream and adds the requested prefixes", () => {
     expect(frames(render([line("a\n"), line("b\n", 2)]))).toEqual([
       [1, "a\n"],
       [2, "b\n"],
@@ -37,11 +37,11 @@ describe("renderItems()", () => {
     ]);
   });
 
-  test("gives raw bytes for a terminal", () => {
+  test("writes raw bytes for a terminal", () => {
     expect(render([line("a\r\n"), line("b")], { isTty: true }).toString()).toBe("a\r\nb");
   });
 
-  test("leaves a line without a time as it is", () => {
+  test("leaves a line without a timestamp unchanged", () => {
     const odd: LogItem = {
       type: "line",
       record: { stream: 1, task: 0, payload: Buffer.from("odd\n") },
@@ -50,7 +50,7 @@ describe("renderItems()", () => {
     expect(frames(render([odd], { timestamps: true }))).toEqual([[1, "odd\n"]]);
   });
 
-  test("ends with stock's error when something is missing", () => {
+  test("ends with Docker Swarm's error when logs are missing", () => {
     const last: LogItem = { type: "notice", reasons: ["x", "y"], isLast: true, ref: undefined };
     const text =
       "Error grabbing logs: rpc error: code = Unknown desc = warning: incomplete log stream. some logs could not be retrieved for the following reasons: x, y\n";
@@ -58,7 +58,7 @@ describe("renderItems()", () => {
     expect(render([last], { isTty: true }).toString()).toBe(text);
   });
 
-  test("names a missing node on stderr while the log goes on", () => {
+  test("reports a missing node on stderr while the log continues", () => {
     const notice: LogItem = {
       type: "notice",
       reasons: ["node n1 is not available"],
@@ -73,7 +73,7 @@ describe("renderItems()", () => {
 });
 
 describe("renderDetails()", () => {
-  test("sorts by key, and says itself whose line it is", () => {
+  test("sorts by key, and overrides forged task attributes", () => {
     expect(renderDetails("z=1,a%20b=2,com.docker.swarm.task.id=forged", ref)).toBe(
       `a%20b=2,${OWN},z=1`,
     );

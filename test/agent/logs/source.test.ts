@@ -42,7 +42,7 @@ const OPEN: LogOpen = {
   windowBytes: 1_000_000,
 };
 
-/** A stream through both ends of a connection, taken as fast as it comes unless `isSlow`. */
+/** Opens a stream over the legacy protocol. The reader grants bytes at once unless `isSlow` is set. */
 function start(set: Partial<LogOpen>, options: { isSlow?: boolean; streamsMax?: number } = {}) {
   const [near, far] = fakePair();
   const source = createLogSource({
@@ -90,7 +90,7 @@ describe("a log stream without follow", () => {
     await until(() => engine.openCount() === 0);
   });
 
-  test("asks the engine for what was asked for", async () => {
+  test("passes the request's options to the engine", async () => {
     engine.add("a");
     const { seen } = start({
       stderr: false,
@@ -103,7 +103,7 @@ describe("a log stream without follow", () => {
     ]);
   });
 
-  test("passes over a container that is not there", async () => {
+  test("skips a container that does not exist", async () => {
     engine.add("b", frames(1, 1));
     const { seen } = start({ tasks: [task("gone"), task("b")] });
     await until(() => seen.end !== undefined);
@@ -111,7 +111,7 @@ describe("a log stream without follow", () => {
     expect(seen.end?.reason).toBeUndefined();
   });
 
-  test("says which task could not be read, and why", async () => {
+  test("reports which task could not be read, and why", async () => {
     engine.add("a", Buffer.from("this is no log"));
     engine.add("b", frames(1, 1));
     const { seen } = start({ tasks: [task("a"), task("b")] });
@@ -120,7 +120,7 @@ describe("a log stream without follow", () => {
     expect(seen.end?.reason).toStartWith("task a: ");
   });
 
-  test("sends no more than the window until it is granted", async () => {
+  test("sends no more than the window until more is granted", async () => {
     engine.add("a", frames(1_000, 3_000, "x".repeat(100)));
     const { seen, stream } = start({ tasks: [task("a")], windowBytes: 10_000 }, { isSlow: true });
     await until(() => seen.bytes >= 10_000);
@@ -135,7 +135,7 @@ describe("a log stream without follow", () => {
     expect(seen.records).toHaveLength(3_000);
   });
 
-  test("sends again what a full connection did not take, in order", async () => {
+  test("resends notes in order after the connection's queue was full", async () => {
     engine.add("a", frames(1, 500));
     const { seen, far } = start({ tasks: [task("a")] });
     far.isFull = true;
@@ -150,7 +150,7 @@ describe("a log stream without follow", () => {
 describe("a followed log stream", () => {
   const follow = (tasks: LogTask[]) => start({ tasks, follow: true });
 
-  test("sends lines as they are written, and of tasks that are named later", async () => {
+  test("sends lines as they are written, including those of tasks added later", async () => {
     const a = engine.add("a", frames(1, 1), true);
     engine.add("b", frames(10, 1), true);
     const { seen, stream } = follow([task("a")]);
@@ -169,7 +169,7 @@ describe("a followed log stream", () => {
     const a = engine.add("a", frames(1, 1), true);
     const { seen } = follow([task("a")]);
     await until(() => seen.records.length === 1);
-    // Written while the engine did not follow any more.
+    // This line is written after the engine has stopped following.
     a.body = Buffer.concat([a.body, frames(2, 1)]);
     a.stop();
     await until(() => seen.end !== undefined);
@@ -178,7 +178,7 @@ describe("a followed log stream", () => {
     expect(engine.requests.at(-1)).toContain("since=1767225600.000000001");
   });
 
-  test("ends in the engine when the connection does", async () => {
+  test("closes the engine's streams when the connection closes", async () => {
     engine.add("a", frames(1, 1), true);
     const { seen, far } = follow([task("a")]);
     await until(() => engine.openCount() === 1 && seen.records.length === 1);
@@ -189,7 +189,7 @@ describe("a followed log stream", () => {
 });
 
 describe("log streams", () => {
-  test("of a node are bounded, with a clear refusal", async () => {
+  test("are limited per node, with a clear error", async () => {
     engine.add("a", frames(1, 1), true);
     const { seen, opener, stream } = start({ tasks: [task("a")], follow: true }, { streamsMax: 1 });
     await until(() => seen.records.length === 1);
@@ -198,7 +198,7 @@ describe("log streams", () => {
     const sink = { data: () => undefined, end: (end: LogEnd) => void ends.push(end) };
     opener(open, sink);
     await until(() => ends.length === 1);
-    expect(ends[0]?.reason).toBe("node n1 serves 1 log streams already, at most 1 are possible");
+    expect(ends[0]?.reason).toBe("node n1 has reached its limit of 1 log streams");
     stream.close();
     await until(() => engine.openCount() === 0);
     opener(open, sink);
@@ -217,13 +217,13 @@ describe("log streams", () => {
     expect(lines(records)).toEqual(["0:1", "1:2"]);
   });
 
-  test("for another node are refused", async () => {
+  test("are rejected if addressed to another node", async () => {
     const { seen } = start({ nodeId: "n2", tasks: [] });
     await until(() => seen.end !== undefined);
-    expect(seen.end?.reason).toBe("this is node n1, not n2");
+    expect(seen.end?.reason).toBe("the request for node n2 reached node n1");
   });
 
-  test("of thousands of tasks are named in several messages", async () => {
+  test("with thousands of tasks are requested in several messages", async () => {
     engine.add("last", frames(7, 1));
     const { seen, near } = start({
       tasks: [...Array.from({ length: 10_050 }, (_, at) => task(`t${at}`)), task("last")].slice(

@@ -30,7 +30,7 @@ afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 });
 
-/** A manager whose nodes are asked by `ask`. */
+/** Starts a manager that delivers its stream requests to `ask`. */
 async function serve(
   ask: (request: StreamRequest) => Promise<unknown>,
   options: { tls?: TlsIdentity; isDown?: () => boolean } = {},
@@ -54,7 +54,7 @@ async function serve(
   return { streams, addr };
 }
 
-/** Says everything again after its end. */
+/** Echoes all input once the peer has closed its direction. */
 const echo = (line: Socket) => {
   const chunks: Buffer[] = [];
   line.on("data", (bytes: Buffer) => chunks.push(bytes));
@@ -70,7 +70,7 @@ const textOf = (line: Socket) =>
     line.on("close", () => resolve(text));
   });
 
-test("a line carries bytes both ways, one half after the other", async () => {
+test("a stream carries bytes both ways and supports half-close", async () => {
   const { streams } = await serve((request) => dialManager(request, worker, { http: echo }));
   const line = await streams.open("w1", "http");
   const answer = textOf(line);
@@ -79,7 +79,7 @@ test("a line carries bytes both ways, one half after the other", async () => {
   expect((await answer) === said).toBe(true);
 });
 
-test("a line is taken by its token, from the node that was asked, and once", async () => {
+test("a token is valid once, and only for the node to which it was issued", async () => {
   const requests: StreamRequest[] = [];
   const { streams, addr } = await serve(async (request) => void requests.push(request));
   const opened = streams.open("w1", "http");
@@ -94,7 +94,7 @@ test("a line is taken by its token, from the node that was asked, and once", asy
       token: shown,
       timeoutMs: HANG_MS,
     });
-  // Another node with the token, and the right node with another one.
+  // Try the right token from another node, and a wrong token from the right node.
   expect(await textOf(await dial(other, token))).toBe("");
   expect(await textOf(await dial(worker, "0".repeat(32)))).toBe("");
   const line = await dial(worker, token);
@@ -103,7 +103,7 @@ test("a line is taken by its token, from the node that was asked, and once", asy
   expect(await textOf(await dial(worker, token))).toBe("");
 });
 
-test("a node dials managers only, and workers cannot ask for lines", async () => {
+test("a node dials only managers, and workers cannot request streams", async () => {
   const { streams } = await serve((request) => dialManager(request, worker, { http: echo }), {
     tls: other,
   });
@@ -118,7 +118,7 @@ test("a node dials managers only, and workers cannot ask for lines", async () =>
   });
 });
 
-test("lines to a node that is down end", async () => {
+test("streams to a down node are closed", async () => {
   let isDown = false;
   const { streams } = await serve((request) => dialManager(request, worker, { http: echo }), {
     isDown: () => isDown,
@@ -128,14 +128,14 @@ test("lines to a node that is down end", async () => {
   expect(await ended).toBe("");
 });
 
-test("a node of the first release is named as what it is", async () => {
+test("a node that is too old or has no session is reported as such", async () => {
   const session = {
     request: async () => {
       throw new ClusterError("not-implemented", '"line-open" is no method');
     },
   };
   const request = { nodeId: "w1", managerId: "m1", addr: "a:1", token: "", protocol: "http" };
-  // Only what is asked of it matters here.
+  // forwardToNode() only calls `request`.
   const sessionOf = () => session as never;
   expect((await failureOf(forwardToNode(sessionOf, request))).message).toContain(
     "the shoal there is older",

@@ -1,4 +1,4 @@
-/** `shoal upgrade` before a socket that answers as managers do: what it says, and what it does about trouble. */
+/** Runs `shoal upgrade` against a fake manager socket, and checks its output and error handling. */
 import { afterAll, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
@@ -11,7 +11,7 @@ const dir = mkdtempSync(join(tmpdir(), "shoal-upgrade-"));
 const socket = join(dir, "shoal.sock");
 const MAIN = join(import.meta.dir, "../../../agent/main.ts");
 
-/** For the architecture that this machine is not, so that only the hosts could run it. */
+/** Use a foreign architecture, so that the command cannot run the binary locally. */
 const [machine, architecture] = arch() === "x64" ? [183, "arm64"] : [62, "x86-64"];
 const program = Buffer.alloc(64);
 program.write("\x7fELF", "latin1");
@@ -29,7 +29,7 @@ const node = (name: string, role: string, more: object = {}, state = "ready") =>
 const leads = { ManagerStatus: { Leader: true, Reachability: "reachable" } };
 const report = { version: "1", commit: "a", level: 2, sha256: "0", architecture, received: 0 };
 type Answer = [status: number, body: object];
-/** Of each node's program, one after the other; the last one stays. */
+/** Each node's responses to binary requests, in order. The last response repeats. */
 let programs: Record<string, Answer[]> = {};
 let stateOfW2 = "down";
 
@@ -64,7 +64,7 @@ beforeEach(() => {
 const upgrade = (...args: string[]) =>
   tryRun([process.execPath, MAIN, "upgrade", "--to", file, "--socket", socket, ...args]);
 
-test("a host that cannot be reached for a moment is asked again", async () => {
+test("a temporarily unreachable host is retried", async () => {
   programs["w1"] = [
     [503, { message: "it is not connected to the managers" }],
     [200, report],
@@ -78,7 +78,7 @@ test("a host that cannot be reached for a moment is asked again", async () => {
   ]);
 });
 
-test("what is left out is named with the reason, and makes the command fail", async () => {
+test("skipped hosts are listed with the reason and make the command fail", async () => {
   const done = { ...report, sha256: sha256(program) };
   programs = {
     m1: [[200, { ...done, trial: { sha256: "1", atMs: 1, failure: "of another one" } }]],
@@ -93,7 +93,7 @@ test("what is left out is named with the reason, and makes the command fail", as
   expect(stderr).toBe("These hosts were not upgraded, for the reasons above: w1, w2\n");
 });
 
-test("a host that refuses the new program ends the upgrade before those behind it", async () => {
+test("a host that rejects the new binary stops the upgrade before later hosts", async () => {
   const refused = "Cannot exchange the program: /usr/local/bin has 3 MB free, 190 MB are needed";
   programs["w1"] = [
     [200, report],
@@ -107,7 +107,7 @@ test("a host that refuses the new program ends the upgrade before those behind i
   expect(stderr).toBe(`Upgrade stopped at w1: ${refused}. The remaining hosts were not changed\n`);
 });
 
-test("a host whose engine is down is left out", async () => {
+test("a host whose engine is down is skipped", async () => {
   stateOfW2 = "unknown";
   programs["w2"] = [[200, report]];
   const { stdout } = await upgrade("--dry-run");

@@ -20,7 +20,7 @@ test("workers come first, then managers one at a time, the leader last", () => {
   ]);
 });
 
-test("of many workers three go alone, then a tenth at once, and never more than ten", () => {
+test("three workers go one at a time, then batches of a tenth, at most ten", () => {
   const workers = (count: number) =>
     Array.from({ length: count }, (_, index) => host(`w${index}`, "worker"));
   const sizes = (count: number) => groupsOf(workers(count)).map((group) => group.length);
@@ -29,7 +29,7 @@ test("of many workers three go alone, then a tenth at once, and never more than 
   expect(sizes(19).every((size) => size === 1)).toBe(true);
 });
 
-test("a manager stays while the others that answer are no majority without it", () => {
+test("a manager may not restart if the other reachable managers would lose quorum", () => {
   const managers = (...away: string[]) =>
     ["a", "b", "c", "d", "e"].map((name) => ({
       id: name,
@@ -38,11 +38,11 @@ test("a manager stays while the others that answer are no majority without it", 
     }));
   expect(quorumProblem(managers(), "a")).toBeUndefined();
   expect(quorumProblem(managers("b"), "a")).toBeUndefined();
-  expect(quorumProblem(managers("b", "c"), "a")).toContain("manager b, c is away");
-  // What is away itself cannot be missed more than it is.
+  expect(quorumProblem(managers("b", "c"), "a")).toContain("manager b, c is unreachable");
+  // Three healthy managers keep quorum while one restarts.
   expect(quorumProblem(managers().slice(0, 3), "a")).toBeUndefined();
-  expect(quorumProblem(managers("b").slice(0, 3), "a")).toContain("no majority");
-  // Of two or one there is none without it; that is known, and short.
+  expect(quorumProblem(managers("b").slice(0, 3), "a")).toContain("would lose quorum");
+  // One or two managers always lose quorum during a restart, which is accepted because it is brief.
   expect(quorumProblem(managers().slice(0, 2), "a")).toBeUndefined();
   expect(quorumProblem(managers().slice(0, 1), "a")).toBeUndefined();
 });

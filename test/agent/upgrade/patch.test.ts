@@ -13,7 +13,7 @@ const random = seededRandom(7);
 const noise = (length: number) => Buffer.from(random.bytes(length));
 
 const base = noise(600_000);
-/** What a release is: moved, changed in places, longer. */
+/** Resembles a new release: some ranges are moved, some changed and some added. */
 const target = Buffer.concat([
   base.subarray(0, 200_001),
   noise(5_000),
@@ -28,26 +28,26 @@ async function unpack(patch: Uint8Array, from: Uint8Array, bytesMax = 10_000_000
   return applyPatch({ patch: at("patch"), base: at("base"), to: at("to"), bytesMax });
 }
 
-describe("a program as a patch", () => {
-  test("of another one it is little, and gives the program", async () => {
+describe("a binary patch", () => {
+  test("is small with a similar base, and reproduces the binary", async () => {
     const patch = await makePatch(base, target);
     expect(patch.length).toBeLessThan(30_000);
     expect(await unpack(patch, base)).toBe(sha256(target));
     expect(readFileSync(at("to")).equals(target)).toBe(true);
   });
 
-  test("of none it is the whole, of the same one nearly nothing", async () => {
+  test("holds the whole binary without a base, and almost nothing for an identical base", async () => {
     expect(await unpack(await makePatch(undefined, target), noise(10))).toBe(sha256(target));
     const same = await makePatch(base, base);
     expect(same.length).toBeLessThan(100);
     expect(await unpack(same, base)).toBe(sha256(base));
   });
 
-  test("the same two programs make the same patch, so that another command can go on with it", async () => {
+  test("is deterministic, so that another command can resume its upload", async () => {
     expect(sha256(await makePatch(base, target))).toBe(sha256(await makePatch(base, target)));
   });
 
-  test("what is no patch, or not all of one, is refused", async () => {
+  test("is rejected if it is invalid or truncated", async () => {
     const patch = await makePatch(undefined, target);
     const refused = { code: "invalid-argument" };
     expect(unpack(patch.subarray(0, 300_000), base)).rejects.toMatchObject(refused);
@@ -57,7 +57,7 @@ describe("a program as a patch", () => {
     expect(unpack(await makePatch(base, target), noise(5))).rejects.toMatchObject(refused);
   });
 
-  test("one that makes more than may be is refused", async () => {
+  test("is rejected if the result exceeds the size limit", async () => {
     const large = await makePatch(undefined, Buffer.alloc(5_000_000));
     expect(unpack(large, base, 1_000_000)).rejects.toThrow("larger than 1000000 bytes");
   });

@@ -1,4 +1,4 @@
-/** A process that really gives itself over, to a shell script in place of a new program. */
+/** Tests trials with a real execve. A shell script stands in for the new binary. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import {
   existsSync,
@@ -30,7 +30,7 @@ beforeEach(() => {
 });
 afterEach(() => rmSync(join(files.dir, ".."), { recursive: true }));
 
-/** What the new program prints. */
+/** Starts a trial of the script and returns its PID and output. */
 async function tryProgram(script: string): Promise<{ pid: number; said: string }> {
   writeFileSync(tried, `#!/bin/sh\n${script}\n`, { mode: 0o755 });
   const trial = JSON.stringify({ sha256: SHA256, atMs: 7 });
@@ -39,7 +39,7 @@ async function tryProgram(script: string): Promise<{ pid: number; said: string }
     beginTrial(${JSON.stringify(files)}, ${trial});`;
   const source = join(files.dir, "../begin.ts");
   writeFileSync(source, code);
-  // A file: the guard has the agent's output, too, and lives on for a while.
+  // Use a file instead of a pipe, because the watchdog inherits the output and outlives the process.
   const output = Bun.file(join(files.dir, "../output"));
   const child = Bun.spawn([process.execPath, source, "agent", "--data-dir", "a b"], {
     stdout: output,
@@ -49,14 +49,14 @@ async function tryProgram(script: string): Promise<{ pid: number; said: string }
   return { pid: child.pid, said: (await output.text()).trim() };
 }
 
-test("the new program is the same process with the same arguments, and the trial is on disk before", async () => {
+test("the new binary keeps the PID and arguments, and trial.json is written first", async () => {
   const { pid, said } = await tryProgram(`echo "$$ $# $3"; cat "${files.dir}/trial.json"`);
   expect(said).toBe(`${pid} 3 a b\n${JSON.stringify({ sha256: SHA256, atMs: 7 })}`);
 });
 
-// With systemd this is its task.
+// Under systemd, the watchdog leaves the restart to systemd.
 test.skipIf(existsSync("/run/systemd/system"))(
-  "where no init system starts the old program again, the guard does",
+  "without an init system, the watchdog restarts the old binary",
   async () => {
     const back = join(files.dir, "../back");
     writeFileSync(
@@ -70,26 +70,28 @@ test.skipIf(existsSync("/run/systemd/system"))(
   },
 );
 
-test("a start of the old program after it says why the new one failed, and removes it", async () => {
+test("the old binary records why the new binary failed, and removes it", async () => {
   await tryProgram("exit 1");
   expect(findTrial(files)).toBeUndefined();
   expect(readTrial(files.dir)).toEqual({
     sha256: SHA256,
     atMs: 7,
-    failure: "it ended, or its host did, before it was well, and said nothing",
+    failure: "it exited, or the host restarted, before it became healthy, and reported no reason",
   });
   expect(existsSync(tried)).toBe(false);
   expect(findTrial(files)).toBeUndefined();
-  expect(readTrial(files.dir)?.failure).toContain("it ended");
+  expect(readTrial(files.dir)?.failure).toContain("it exited");
 });
 
-test("what the new program was missing is told", async () => {
+test("the failure includes the new binary's last health problem", async () => {
   await tryProgram(`echo "no manager answers" > "${files.dir}/missing"; : > "${files.dir}/late"`);
   findTrial(files);
-  expect(readTrial(files.dir)?.failure).toBe("it was not well within 80 s: no manager answers");
+  expect(readTrial(files.dir)?.failure).toBe(
+    "it did not become healthy within 80 s: no manager answers",
+  );
 });
 
-test("one that had taken the old one's place before the power went is no failure", async () => {
+test("a binary that was committed just before a power failure counts as a success", async () => {
   await tryProgram("exit 0");
   linkSync(tried, `${files.program}.new`);
   renameSync(`${files.program}.new`, files.program);
@@ -97,7 +99,7 @@ test("one that had taken the old one's place before the power went is no failure
   expect(readTrial(files.dir)).toBeUndefined();
 });
 
-test("a start removes what was tried before, and nothing else", () => {
+test("startup removes the binaries of earlier trials and nothing else", () => {
   const dir = join(files.dir, "..");
   const others = ["shoal.new", "shoal.bak", "shoal.service", "other.0123456789ab"];
   for (const name of [...others, "shoal.0123456789ab", "shoal.0123456789ab.part"]) {

@@ -1,4 +1,4 @@
-/** Which files of the kernel say what a container uses, on each kind of host, and what is read there. */
+/** Tests which cgroup files are read for a container on each kind of host, and how they are parsed. */
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -21,7 +21,7 @@ const V1 = `
 36 32 0:33 / /sys/fs/cgroup/memory rw,nosuid - cgroup cgroup rw,memory
 42 32 0:39 / /sys/fs/cgroup/unified rw,nosuid - cgroup2 cgroup2 rw,nsdelegate`;
 const V2 = "24 22 0:22 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw";
-/** A host that is a container itself. */
+/** The mounts of a host that is itself a container. */
 const INNER = "24 22 0:22 /lxc/h1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw";
 
 test.each([
@@ -42,7 +42,7 @@ test.each([
     true,
   ],
   ["version 2, below a root", INNER, `0::/lxc/h1/docker/${ID}`, `docker/${ID}`, true],
-])("the group of a container: %s", (_name, mounts, groups, path, isUnified) => {
+])("finds a container's cgroup: %s", (_name, mounts, groups, path, isUnified) => {
   expect(groupOf(readHierarchies(mounts), groups, "memory")).toEqual({
     dir: join("/sys/fs/cgroup", path),
     isUnified,
@@ -59,7 +59,7 @@ test.each([
   expect(group?.dir).toBe(join("/sys/fs/cgroup", path));
 });
 
-/** This process stands for a container: it has groups, whose files lie in the test's folder. */
+/** Uses this process as the container, with its cgroup files faked in the test directory. */
 function count(controllers: readonly string[], files: Record<string, string>) {
   const hierarchies: Hierarchies = new Map(
     controllers.map((name) => [name, { at: join(dir, name || "unified"), root: "/" }]),
@@ -74,7 +74,7 @@ function count(controllers: readonly string[], files: Record<string, string>) {
   return containerCounters(hierarchies, { id: "", pid: process.pid });
 }
 
-test("what version 2 counts", () => {
+test("reads the counters of cgroup v2", () => {
   expect(
     count([""], {
       "cpu/cpu.stat": "usage_usec 2500000\nuser_usec 1\n",
@@ -83,12 +83,12 @@ test("what version 2 counts", () => {
       "memory/memory.max": "max\n",
       "io/io.stat": "8:0 rbytes=100 wbytes=20 rios=1 wios=1\n8:16 rbytes=3 wbytes=0\n",
     }),
-    // In the network of the one who asks: what is counted there is not the container's.
+    // There are no network bytes, because the process shares the reader's network namespace.
   ).toEqual({ cpuSeconds: 2.5, memoryBytes: 3000, diskBytes: 123 });
 });
 
 test.skipIf(!readFileSync("/proc/self/cgroup", "utf8").includes("memory"))(
-  "what version 1 counts",
+  "reads the counters of cgroup v1",
   () => {
     expect(
       count(["cpuacct", "memory", "blkio"], {
@@ -106,12 +106,12 @@ test.skipIf(!readFileSync("/proc/self/cgroup", "utf8").includes("memory"))(
 test.each([
   ["1", "8:0 Read 7\n8:0 Write 5\n8:0 Total 12\n253:1 Read 7\n253:1 Write 5\nTotal 24\n"],
   ["2", "8:0 rbytes=7 wbytes=5 rios=1 wios=1\n7:0 253:1 rbytes=7 wbytes=5 rios=1 wios=1\n"],
-])("version %s: bytes that pass a volume and its disk count once", (_version, text) => {
+])("cgroup v%s: I/O through a stacked device counts once", (_version, text) => {
   expect(bytesOfDisks(text, (device) => device === "253:1")).toBe(12);
   expect(bytesOfDisks(text, () => false)).toBe(24);
 });
 
-test("a process that is another one's by now says nothing", () => {
+test("an exited process or a reused PID has no counters", () => {
   const hierarchies = readHierarchies(readFileSync("/proc/self/mountinfo", "utf8"));
   expect(containerCounters(hierarchies, { id: "f".repeat(64), pid: process.pid })).toBeUndefined();
   expect(containerCounters(hierarchies, { id: ID, pid: 2 ** 30 })).toBeUndefined();

@@ -1,4 +1,4 @@
-/** What is told of counters that grow, begin anew, or are not there; and what is left of it later. */
+/** Tests the usage computed from counters that grow, reset or are missing, and the stored history. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -45,7 +45,7 @@ function start(): Sampler {
   samplers.push(sampler);
   return sampler;
 }
-/** Two processors are busy, and each container uses half of one. */
+/** Advances time with two busy CPUs on the host, and half a CPU for each container. */
 function pass(seconds: number) {
   nowMs += seconds * 1_000;
   if (host) host = { ...host, cpuSeconds: host.cpuSeconds + 2 * seconds };
@@ -58,7 +58,7 @@ function pass(seconds: number) {
   }
 }
 
-test("the first who asks waits for a second look; who asks soon after does not", async () => {
+test("the first request waits for a second reading, and a request soon after does not", async () => {
   containers.set("a", { cpuSeconds: 1e6, memoryBytes: 50, networkBytes: 1e9 });
   const sampler = start();
   const task = { taskId: "task-a", cpus: 0.5, memoryBytes: 50, networkBytesPerS: 100 };
@@ -70,7 +70,7 @@ test("the first who asks waits for a second look; who asks soon after does not",
   expect(nowMs).toBe(beganMs + 5_000);
 });
 
-test("what has no earlier reading has no number, least of all one since its start", async () => {
+test("a container without an earlier reading is omitted", async () => {
   const sampler = start();
   await sampler.use();
   pass(5);
@@ -78,7 +78,7 @@ test("what has no earlier reading has no number, least of all one since its star
   expect((await sampler.use()).tasks).toEqual([]);
   pass(5);
   expect((await sampler.use()).tasks).toHaveLength(1);
-  // An interface that was made anew, and a host that does not tell.
+  // Simulate a recreated interface, and missing host counters.
   host = undefined;
   pass(5);
   containers.set("new", { cpuSeconds: 1e6 + 9, memoryBytes: 50, networkBytes: 3 });
@@ -87,7 +87,7 @@ test("what has no earlier reading has no number, least of all one since its star
   expect(tasks[0]?.networkBytesPerS).toBeUndefined();
 });
 
-test("the last hours outlive the agent, and older ones go", async () => {
+test("the history survives an agent restart, and old samples expire", async () => {
   containers.set("a", { cpuSeconds: 0, memoryBytes: 50 });
   const sampler = start();
   for (let sample = 0; sample < 6; sample++) {
@@ -96,7 +96,7 @@ test("the last hours outlive the agent, and older ones go", async () => {
   }
   sampler.stop();
   const [file = ""] = readdirSync(dir);
-  // The power went while a line was written.
+  // Simulate a power failure in the middle of a line.
   writeFileSync(join(dir, file), `${readFileSync(join(dir, file), "utf8")}{"atMs":17`);
   const next = start();
   const curve = (await next.use("task-a")).past ?? [];
@@ -114,14 +114,14 @@ test("the last hours outlive the agent, and older ones go", async () => {
   expect(readdirSync(dir)).toEqual([]);
 });
 
-test("a node that leaves its cluster before anything was written has nothing to forget", () => {
+test("forget() succeeds if no history was written", () => {
   rmSync(dir, { recursive: true });
   start().forget();
   writeFileSync(dir, "");
   start().forget();
 });
 
-test("a curve has an order and an end, whatever clock and agent do", async () => {
+test("the history is sorted and bounded despite clock changes and restarts", async () => {
   containers.set("a", { cpuSeconds: 0, memoryBytes: 50 });
   for (let round = 0; round < 3; round++) {
     const sampler = start();
@@ -138,7 +138,7 @@ test("a curve has an order and an end, whatever clock and agent do", async () =>
   expect(times).toEqual(times.toSorted((one, other) => one - other));
 });
 
-test("a disk that cannot be written to costs the curves alone", async () => {
+test("an unwritable disk affects only the history", async () => {
   const sampler = start();
   rmSync(dir, { recursive: true });
   writeFileSync(dir, "");
@@ -149,7 +149,7 @@ test("a disk that cannot be written to costs the curves alone", async () => {
   expect(existsSync(join(dir, "use"))).toBe(false);
 });
 
-test("what the kernel counts of a host", () => {
+test("parses the host's kernel counters", () => {
   expect(busySeconds("cpu  100 20 30 9000 500 4 6 70 8 0\ncpu0 1 2 3 4\n")).toBe(1.6);
   const disks = `   8  0 sda 5 0 100 9 5 0 50 9 0 0 0
    8  1 sda1 5 0 100 9 5 0 50 9 0 0 0

@@ -34,7 +34,7 @@ async function serve(tls: TlsIdentity): Promise<string> {
   cleanups.push(() => server.close());
   return `127.0.0.1:${server.port}`;
 }
-/** A TLS server that shows exactly these certificates and says nothing. */
+/** Starts a TLS server that presents exactly these certificates and sends nothing. */
 async function show(certificatesPem: string, keyPem: string): Promise<string> {
   const server = createTlsServer({ cert: certificatesPem, key: keyPem }, (socket) => {
     socket.on("error", () => undefined);
@@ -47,7 +47,7 @@ async function show(certificatesPem: string, keyPem: string): Promise<string> {
 }
 
 describe("connectRpc()", () => {
-  test("serves what the manager asks over the connection, and nothing that it was not given", async () => {
+  test("serves the manager's requests only with the handlers that it was given", async () => {
     const server = await startRpcServer({
       host: "127.0.0.1",
       port: 0,
@@ -67,14 +67,14 @@ describe("connectRpc()", () => {
     if (!other) throw new Error("the server has the connection");
     expect(await other.request("net-check", {})).toEqual({ report });
     expect((await failureOf(other.request("raft-leave", {}))).code).toBe("not-implemented");
-    // The other way it is a manager's alone.
+    // In the other direction the caller is a worker, which may not call this method.
     expect((await failureOf(connection.request("net-check", {}))).code).toBe("forbidden");
   });
 
   const dial = (addr: string, options: Partial<Parameters<typeof connectRpc>[0]> = {}) =>
     failureOf(connectRpc({ addr, tls: worker, timeoutMs: HANG_MS, ...options }));
 
-  test("refuses a server of a foreign CA, of another node id and without manager's certificate", async () => {
+  test("rejects a server with a foreign CA, another node ID or a worker certificate", async () => {
     expect((await dial(await serve(foreignManager))).code).toBe("unauthenticated");
     const addr = await serve(manager);
     expect((await dial(addr, { expectNodeId: "m2" })).message).toContain("it is node m1, not m2");
@@ -85,8 +85,8 @@ describe("connectRpc()", () => {
     ]);
   });
 
-  test("tells an unreachable address from a silent one", async () => {
-    // Reading, or it would not see the client go.
+  test("distinguishes an unreachable address from an unresponsive one", async () => {
+    // The server must read to notice that the client disconnects.
     const silent = createTcpServer((socket) => void socket.on("error", () => undefined).resume());
     await new Promise<void>((resolve) => silent.listen(0, "127.0.0.1", resolve));
     const address = silent.address();
@@ -109,7 +109,7 @@ describe("fetchRootCa()", () => {
   const fetchFailure = (addr: string) =>
     failureOf(fetchRootCa({ addr, token, timeoutMs: HANG_MS }));
 
-  test("gives the CA whose digest is the token's", async () => {
+  test("returns the CA that matches the token's digest", async () => {
     const addr = await serve(manager);
     const pem = await fetchRootCa({ addr, token, timeoutMs: HANG_MS });
     expect(pem).toBe(cluster.ca.certificatePem);
@@ -118,7 +118,7 @@ describe("fetchRootCa()", () => {
     connection.close();
   });
 
-  test("refuses another CA, naming both digests", async () => {
+  test("rejects another CA and reports both digests", async () => {
     const failure = await fetchFailure(await serve(foreignManager));
     expect(failure.message).toStartWith("remote CA does not match fingerprint. Expected: ");
     expect((failure as ClusterError).details).toEqual({
@@ -127,8 +127,8 @@ describe("fetchRootCa()", () => {
     });
   });
 
-  test("refuses the right CA beside a certificate that it did not sign", async () => {
-    // What a man in the middle can do: the CA's certificate is public.
+  test("rejects the right CA together with a certificate that it did not sign", async () => {
+    // A man in the middle can do this, because the CA certificate is public.
     const addr = await show(
       foreignManager.certificatePem + cluster.ca.certificatePem,
       foreignManager.keyPem,
@@ -137,19 +137,19 @@ describe("fetchRootCa()", () => {
     expect(["unauthenticated", "failed-precondition"]).toContain(failure.code ?? "");
   });
 
-  test("refuses a worker's certificate, an expired one, and a chain without CA", async () => {
+  test("rejects a worker certificate, an expired certificate, and a chain without a CA", async () => {
     const asWorker = await fetchFailure(await serve(worker));
-    expect(asWorker.message).toContain("not a manager's");
+    expect(asWorker.message).toContain("not a manager certificate");
     const expired = await makeNode(cluster, "manager", "m3", {
       nowMs: Date.now() - 7_200_000,
       lifetimeMs: 3_600_000,
     });
-    expect((await fetchFailure(await serve(expired))).message).toContain("not valid");
+    expect((await fetchFailure(await serve(expired))).message).toContain("is expired");
     const addr = await show(manager.certificatePem, manager.keyPem);
-    expect((await fetchFailure(addr)).message).toContain("shows: none");
+    expect((await fetchFailure(addr)).message).toContain("presented: none");
   });
 
-  test("refuses a malformed token before it connects", async () => {
+  test("rejects a malformed token before it connects", async () => {
     const failure = await failureOf(
       fetchRootCa({ addr: "127.0.0.1:1", token: "x", timeoutMs: 100 }),
     );
@@ -166,7 +166,7 @@ describe("splitAddress()", () => {
     expect(splitAddress("[fe80::1]:9")).toEqual({ host: "fe80::1", port: 9 });
     expect(splitAddress("host")).toEqual({ host: "host", port: 2377 });
     for (const addr of ["", ":1", "fe80::1", "a:0", "a:65536", "a:b"]) {
-      expect(() => splitAddress(addr)).toThrow("write host:port");
+      expect(() => splitAddress(addr)).toThrow("expected host:port");
     }
   });
 });

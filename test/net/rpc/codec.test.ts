@@ -6,7 +6,7 @@ import { PROTOCOL, type RpcMessage, decodeMessage, encodeMessage } from "../../.
 const id = fc.integer({ min: 0, max: 2 ** 40 });
 const body = fc.oneof(
   fc.record({ data: fc.uint8Array({ maxLength: 50 }) }),
-  // What JSON cannot say (-0, undefined) is in no message.
+  // Messages never contain values that JSON cannot represent (-0, undefined).
   fc.jsonValue().map((value) => JSON.parse(JSON.stringify(value)) as unknown),
 );
 const error = fc.record({
@@ -32,7 +32,7 @@ const message: fc.Arbitrary<RpcMessage> = fc.oneof(
   fc.record({ kind: fc.constant("part" as const), isLast: fc.boolean(), bytes: fc.uint8Array() }),
 );
 
-/** Buffers and arrays of equal bytes are the same to us. */
+/** Serializes a value so that a Buffer equals a Uint8Array with the same bytes. */
 const plain = (value: unknown) =>
   JSON.stringify(value, (_key, item: unknown) =>
     item instanceof Uint8Array ||
@@ -48,7 +48,7 @@ const plain = (value: unknown) =>
   );
 
 describe("decodeMessage()", () => {
-  test("gives back what encodeMessage() took", () => {
+  test("reverses encodeMessage()", () => {
     fc.assert(
       fc.property(message, (sent) => {
         expect(plain(decodeMessage(encodeMessage(sent)))).toBe(plain(sent));
@@ -56,14 +56,14 @@ describe("decodeMessage()", () => {
     );
   });
 
-  test("speaks with the first release, which says one version and nothing more", () => {
+  test("is compatible with 0.1.0, whose hello has only a version", () => {
     const theirs = new Packr({ useRecords: false }).pack([0, 1]);
     expect(decodeMessage(theirs)).toEqual({
       kind: "hello",
       protocol: { oldest: 1, newest: 1 },
       level: 1,
     });
-    // It looks at the first two places only.
+    // 0.1.0 reads only the first two elements.
     const ours = encodeMessage({ kind: "hello", protocol: PROTOCOL, level: 2 });
     expect(new Packr({ useRecords: false }).unpack(ours).slice(0, 2)).toEqual([0, 1]);
   });
@@ -75,11 +75,11 @@ describe("decodeMessage()", () => {
     const { data: got } = read.body as { data: Uint8Array };
     expect(got).toBeInstanceOf(Uint8Array);
     expect([...got]).toEqual([...data]);
-    // A view on the whole read would be cloned with all of it on its way to another thread.
+    // A view would cause the whole read buffer to be cloned when it is posted to another thread.
     expect(got.buffer.byteLength).toBe(3);
   });
 
-  test("gives a message or undefined for any bytes", () => {
+  test("never throws on arbitrary bytes", () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
         decodeMessage(bytes);
@@ -88,7 +88,7 @@ describe("decodeMessage()", () => {
     );
   });
 
-  test("gives a message or undefined for damaged messages", () => {
+  test("never throws on corrupted messages", () => {
     fc.assert(
       fc.property(message, fc.nat(), fc.integer({ min: 0, max: 255 }), (sent, at, byte) => {
         const bytes = Uint8Array.from(encodeMessage(sent));
@@ -100,7 +100,7 @@ describe("decodeMessage()", () => {
     );
   });
 
-  test("survives lengths that lie, deep nesting and foreign extensions", () => {
+  test("survives false lengths, deep nesting and unknown extensions", () => {
     const hostile = [
       "ddffffffff",
       "dfffffffff",
@@ -116,7 +116,7 @@ describe("decodeMessage()", () => {
     for (const hex of hostile) expect(decodeMessage(Buffer.from(hex, "hex"))?.kind).toBeUndefined();
   });
 
-  test("makes an error code of a newer build internal", () => {
+  test("maps an unknown error code to internal", () => {
     const sent = { code: "from-the-future", message: "m" } as unknown as {
       code: "internal";
       message: string;

@@ -53,7 +53,7 @@ async function dial(
   return connection;
 }
 
-test("a large set comes whole, and what is asked meanwhile is not held up by it", async () => {
+test("a large note arrives whole and does not delay concurrent requests", async () => {
   const order: string[] = [];
   const step = new Uint8Array(8_000_000).map((_, at) => at % 251);
   const server = await serve({
@@ -80,7 +80,7 @@ test("a large set comes whole, and what is asked meanwhile is not held up by it"
   expect(order).toEqual(["asked", "answered", "set"]);
 });
 
-/** A wire that can be cut without either end being told. */
+/** Starts a TCP proxy that can drop all traffic without notifying either end. */
 async function proxy(targetPort: number): Promise<{ port: number; cut(): void }> {
   const pairs: [Socket, Socket][] = [];
   let isCut = false;
@@ -110,7 +110,7 @@ async function proxy(targetPort: number): Promise<{ port: number; cut(): void }>
 }
 
 describe("RpcConnection.request()", () => {
-  test("fails with deadline when no answer comes in time, and goes on", async () => {
+  test("times out without a response, and the connection stays usable", async () => {
     const gate = Promise.withResolvers<void>();
     const server = await serve({
       handlers: {
@@ -131,7 +131,7 @@ describe("RpcConnection.request()", () => {
     expect(await connection.request("propose", { data: new Uint8Array(1) })).toEqual({ index: 1 });
   });
 
-  test("is refused with the size when it is too big to be read, and the server goes on", async () => {
+  test("is rejected with its size when too large, and the server keeps running", async () => {
     const server = await serve({ handlers: { propose: async () => ({ index: 1 }) } });
     const worker = await makeNode(cluster, "worker", "w1");
     const addr = `127.0.0.1:${server.port}`;
@@ -148,14 +148,14 @@ describe("RpcConnection.request()", () => {
       return failureOf(connection.request("session-open", { description, dataPathAddr: "" }));
     };
     expect((await open(2_000_000)).message).toMatch(
-      /^Cannot read the parameters of "session-open": they have 1\d{6} bytes, at most 1048576 /,
+      /^Cannot read the parameters of "session-open": they have 1\d{6} bytes, but the limit is 1048576$/,
     );
     expect((await open(18_000_000)).message).toMatch(/^Cannot read a message of 1\d{7} bytes: /);
     const connection = await dial(server.port);
     expect(await connection.request("propose", { data: new Uint8Array(1) })).toEqual({ index: 1 });
   });
 
-  test("answers many at once, out of order", async () => {
+  test("supports concurrent requests with responses out of order", async () => {
     const server = await serve({
       handlers: {
         propose: async ({ data }) => {
@@ -174,7 +174,7 @@ describe("RpcConnection.request()", () => {
     expect(answers.map((answer) => answer.index)).toEqual(Array.from({ length: 200 }, (_, n) => n));
   });
 
-  test("is refused as busy beyond 1,000 pending", async () => {
+  test("fails with busy beyond 1,000 pending requests", async () => {
     const never = new Promise<never>(() => undefined);
     const server = await serve({ handlers: { heartbeat: () => never } });
     const connection = await dial(server.port);
@@ -218,7 +218,7 @@ describe("RpcConnection.note()", () => {
           connection.note("session-end", { sessionId: "s", reason });
       },
     });
-    // In the table from the start: these notes follow the server's hello.
+    // Register the handler up front, because these notes directly follow the server's hello.
     const connection = await dial(server.port, undefined, {
       "session-end": ({ reason }) => void atClient.push(reason),
     });
@@ -257,11 +257,11 @@ describe("RpcConnection.note()", () => {
     connection.onNote("session-end", ({ reason }) => void reasons.push(`1${reason}`));
     connection.onNote("session-end", ({ reason }) => void reasons.push(`2${reason}`));
     await connection.request("heartbeat", { sessionId: "s" });
-    // Queued before the answer, so it has arrived before it.
+    // The note was queued before the response, so it has already arrived.
     expect(reasons).toEqual(["1r", "2r"]);
   });
 
-  test("of a shape that is none is dropped", async () => {
+  test("is dropped if its body is invalid", async () => {
     const seen: unknown[] = [];
     const server = await serve({
       notes: { raft: (body) => void seen.push(body) },
@@ -275,8 +275,8 @@ describe("RpcConnection.note()", () => {
   });
 });
 
-describe("proof of life", () => {
-  test("closes both ends of a cut wire after some ticks of silence", async () => {
+describe("keepalive", () => {
+  test("closes both ends of a dead link after several ticks", async () => {
     const server = await serve({ limits: { tickMs: 50 } });
     const wire = await proxy(server.port);
     const connection = await dial(wire.port, 50);
@@ -286,7 +286,7 @@ describe("proof of life", () => {
     const startedMs = performance.now();
     const failure = await failureOf(connection.request("heartbeat", { sessionId: "s" }));
     expect(failure.code).toBe("unavailable");
-    expect(reason).toContain("silent");
+    expect(reason).toContain("keepalive timeout");
     expect(performance.now() - startedMs).toBeGreaterThan(200);
     await until("the server closed it too", () => server.connections().length === 0);
   });
@@ -306,21 +306,21 @@ describe("proof of life", () => {
 });
 
 describe("RpcConnection.onClose()", () => {
-  test("is told once when the peer goes, and at once when it has gone already", async () => {
+  test("is called once when the connection closes, and at once if it is already closed", async () => {
     const server = await serve();
     const connection = await dial(server.port);
     const reasons: string[] = [];
     connection.onClose((reason) => void reasons.push(reason));
     connection.close();
     connection.close();
-    expect(reasons).toEqual(["closed here"]);
+    expect(reasons).toEqual(["closed locally"]);
     connection.onClose((reason) => void reasons.push(reason));
     await until("told", () => reasons.length === 2);
     await until("the server sees it", () => server.connections().length === 0);
   });
 });
 
-test("two ends that are told so say nothing between heartbeats", async () => {
+test("with a long keepalive interval, nothing is sent between heartbeats", async () => {
   const server = await serve({ handlers: { heartbeat: async () => ({ managers: [] }) } });
   let byteCount = 0;
   const connection = await connectRpc({
@@ -343,7 +343,7 @@ test("two ends that are told so say nothing between heartbeats", async () => {
   expect(tickOfSession(1_000)).toBe(1_000);
 });
 
-test("logs wait for signs of life, and keep their order", async () => {
+test("heartbeats overtake log notes, which keep their order", async () => {
   const order: string[] = [];
   const ended = Promise.withResolvers<void>();
   const server = await serve({

@@ -1,4 +1,4 @@
-/** A node whose certificate has expired asks for the next one, and for nothing else. */
+/** A node with an expired certificate may renew it and do nothing else. */
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { createRootCa } from "../../../net/pki/issue.ts";
 import { connectRpc, isExpired } from "../../../net/rpc/client.ts";
@@ -14,7 +14,7 @@ let cluster: TestCluster;
 let manager: TlsIdentity;
 beforeAll(async () => {
   cluster = await makeCluster("c1");
-  // Long ago, so that certificates may be older than it lets them be.
+  // Backdate the CA, so that it can have issued certificates that expired long ago.
   cluster.ca = await createRootCa({ nowMs: Date.now() - 1_000 * DAY_MS });
   manager = await makeNode(cluster, "manager", "m1");
 });
@@ -23,7 +23,7 @@ afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 });
 
-/** One that ended so long ago. */
+/** Creates a certificate that expired `agoMs` ago. */
 const ended = (agoMs: number, of = cluster, role: "worker" | "manager" = "worker") =>
   makeNode(of, role, "n1", { nowMs: Date.now() - agoMs - DAY_MS, lifetimeMs: DAY_MS });
 
@@ -68,12 +68,12 @@ test.each(["worker", "manager"] as const)("a %s may renew, and do nothing else",
     const failure = await failureOf(failing);
     expect([failure.code, failure.message]).toEqual([
       "unauthenticated",
-      expect.stringContaining("needs a certificate that has not expired"),
+      expect.stringContaining("requires a certificate that has not expired"),
     ]);
   }
 });
 
-test("a certificate that ended too long ago, or is of another CA or cluster, is refused", async () => {
+test("a certificate that expired too long ago, or belongs to another CA or cluster, is rejected", async () => {
   const server = await serve();
   const foreign = await makeCluster("c1");
   foreign.ca = await createRootCa({ nowMs: Date.now() - 1_000 * DAY_MS });
@@ -84,24 +84,24 @@ test("a certificate that ended too long ago, or is of another CA or cluster, is 
   }
 });
 
-test("a manager whose certificate has expired is not believed", async () => {
+test("a manager with an expired certificate is not trusted", async () => {
   const server = await serve(await ended(DAY_MS, cluster, "manager"));
   const worker = await makeNode(cluster, "worker", "w1");
   const failure = await failureOf(dial(server, worker));
-  // It will have another one: who asks again is served.
+  // The error is temporary, because the manager will renew its certificate.
   expect([failure.code, failure.message]).toEqual([
     "unavailable",
     expect.stringContaining("its certificate has expired"),
   ]);
 });
 
-describe("a peer's certificate is judged by the time as far as it is known", () => {
+describe("a peer's certificate is checked against the cluster's time", () => {
   const clock = (days: number) => ({ clock: { aheadMs: days * DAY_MS } });
 
   test("by a client", async () => {
     const server = await serve();
     const worker = await makeNode(cluster, "worker", "w1");
-    // Its host's clock is right, so a time that is not what it says is wrong.
+    // The client believes that the host clock is two days behind, which makes the manager's certificate look expired.
     const failure = await failureOf(dial(server, { ...worker, ...clock(-2) }));
     expect([isExpired(failure), failure.code]).toEqual([true, "unavailable"]);
     await dial(server, { ...worker, ...clock(0.5) });
@@ -109,7 +109,7 @@ describe("a peer's certificate is judged by the time as far as it is known", () 
     await dial(old, { ...worker, ...clock(1.5) });
   });
 
-  test("by a server, which is told the time of its client's host", async () => {
+  test("by a server, which receives the client's host time", async () => {
     const server = await serve({ ...manager, ...clock(1.25) });
     const connection = await dial(server, {
       ...(await ended(DAY_MS)),
@@ -120,7 +120,7 @@ describe("a peer's certificate is judged by the time as far as it is known", () 
     expect(Math.round(connection.peerAheadMs ?? Number.NaN)).toBeWithin(-HANG_MS, HANG_MS);
   });
 
-  test("one that begins later than now is good: the clock of its CA was ahead, or ours is behind", async () => {
+  test("a start date in the future is accepted, because one of the clocks is wrong", async () => {
     const late = { nowMs: Date.now() + 30 * DAY_MS };
     const server = await serve(await makeNode(cluster, "manager", "m1", late));
     const connection = await dial(server, await makeNode(cluster, "worker", "n1", late));
@@ -128,7 +128,7 @@ describe("a peer's certificate is judged by the time as far as it is known", () 
     expect(server.connections()[0]?.peer.nodeId).toBe("n1");
   });
 
-  test("a manager that has but the last known time tells none", async () => {
+  test("a manager whose time is only a guess does not announce it", async () => {
     const server = await serve({ ...manager, clock: { aheadMs: 0, isGuess: true } });
     const connection = await dial(server, await makeNode(cluster, "worker", "n1"));
     expect(connection.peerAheadMs).toBeUndefined();

@@ -6,7 +6,7 @@ import { promised } from "../../fixtures/pace.ts";
 const frame = (payload: Uint8Array) => Buffer.concat([encodeFrameHead(payload.length), payload]);
 
 describe("createFrameDecoder()", () => {
-  test("gives back the payloads however the stream is cut", () => {
+  test("returns the payloads however the stream is split", () => {
     fc.assert(
       fc.property(
         fc.array(fc.uint8Array({ maxLength: 60 }), { maxLength: 8 }),
@@ -27,11 +27,11 @@ describe("createFrameDecoder()", () => {
     );
   });
 
-  test("refuses a frame longer than the limit as soon as its length is known", () => {
+  test("rejects an oversized frame as soon as its length is known", () => {
     const decoder = createFrameDecoder(10);
     expect(decoder.push(frame(new Uint8Array(10)))).toHaveLength(1);
     expect(() => decoder.push(Uint8Array.of(0, 0, 0, 11))).toThrow(
-      "a message of 11 bytes: at most 10",
+      "a message of 11 bytes: the limit is 10",
     );
   });
 
@@ -44,7 +44,7 @@ describe("createFrameDecoder()", () => {
       count += decoder.push(whole.subarray(at, at + 4_096)).length;
     }
     expect(count).toBe(1);
-    // Joining at every piece would copy 32 GB.
+    // Concatenating after every chunk would copy 32 GB.
     expect(performance.now() - startedMs).toBeLessThan(promised(2_000));
   });
 });

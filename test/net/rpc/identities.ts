@@ -1,4 +1,4 @@
-/** Clusters, nodes and servers for the RPC tests. */
+/** Certificates and helpers for the RPC tests. */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import {
   type CertificateAuthority,
@@ -34,12 +34,12 @@ export async function makeNode(
   return { certificatePem, keyPem, caCertificatePem: cluster.ca.certificatePem };
 }
 
-/** Waits for a condition, not for an event. */
+/** Polls until the condition holds. */
 export async function until(what: string, condition: () => boolean): Promise<void> {
   await waitFor(what, condition, { intervalMs: 5 });
 }
 
-/** The error a promise rejects with. */
+/** Returns the error with which the promise rejects. */
 export async function failureOf(promise: Promise<unknown>): Promise<Error & { code?: string }> {
   try {
     await promise;

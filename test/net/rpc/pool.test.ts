@@ -52,7 +52,7 @@ function pool(overrides: Partial<PoolOptions> = {}): Pool {
 const raft = (value: number) => ({ data: Uint8Array.of(value) });
 
 describe("createPool()", () => {
-  test("makes one connection for all and delivers notes that waited for it, in order", async () => {
+  test("shares one connection and delivers queued notes in order", async () => {
     const target = await serve();
     const peers = pool();
     for (let n = 0; n < 20; n++) expect(peers.note("m2", target.addr, "raft", raft(n))).toBe(true);
@@ -67,7 +67,7 @@ describe("createPool()", () => {
     expect(target.server.connections()).toHaveLength(1);
   });
 
-  test("ends a connection over which nothing is asked, where that is wanted, and makes it anew", async () => {
+  test("closes an idle connection if configured, and reopens it on demand", async () => {
     const target = await serve();
     const peers = pool({ idleMs: () => 20 });
     for (const round of [1, 2]) {
@@ -88,10 +88,10 @@ describe("createPool()", () => {
       peers.note("m2", gone.addr, "raft", raft(1));
       return peers.unreachable.length >= 4;
     });
-    // 50–100, 100–200, 200–400 ms instead of one each 5 ms.
+    // The delays are 50–100, 100–200 and 200–400 ms, although a note is sent every 5 ms.
     expect(performance.now() - startMs).toBeGreaterThanOrEqual(350);
     expect(peers.unreachable.length).toBe(peers.dialed.length);
-    // A request does not wait for its end.
+    // A request does not wait for the whole back-off.
     const failure = await failureOf(
       peers.request("m2", gone.addr, "propose", { data: new Uint8Array(1) }),
     );
@@ -99,7 +99,7 @@ describe("createPool()", () => {
     expect(failure.message).toContain("ECONNREFUSED");
   });
 
-  test("asks a peer that is back, however long the back-off has grown", async () => {
+  test("sends a request to a recovered peer however long the back-off is", async () => {
     const before = await serve();
     await before.server.close();
     const peers = pool();
@@ -113,14 +113,14 @@ describe("createPool()", () => {
       [1, 2, 3].map(() => failureOf(peers.request("m2", before.addr, "propose", size))),
     );
     expect(refused.map(({ code }) => code)).toEqual(Array(3).fill("unavailable"));
-    // One attempt for all of them.
+    // The requests shared one attempt.
     expect(peers.dialed.length).toBe(asked + 1);
     await serve(before.server.port);
     expect(await peers.request("m2", before.addr, "propose", size)).toEqual({ index: 3 });
     expect(peers.dialed.length).toBe(asked + 2);
   });
 
-  test("makes one attempt for requests that come one after the other", async () => {
+  test("makes one attempt for requests that arrive in quick succession", async () => {
     const peers = pool({
       connect: async ({ addr }) => {
         tried.push(addr);
@@ -156,7 +156,7 @@ describe("createPool()", () => {
     expect(after.notes[0]).toBe(7);
   });
 
-  test("waits for no clock that has been set back", async () => {
+  test("is not delayed when the clock is set back", async () => {
     const before = await serve();
     await before.server.close();
     const peers = pool();
@@ -182,7 +182,7 @@ describe("createPool()", () => {
     expect(second.server.connections()).toHaveLength(1);
   });
 
-  test("refuses another node at the peer's address", async () => {
+  test("rejects another node at the peer's address", async () => {
     const target = await serve(0, await makeNode(cluster, "manager", "m3"));
     const peers = pool();
     const failure = await failureOf(
@@ -194,7 +194,7 @@ describe("createPool()", () => {
     ]);
   });
 
-  test("drops notes beyond the bound while it connects", () => {
+  test("drops notes beyond the limit while it connects", () => {
     const peers = pool({ connect: () => new Promise(() => undefined) });
     const sent = Array.from({ length: 100 }, (_, n) => peers.note("m2", "a:1", "raft", raft(n)));
     expect(sent.filter(Boolean)).toHaveLength(64);
@@ -215,7 +215,7 @@ describe("createPool()", () => {
     expect(failure.code).toBe("deadline");
   });
 
-  test("uses the identity of the moment after reset(), and forgets who is not retained", async () => {
+  test("uses the current certificate after reset(), and forgets peers that are not retained", async () => {
     const target = await serve();
     let identity = own;
     const peers = pool({ tls: () => identity });

@@ -3,7 +3,7 @@ import { createPeerLines } from "../../../net/rpc/raft-transport.ts";
 import { startRpcServer } from "../../../net/rpc/server.ts";
 import { makeCluster, makeNode, until } from "./identities.ts";
 
-test("sends to the peers it was told of, by the certificate of now, and says who cannot be reached", async () => {
+test("sends to the configured peers with the current certificate, and reports unreachable peers", async () => {
   const cluster = await makeCluster("cluster1");
   const [first, renewed, theirs] = await Promise.all([
     makeNode(cluster, "manager", "m1"),
@@ -47,7 +47,7 @@ test("sends to the peers it was told of, by the certificate of now, and says who
   }
 });
 
-test("does not speak with a manager whose program is older than the cluster", async () => {
+test("does not send to a manager whose version is older than the cluster's", async () => {
   const cluster = await makeCluster("cluster1");
   const [ours, theirs] = await Promise.all([
     makeNode(cluster, "manager", "m1"),

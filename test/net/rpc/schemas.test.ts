@@ -12,7 +12,7 @@ const status = {
 };
 
 describe("method schemas", () => {
-  test("keep every field of a status and drop what no build here knows", () => {
+  test("keep every field of a status and drop unknown fields", () => {
     const params = { sessionId: "s", statuses: [{ taskId: "t", status }] };
     const sent = {
       ...params,
@@ -22,7 +22,7 @@ describe("method schemas", () => {
     expect(METHODS["report-status"].params.parse(sent)).toEqual(params as never);
   });
 
-  test("refuse states that are none, long texts and too many statuses", () => {
+  test("reject invalid states, long strings and too many statuses", () => {
     const refused = [
       { sessionId: "s", statuses: [{ taskId: "t", status: { ...status, state: "constructor" } }] },
       { sessionId: "s".repeat(300), statuses: [] },
@@ -34,7 +34,7 @@ describe("method schemas", () => {
     }
   });
 
-  test("cut what is shown of a task, so that the rest of its status is known", () => {
+  test("truncate a task's long message and error, and keep the rest of its status", () => {
     const long = { ...status, err: "x".repeat(70_000), message: "y".repeat(5_000) };
     const params = { sessionId: "s", statuses: [{ taskId: "t", status: long }] };
     const [read] = METHODS["report-status"].params.parse(params).statuses;
@@ -43,7 +43,7 @@ describe("method schemas", () => {
     expect(read?.status.message).toMatch(/^y{4096}… /);
   });
 
-  test("take layers of registries, and no other addresses", () => {
+  test("accept only valid registry hosts and repository names", () => {
     const digest = `sha256:${"a".repeat(64)}`;
     const isTaken = (registry: string, repository: string) =>
       METHODS["layer-part"].params.safeParse({
@@ -68,7 +68,7 @@ describe("method schemas", () => {
     }
   });
 
-  test("take a node with very many labels and plugins, and bound it", () => {
+  test("truncate the description of a node with very many labels and plugins", () => {
     const texts = Array.from({ length: 5_000 }, (_, i) => `entry-${i}`);
     const description = {
       Hostname: "h",
@@ -86,14 +86,14 @@ describe("method schemas", () => {
     expect(read.description.cut).toContain("engine labels");
   });
 
-  test("take bytes only where bytes belong", () => {
+  test("accept only real byte arrays in byte fields", () => {
     expect(METHODS.propose.params.safeParse({ data: new Uint8Array(1) }).success).toBe(true);
     expect(METHODS.propose.params.safeParse({ data: [1] }).success).toBe(false);
   });
 });
 
 describe("note schemas", () => {
-  test("check the frame of assignments and leave their bodies alone", () => {
+  test("validate the envelope of assignments but not their bodies", () => {
     const item = { key: "task/t", kind: "task", body: { id: "t", anything: [1] } };
     const message = { type: "complete", generation: 1, put: [item], removed: [] };
     const note = { sessionId: "s", message };
@@ -112,7 +112,7 @@ describe("note schemas", () => {
 });
 
 describe("isRpcMethod() and isRpcNote()", () => {
-  test("know the names of the contract only", () => {
+  test("recognize only declared names", () => {
     expect(isRpcMethod("propose")).toBe(true);
     expect(isRpcNote("raft")).toBe(true);
     for (const name of ["raft", "toString", "__proto__", ""]) expect(isRpcMethod(name)).toBe(false);

@@ -7,7 +7,7 @@ import { createOutgoing } from "../../../net/rpc/send-queue.ts";
 const note = (name: string, size: number) =>
   encodeMessage({ kind: "note", note: name, body: { bytes: new Uint8Array(size).fill(7) } });
 
-/** What comes out at the other end: the messages, those in parts put together, and the number of parts. */
+/** Decodes the queue's output, reassembles split messages and counts their parts. */
 function receiver() {
   const frames = createFrameDecoder(FRAME_BYTES_MAX);
   const messages: RpcMessage[] = [];
@@ -34,7 +34,7 @@ function receiver() {
 }
 
 describe("createOutgoing()", () => {
-  test("gives every message whole, each line in its order, and ends with nothing", () => {
+  test("delivers every message whole and in order per lane, and ends empty", () => {
     const steps = fc.array(
       fc.record({
         isBulk: fc.boolean(),
@@ -66,7 +66,7 @@ describe("createOutgoing()", () => {
     );
   });
 
-  test("lets what is urgent pass between the parts of what is large", () => {
+  test("sends urgent messages between the parts of a large message", () => {
     const outgoing = createOutgoing(() => true);
     const end = receiver();
     outgoing.add(note("set", 1_000_000), true);

@@ -86,7 +86,7 @@ async function dial(
   return connection;
 }
 
-/** A TLS client of no manners. */
+/** Connects a raw TLS client that does not follow the RPC protocol. */
 async function rawClient(port: number, tls?: TlsIdentity): Promise<TLSSocket> {
   const socket = connectTls({
     host: "127.0.0.1",
@@ -110,7 +110,7 @@ const framed = (payload: Uint8Array) => Buffer.concat([encodeFrameHead(payload.l
 const HELLO = framed(encodeMessage({ kind: "hello", protocol: PROTOCOL, level: 1 }));
 
 describe("startRpcServer()", () => {
-  test("answers a manager and a worker, each known by its certificate", async () => {
+  test("serves a manager and a worker, and identifies each by its certificate", async () => {
     const seen: unknown[] = [];
     const server = await serve({ onConnection: (connection) => void seen.push(connection.peer) });
     const asWorker = await dial(server.addr, worker, { expectNodeId: "m1" });
@@ -132,7 +132,7 @@ describe("startRpcServer()", () => {
     expect(server.connections()).toHaveLength(2);
   });
 
-  test("serves without certificate what needs none, and nothing else", async () => {
+  test("serves a peer without a certificate only the methods that need none", async () => {
     const server = await serve();
     const connection = await dial(server.addr, undefined);
     expect((await connection.request("issue-certificate", joining)).nodeId).toBe("n");
@@ -140,24 +140,24 @@ describe("startRpcServer()", () => {
     expect(refused.code).toBe("unauthenticated");
   });
 
-  test("refuses a worker that calls a manager's method", async () => {
+  test("rejects a worker that calls a manager's method", async () => {
     const server = await serve();
     const connection = await dial(server.addr, worker);
     const refused = await failureOf(connection.request("propose", { data: new Uint8Array(1) }));
     expect(refused.code).toBe("forbidden");
-    expect(refused.message).toContain("node w1 has a worker's");
+    expect(refused.message).toContain("node w1 has a worker certificate");
   });
 
-  test("refuses a foreign CA's certificate although its OU says manager", async () => {
+  test("rejects a foreign CA's certificate even if its OU is manager", async () => {
     const notes: unknown[] = [];
     const server = await serve({ notes: { raft: (body) => void notes.push(body) } });
-    // The client believes our server, so that only the server's judgement is tested.
+    // The client trusts this server, so that only the server's verification is tested.
     const refused = await failureOf(
       dial(server.addr, { ...foreignManager, caCertificatePem: cluster.ca.certificatePem }),
     );
     expect(refused.code).toBe("unauthenticated");
-    expect(refused.message).toContain("not valid here");
-    // One that does not wait for an answer gets no further.
+    expect(refused.message).toContain("TLS verification failed");
+    // A client that sends without waiting for the hello is rejected too.
     const socket = await rawClient(server.port, foreignManager);
     const ended = isEnded(socket);
     socket.write(HELLO);
@@ -169,12 +169,12 @@ describe("startRpcServer()", () => {
     expect(server.connections()).toEqual([]);
   });
 
-  test("refuses another cluster's name and a certificate of the own CA that expired long ago", async () => {
+  test("rejects another cluster's certificate, and a certificate that expired long ago", async () => {
     const server = await serve();
     const other = await makeNode(cluster, "manager", "m9", { clusterId: "cluster2" });
-    // Its own certificate makes it expect cluster2: the client refuses first.
+    // The client's certificate makes it expect cluster2, so the client rejects the server first.
     expect((await failureOf(dial(server.addr, other))).message).toContain(
-      'of cluster "cluster1", this is "cluster2"',
+      'cluster "cluster1", but this is cluster "cluster2"',
     );
     const socket = await rawClient(server.port, other);
     const ended = isEnded(socket);
@@ -187,7 +187,7 @@ describe("startRpcServer()", () => {
     expect((await failureOf(dial(server.addr, expired))).code).toBe("unauthenticated");
   });
 
-  test("asks admit at each request, so that a removed node is out at once", async () => {
+  test("calls admit for each request, so that a removed node is rejected at once", async () => {
     const removed = new Set<string>();
     const server = await serve({
       admit: (peer) => {
@@ -203,7 +203,7 @@ describe("startRpcServer()", () => {
     expect((await failureOf(dial(server.addr, worker))).message).toBe("Node was removed");
   });
 
-  test("answers malformed parameters, unknown methods, missing handlers and failing ones", async () => {
+  test("returns errors for malformed parameters, unknown methods, and missing or failing handlers", async () => {
     const failures: unknown[] = [];
     const server = await serve({
       handlers: {
@@ -252,7 +252,7 @@ describe("startRpcServer()", () => {
     expect((redirect as ClusterError).details).toEqual({ leader: { nodeId: "m2", addr: "b:2" } });
   });
 
-  test("lives on when peers send garbage", async () => {
+  test("keeps running when peers send garbage", async () => {
     const server = await serve();
     const witness = await dial(server.addr, worker);
     await fc.assert(
@@ -287,7 +287,7 @@ describe("startRpcServer()", () => {
     await until("the socket is closed", ended);
   });
 
-  test("uses a new certificate for new connections while held ones go on", async () => {
+  test("uses a new certificate for new connections and keeps existing ones open", async () => {
     const server = await serve();
     const held = await dial(server.addr, worker);
     const next = await makeNode(cluster, "manager", "m1-renewed");
@@ -301,43 +301,43 @@ describe("startRpcServer()", () => {
     expect((await dial(server.addr, worker)).peer.nodeId).toBe("m1-renewed");
   });
 
-  test("tells its clients when it closes, and frees the port", async () => {
+  test("notifies its clients when it closes, and frees the port", async () => {
     const server = await serve();
     const connection = await dial(server.addr, worker);
     let reason = "";
     connection.onClose((why) => (reason = why));
     await server.close();
     await until("the client knows", () => reason !== "");
-    expect(reason).toBe("This manager stops");
+    expect(reason).toBe("This manager is shutting down");
     const failure = await failureOf(connection.request("heartbeat", { sessionId: "s" }));
     expect(failure.code).toBe("unavailable");
     await serve({ port: server.port });
   });
 
-  test("says which address is taken", async () => {
+  test("reports which address is in use", async () => {
     const server = await serve();
     const failure = await failureOf(serve({ port: server.port }));
     expect(failure.code).toBe("unavailable");
     expect(failure.message).toContain(`Cannot listen on 127.0.0.1:${server.port}`);
   });
 
-  test("bounds connections without certificate in number and life", async () => {
+  test("limits the number and lifetime of connections without a certificate", async () => {
     const server = await serve({ limits: { unauthenticatedMax: 2, unauthenticatedLifeMs: 3_000 } });
     const first = await dial(server.addr, undefined);
     await dial(server.addr, undefined);
     expect((await failureOf(dial(server.addr, undefined))).code).toBe("busy");
-    // Certified nodes are not affected.
+    // Nodes with a certificate are not affected.
     const certified = await dial(server.addr, worker);
     let reason = "";
     first.onClose((why) => (reason = why));
     await until("its life is over", () => reason !== "");
-    expect(reason).toContain("without certificate");
+    expect(reason).toContain("Unauthenticated connection timed out");
     await until("there is room again", () => server.connections().length === 1);
     await dial(server.addr, undefined);
     expect(await certified.request("heartbeat", { sessionId: "s" })).toBeDefined();
   });
 
-  test("closes who does not shake hands, and bounds how many may wait", async () => {
+  test("closes sockets that never finish the handshake, and limits their number", async () => {
     const server = await serve({ limits: { openingMax: 3, unauthenticatedLifeMs: 3_000 } });
     const mute = Array.from({ length: 5 }, () => {
       const socket = connectTcp(server.port, "127.0.0.1");
@@ -353,7 +353,7 @@ describe("startRpcServer()", () => {
     await dial(server.addr, worker);
   });
 
-  test("bounds connections in all", async () => {
+  test("limits the total number of connections", async () => {
     const server = await serve({ limits: { connectionsMax: 1 } });
     const only = await dial(server.addr, worker);
     expect((await failureOf(dial(server.addr, worker))).code).toBe("unavailable");
@@ -363,7 +363,7 @@ describe("startRpcServer()", () => {
     await dial(server.addr, worker);
   });
 
-  test("bounds the requests served at once", async () => {
+  test("limits concurrent requests", async () => {
     const gate = Promise.withResolvers<void>();
     let most = 0;
     let current = 0;
@@ -390,7 +390,7 @@ describe("startRpcServer()", () => {
   });
 });
 
-test("connections are ended from here, and the peers told why", async () => {
+test("end() closes the matching connections and sends the reason", async () => {
   const server = await serve();
   const [one, other] = [await dial(server.addr, manager2), await dial(server.addr, worker)];
   const reasons: string[] = [];
@@ -403,7 +403,7 @@ test("connections are ended from here, and the peers told why", async () => {
   });
 });
 
-test("when a root is not trusted any more, what was opened by its certificates ends", async () => {
+test("when a root is no longer trusted, the connections that used its certificates close", async () => {
   const next = await makeCluster("cluster1");
   const both = cluster.ca.certificatePem + next.ca.certificatePem;
   const of = async (root: TestCluster, role: "manager" | "worker", nodeId: string) => {

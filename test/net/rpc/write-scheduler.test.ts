@@ -1,4 +1,4 @@
-/** The turns in which connections write what can wait. */
+/** Tests the scheduling of bulk writes across connections. */
 import { expect, test } from "bun:test";
 import type { TLSSocket } from "node:tls";
 import { takeTurn, type Turn } from "../../../net/rpc/write-scheduler.ts";
@@ -7,7 +7,7 @@ import { until } from "./identities.ts";
 
 const MANY = 200;
 
-test("some write until they are done, then the others; one that is slow holds up nobody for long", async () => {
+test("a limited number of connections write at a time, and a slow one soon loses its slot", async () => {
   const began: number[] = [];
   const turns: Turn[] = [];
   for (let at = 0; at < MANY; at++) {
@@ -26,19 +26,19 @@ test("some write until they are done, then the others; one that is slow holds up
     turn.end();
   }
   await until("the next", () => began.length > length);
-  // Nobody else gives anything back.
+  // No other slot is released, so the remaining writers start only when slots expire.
   await until("all", () => began.length === MANY);
   expect(began).toEqual(Array.from({ length: MANY }, (_, at) => at));
 });
 
-test("what waits for its turn is no sign of life: the ping goes out", async () => {
+test("a queued bulk message does not suppress the keepalive", async () => {
   const turns: Turn[] = [];
   for (let at = 0; at < MANY; at++) takeTurn((turn) => turns.push(turn));
   const written: number[] = [];
   const socket = {
     write: (bytes: Uint8Array) => written.push(bytes.length) > 0,
     on: () => undefined,
-    // What a writer uses of it.
+    // The writer uses only these members.
   } as unknown as TLSSocket;
   const writer = createWriter(socket, () => true);
   writer.add(new Uint8Array(100), true);

@@ -92,7 +92,7 @@ test("a node's rejection is distinguished from a connection failure", async () =
   const wish = { id: digest, sha256: digest, level: 1 };
   expect(await failure("worker1", wish)).toBeInstanceOf(NodeRefusal);
   expect(await failure("worker1", wish)).toMatchObject({
-    message: expect.stringContaining("it runs from its sources"),
+    message: expect.stringContaining("shoal runs from source"),
     tooOld: undefined,
   });
   expect(await failure("worker1", { ...wish, id: "../x" })).toMatchObject({

@@ -339,7 +339,7 @@ describe("startSession()", () => {
       agent.reportStatuses([{ taskId: "t1", status: status("failed") }]);
       return agent.states.length > 1;
     });
-    expect(agent.states[1]).toContain('did not answer "heartbeat" in 5000 ms');
+    expect(agent.states[1]).toContain('did not respond to "heartbeat" within 5000 ms');
   });
 
   test("leaves a leader that does not answer heartbeats", async () => {
@@ -347,7 +347,7 @@ describe("startSession()", () => {
     leader.onHeartbeat = () => new Promise(() => undefined);
     const agent = startAgent([leader]);
     await until("another session", () => leader.sessions.length === 2);
-    expect(agent.states[1]).toContain('did not answer "heartbeat" in 200 ms');
+    expect(agent.states[1]).toContain('did not respond to "heartbeat" within 200 ms');
   });
 
   test("opens a new session at a gap, and takes a repeated set once", async () => {
