@@ -13,13 +13,13 @@ const data = {
 };
 const run = (text: string) => runTemplate(text, data);
 
-/** `golden.json` is what `docker context inspect --format` made of them: Go's own text/template. */
-describe("runTemplate() does as Go's text/template", () => {
+/** `golden.json` holds the output of Go's text/template for these templates, from `docker context inspect --format`. */
+describe("runTemplate() matches Go's text/template", () => {
   test.each(golden.good as [string, string][])("%j gives %j", (text, expected) => {
     expect(run(text)).toBe(expected);
   });
 
-  test.each(golden.wrong)("%j is refused", (text) => {
+  test.each(golden.wrong)("rejects %j", (text) => {
     expect(() => run(text)).toThrow(TemplateError);
   });
 });
@@ -40,7 +40,7 @@ describe("runTemplate()", () => {
     expect(run(`{{range 900000}}${"{{/**/}}".repeat(40_000)}{{end}}`)).toBe("");
   });
 
-  test("a missing entry of a map is an error, as in Docker Swarm", () => {
+  test("a missing map key is an error, as in Docker Swarm", () => {
     expect(() => run("{{.Labels.none}}")).toThrow("unknown field");
   });
 
@@ -63,7 +63,7 @@ describe("runTemplate()", () => {
     `{{print ${"1 ".repeat(400_000)}}}`,
     "{{if 1}}".repeat(1_000),
     `{{${"(".repeat(10_000)}`,
-  ])("ends what has no end: %.60s", (text) => {
+  ])("aborts a template that exceeds the limits: %.60s", (text) => {
     expect(() => run(text)).toThrow(TemplateError);
   });
 });
@@ -74,11 +74,11 @@ describe("readTemplate()", () => {
     ["{{with 1}}{{$.Nam}}{{end}}", "unknown field"],
     ["{{if false}}{{upper 1}}{{end}}", "unknown function"],
     ["{{if true}}", "missing {{end}}"],
-  ])("finds what is wrong in %j without running it", (text, why) => {
+  ])("finds the error in %j without executing it", (text, why) => {
     expect(() => readTemplate(text, data)).toThrow(why);
   });
 
-  test("leaves alone what depends on data", () => {
+  test("does not check fields that depend on the data", () => {
     expect(() => readTemplate("{{.Labels.x}}{{with .Labels}}{{.y}}{{end}}", data)).not.toThrow();
   });
 });

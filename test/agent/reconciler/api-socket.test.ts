@@ -23,7 +23,7 @@ test.each([
   "/var/run//docker.sock",
   "/run/shoal/docker.sock",
   "/var/run/shoal/docker.sock",
-])("a mount of %s is one of the agent's socket", (source) => {
+])("a mount of %s is redirected to the agent's socket", (source) => {
   const Mounts = [bind(source, "/sock", { ReadOnly: true }), bind("/srv", "/srv")];
   expect(shared({ Mounts }).Mounts).toEqual([
     bind(SHARED, "/sock", { ReadOnly: true }),
@@ -37,14 +37,14 @@ test.each([
   ]);
 });
 
-test("the engine is not to make a directory where the socket is missing", () => {
+test("a missing socket is not replaced by a new directory", () => {
   const BindOptions = { CreateMountpoint: true, Propagation: "rslave" };
   expect(shared({ Mounts: [bind("/run/docker.sock", "/s", { BindOptions })] }).Mounts).toEqual([
     bind(SHARED, "/s", { BindOptions: { Propagation: "rslave" } }),
   ]);
 });
 
-test("a mount of the socket's folder gets the agent's socket inside of it", () => {
+test("a mount of the socket's directory contains the agent's socket", () => {
   const folder = bind("/var/run/", "/host/run", { ReadOnly: true });
   expect(shared({ Mounts: [folder] }).Mounts).toEqual([
     folder,
@@ -55,7 +55,7 @@ test("a mount of the socket's folder gets the agent's socket inside of it", () =
   ]);
 });
 
-test("what would reach the host, or is there already, is left alone", () => {
+test("no mount is added if it would propagate to the host or already exists", () => {
   const BindOptions = { Propagation: "rshared" };
   const Mounts = [bind("/run", "/run", { BindOptions })];
   expect(shared({ Mounts }).Mounts).toEqual(Mounts);

@@ -73,7 +73,7 @@ describe("containerPlan()", () => {
     expect(containerPlan(input(shared)).body.Hostname).toBeUndefined();
   });
 
-  test("every field of the spec finds its place", () => {
+  test("maps every field of the spec", () => {
     const task = aTask("t1", {
       ports: [
         { Protocol: "tcp", TargetPort: 80, PublishedPort: 8080, PublishMode: "host" },
@@ -188,7 +188,7 @@ describe("containerPlan()", () => {
     });
   });
 
-  test("swap is on top of memory; options go on top of the body; a bind may make its source", () => {
+  test("adds swap to the memory limit, applies options, and creates a bind source on request", () => {
     const made = {
       Type: "bind",
       Source: "/srv",
@@ -230,7 +230,7 @@ describe("containerPlan()", () => {
     expect(() => on("24.0.0")).toThrow("ReadOnlyForceRecursive of mount /a: it requires Docker");
   });
 
-  test("options of the storage driver are refused where the engine would leave them out", () => {
+  test("rejects storage options that the engine would ignore", () => {
     const options = { EngineOptions: { StorageOpt: { size: "1g" } } };
     const given = input(aTask("t1", { container: options }));
     expect(containerPlan(given).body.HostConfig).toMatchObject({ StorageOpt: { size: "1g" } });
@@ -244,13 +244,13 @@ describe("containerPlan()", () => {
     const plan = containerPlan(input(aTask("t1", { networks, container: { DNSConfig: dns } })));
     expect(plan.legs.map((item) => item.dockerNetwork)).toEqual(["alpha", "beta", "aa"]);
     expect(plan.body.HostConfig).toMatchObject({ NetworkMode: "alpha", Dns: ["10.77.1.1"] });
-    // One leg at create, no aliases, a static address; engines that take it are told the way out.
+    // The create request has one network, with a static address, no aliases and the default route.
     expect(plan.body.NetworkingConfig).toEqual({
       EndpointsConfig: { alpha: { IPAMConfig: { IPv4Address: "10.77.1.9" }, GwPriority: 1 } },
     });
   });
 
-  test("a network with IPv6 comes before the others: engines lead the container out by it", () => {
+  test("puts a network with IPv6 first, because the engine uses it for the default route", () => {
     const six = aNetwork("net6", { name: "zeta" });
     six.spec.EnableIPv6 = true;
     const networks = [leg("neta", "10.77.1.9"), leg("net6", "10.77.6.9")];
@@ -258,7 +258,7 @@ describe("containerPlan()", () => {
     expect(plan.legs.map((item) => item.dockerNetwork)).toEqual(["zeta", "alpha"]);
   });
 
-  test("options of an attachment reach the container's end of it", () => {
+  test("passes an attachment's driver options to the endpoint", () => {
     const DriverOpts = {
       "com.docker.network.endpoint.sysctls": "net.ipv4.conf.IFNAME.forwarding=1",
     };
@@ -267,7 +267,7 @@ describe("containerPlan()", () => {
     expect(containerPlan(input(task)).legs[0]?.endpoint.DriverOpts).toEqual(DriverOpts);
   });
 
-  test("a leg on a network with IPv6 has both addresses", () => {
+  test("an attachment to an IPv6 network has both addresses", () => {
     const networks = [{ ...leg("neta", "10.77.1.9"), address6: "fd00:1::9" }];
     const plan = containerPlan(input(aTask("t1", { networks })));
     expect(plan.legs[0]?.endpoint).toEqual({
@@ -275,23 +275,23 @@ describe("containerPlan()", () => {
     });
   });
 
-  test("a task with internal networks only asks the first one's gateway", () => {
+  test("a task with only internal networks uses the first network's gateway for DNS", () => {
     const plan = containerPlan(input(aTask("t1", { networks: [leg("netc", "10.77.3.9")] })));
     expect(plan.body.HostConfig.Dns).toEqual(["10.77.3.1"]);
-    // Itself: the stub of some engines passes nothing on from there.
+    // The task queries the gateway directly, because some engines' resolvers do not forward from internal networks.
     expect(new TextDecoder().decode(plan.files[0]?.content)).toBe(
       "nameserver 10.77.3.1\noptions ndots:0\n",
     );
   });
 
-  test("the host network is a mode, not a leg", () => {
+  test("the host network is a network mode, not an attachment", () => {
     const networks = [{ networkId: "neth", aliases: [] }];
     const plan = containerPlan(input(aTask("t1", { networks })));
     expect(plan.legs).toEqual([]);
     expect(plan.body.HostConfig.NetworkMode).toBe("host");
   });
 
-  test("a leg of a local driver has names and no address; overlays still give DNS", () => {
+  test("a local-driver attachment has aliases and no address, and overlays still provide DNS", () => {
     const local = { ...aNetwork("netm", { name: "mv", driver: "macvlan" }) };
     delete local.subnet;
     delete local.gateway;
@@ -307,7 +307,7 @@ describe("containerPlan()", () => {
     expect(plan.body.HostConfig.Dns).toEqual(["10.77.1.1"]);
   });
 
-  test("with ingress ports the default route is by an overlay, or it is refused", () => {
+  test("a task with ingress ports gets its default route from an overlay, or is rejected", () => {
     const ingress = aNetwork("neti", { name: "ingress" });
     const legs = (name: string, engineVersion: string) => {
       const local = aNetwork("netm", { name, driver: "macvlan" });
@@ -326,7 +326,7 @@ describe("containerPlan()", () => {
     expect(() => legs("br", "20.10.24")).toThrow('"br" sorts before "ingress"');
   });
 
-  test("ndots above 0 brings a resolv.conf of our own", () => {
+  test("ndots above 0 adds a custom resolv.conf", () => {
     const networks = [leg("neta", "10.77.1.9")];
     const dns = { Options: ["ndots:2"], Search: ["lan"] };
     const plan = containerPlan(input(aTask("t1", { networks, container: { DNSConfig: dns } })));
@@ -400,7 +400,7 @@ describe("containerPlan()", () => {
   });
 
   test.each(["{{ hunter2", '{{secret "hunter2"}}'])(
-    "a secret that is no template is named, and nothing of it is told: %p",
+    "an invalid secret template is reported without revealing its contents: %p",
     (template) => {
       const secret = aSecret("s1", "database", `hunter2 ${template}`);
       secret.spec.Templating = { Name: "golang" };
@@ -429,7 +429,7 @@ describe("containerPlan()", () => {
       { container: { Secrets: [{ File: { Name: "a" }, SecretID: "x", SecretName: "pass" }] } },
       "secret reference pass not found",
     ],
-  ])("what has not arrived yet is a failed precondition: %s", (_what, set, message) => {
+  ])("a missing dependency is a failed precondition: %s", (_what, set, message) => {
     expect(() => containerPlan(input(aTask("t1", set)))).toThrow(
       expect.objectContaining({ code: "failed-precondition", message }),
     );

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { nodeDescription } from "../../../agent/reconciler/description.ts";
 
-test("nodeDescription() has the shape that a stock node reports", () => {
+test("nodeDescription() matches the format of a Swarm node", () => {
   const description = nodeDescription({
     name: "vm",
     version: "20.10.24",

@@ -1,4 +1,4 @@
-/** The port to the engine against a scripted one. */
+/** Tests the reconciler's engine calls against a mock engine. */
 import { afterEach, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -14,7 +14,7 @@ afterEach(() => {
   for (const end of ends.splice(0)) end();
 });
 
-/** Its socket. It speaks `apiVersion` of the API, and `answer` whatever else is asked. */
+/** Starts a mock engine with the given API version and returns its socket. `answer` handles all requests but pings. */
 function startEngine(
   answer: (request: Request) => Response | Promise<Response>,
   apiVersion = "1.41",
@@ -35,7 +35,7 @@ function startEngine(
   return socket;
 }
 
-/** An engine that answers a pull with these lines, and is silent for a while before the last one. */
+/** Pulls from a mock engine that sends these progress lines, with a pause before the last line. */
 function pullFrom(lines: object[], silenceMs = 2 * SILENCE_MS): Promise<void> {
   const socket = startEngine(
     () =>
@@ -56,7 +56,7 @@ describe("createDocker()", () => {
   test.each([
     ["1.41", "/v1.41/"],
     ["1.99", `/v${ENGINE_API_TESTED}/`],
-  ])("speaks to an engine of API %s by %s", async (apiVersion, prefix) => {
+  ])("with engine API %s, uses the prefix %s", async (apiVersion, prefix) => {
     const asked: string[] = [];
     const socket = startEngine((request) => {
       asked.push(new URL(request.url).pathname);
@@ -66,7 +66,7 @@ describe("createDocker()", () => {
     expect(asked).toEqual([`${prefix}containers/json`]);
   });
 
-  test("asks its own engine, whatever other the environment names", async () => {
+  test("ignores DOCKER_HOST", async () => {
     const socket = startEngine(() => Response.json([]));
     process.env["DOCKER_HOST"] = "tcp://127.0.0.1:1";
     try {
@@ -77,7 +77,7 @@ describe("createDocker()", () => {
     }
   });
 
-  test("a container with a stop grace of months is waited for", async () => {
+  test("handles a stop grace period of months without overflowing the timer", async () => {
     const socket = startEngine(async () => {
       await Bun.sleep(100);
       return new Response(null, { status: 204 });
@@ -85,7 +85,7 @@ describe("createDocker()", () => {
     await createDocker(socket).stopContainer("c1", 90 * 86_400);
   });
 
-  test("a container's body is not in the address, which has a limit", async () => {
+  test("does not copy the request body into the URL", async () => {
     let asked = "";
     let got: unknown;
     const socket = startEngine(async (request) => {
@@ -109,22 +109,22 @@ describe("pullImage()", () => {
   ];
   const end = { status: "Status: Downloaded newer image for app:1" };
 
-  test("waits while the engine unpacks in silence", async () => {
+  test("does not time out while the engine unpacks", async () => {
     await pullFrom([...about, { status: "Download complete", id: "bbbb" }, end]);
   });
 
-  test("gives up a registry that is silent while a layer is missing", async () => {
+  test("times out when a download stalls", async () => {
     expect(pullFrom([...about, end])).rejects.toThrow('Cannot pull image "app:1": no progress');
   });
 
   test.each([
     [{ errorDetail: { message: "manifest unknown" }, error: "manifest unknown" }],
     [{ errorDetail: { message: "manifest unknown" } }],
-  ])("a failure is told in either form: %j", async (line) => {
+  ])("reports a failure in either format: %j", async (line) => {
     expect(pullFrom([...about, line], 0)).rejects.toThrow("manifest unknown");
   });
 
-  test("a registry that is out of service fails the pull: the engine is there", async () => {
+  test("treats status 503 as a registry failure, not an engine outage", async () => {
     const message = "received unexpected HTTP status: 503 Service Unavailable";
     const socket = startEngine(() => Response.json({ message }, { status: 503 }));
     const error: unknown = await createDocker(socket)

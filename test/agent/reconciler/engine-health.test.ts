@@ -18,7 +18,7 @@ async function start(failures: EngineOutage[]): Promise<string[]> {
   return changes;
 }
 
-test("a single failed ping is no outage", async () => {
+test("a single failed ping is not an outage", async () => {
   expect(await start([REFUSED])).toEqual([]);
 });
 

@@ -1,6 +1,6 @@
 /**
- * A real dockerd of a test's own: in a network namespace of its own, everything below one temporary
- * directory, with one image made of busybox. `stop` leaves nothing behind.
+ * Starts a real dockerd for a test, in its own network namespace and temporary directory, with one busybox image.
+ * `stop` removes everything.
  */
 import {
   copyFileSync,
@@ -19,9 +19,9 @@ import { waitFor } from "../../../scripts/lab/command.ts";
 export type TestEngine = {
   socket: string;
   dir: string;
-  /** Runs the docker CLI against it and gives its output. */
+  /** Runs the Docker CLI against this engine and returns its output. */
   docker(...args: string[]): string;
-  /** Ends dockerd and starts it again; containers live on (live-restore). */
+  /** Restarts dockerd. Containers keep running, because live-restore is on. */
   restart(): Promise<void>;
   halt(): Promise<void>;
   resume(): Promise<void>;
@@ -31,7 +31,7 @@ export type TestEngine = {
 export const TEST_IMAGE = "shoal-test:latest";
 const BUSYBOX = "/bin/busybox";
 
-/** Why no engine can be started here, or `undefined`. */
+/** Returns the reason why no test engine can be started here, or `undefined`. */
 export function engineUnavailable(): string | undefined {
   if (process.getuid?.() !== 0) return "not root";
   for (const tool of ["dockerd", "docker", "ip", "nsenter", "tar"]) {
@@ -56,7 +56,7 @@ export async function startEngine(): Promise<TestEngine> {
     const netnsPath = `/var/run/netns/${netns}`;
     const roots = ["--data-root", join(dir, "data"), "--exec-root", join(dir, "exec")];
     const listen = ["--pidfile", join(dir, "pid"), "-H", `unix://${socket}`];
-    // The gate's, with which containers end (scripts/gate/enclosure.ts).
+    // Put containers in the test runner's cgroup, so that they are killed with it (scripts/gate/enclosure.ts).
     const group = process.env["SHOAL_CHECK_GROUP"];
     const groups =
       group === undefined

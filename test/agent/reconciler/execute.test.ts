@@ -38,7 +38,7 @@ function setUp(task: Task, failure?: Error) {
   };
   let pulled = Promise.resolve();
   const ports: ExecutePorts = {
-    // Other calls would be bugs and throw.
+    // The mock has only the expected calls. Any other call throws.
     docker: docker as Docker,
     images: { ensure: () => pulled },
     networks: {
@@ -76,7 +76,7 @@ function setUp(task: Task, failure?: Error) {
 const prepare: EngineStep = { type: "prepare", taskId: "t1" };
 
 describe("executeStep()", () => {
-  test("prepare makes networks, container and further legs", async () => {
+  test("prepare creates the networks and the container, and connects the other networks", async () => {
     const { run, calls } = setUp(aTask("t1", both));
     expect(await run(prepare)).toEqual({ type: "done" });
     expect(calls).toEqual([
@@ -88,13 +88,13 @@ describe("executeStep()", () => {
     ]);
   });
 
-  test("prepare goes on where one that died half way stopped", async () => {
+  test("prepare resumes an interrupted attempt", async () => {
     const { run, calls } = setUp(aTask("t1", both));
     await run(prepare, aContainer({ state: "created", dockerNetworks: ["alpha"] }));
     expect(calls).toEqual(["network neta", "network netb", "connect c1 beta"]);
   });
 
-  test("prepare stops waiting for a pull when it is aborted, and makes nothing", async () => {
+  test("an aborted prepare stops waiting for the pull and creates nothing", async () => {
     const { run, calls, abort, neverPulled } = setUp(aTask("t1"));
     void neverPulled();
     const running = run(prepare);
@@ -109,7 +109,7 @@ describe("executeStep()", () => {
     return aTask("t1", { container: { Mounts: [mount] } });
   };
 
-  test("a volume that is there with other options is used, and they are named", async () => {
+  test("an existing volume with other options is used, with a warning that names them", async () => {
     const outcome = await setUp(withVolume({ type: "nfs", device: ":/b" })).run(prepare);
     expect(outcome).toMatchObject({
       type: "done",
@@ -121,13 +121,13 @@ describe("executeStep()", () => {
   });
 
   test.each([{}, { type: "nfs", device: ":/a", o: "password=hunter2" }])(
-    "a volume is no matter for %j",
+    "an existing volume causes no warning for the options %j",
     async (options) => {
       expect(await setUp(withVolume(options)).run(prepare)).toEqual({ type: "done" });
     },
   );
 
-  test("a volume of another driver ends the task, with what to do", async () => {
+  test("a volume with another driver fails the task and gives the remedy", async () => {
     const failure = new ClusterError("docker", "driver 'local' already has volume 'data'", {
       details: { status: 409 },
     });
@@ -136,13 +136,13 @@ describe("executeStep()", () => {
     expect(outcome).toHaveProperty("message", expect.stringContaining("docker volume rm data"));
   });
 
-  test("remove deletes the files before the container, by which a repetition finds them", async () => {
+  test("remove deletes the files before the container, so that a retry finds them", async () => {
     const { run, calls } = setUp(aTask("t1"));
     await run({ type: "remove", taskId: "t1", containerId: "c1" });
     expect(calls).toEqual(["remove files", "remove c1"]);
   });
 
-  test("stop gives the container's own grace time", async () => {
+  test("stop uses the container's own grace period", async () => {
     const { run, calls } = setUp(aTask("t1"));
     const step: EngineStep = { type: "stop", taskId: "t1", containerId: "c1" };
     await run(step, aContainer({ stopGraceSeconds: 42 }));
@@ -158,22 +158,32 @@ describe("executeStep()", () => {
   const full = Object.assign(new Error("ENOSPC: no space left on device"), { syscall: "write" });
   const container = { taskId: "t1", containerId: "c1" };
   test.each([
-    ["prepare refused", prepare, refused, { type: "failed", isFatal: true }],
+    ["a rejected prepare", prepare, refused, { type: "failed", isFatal: true }],
     ["name taken by an earlier try", prepare, taken, { type: "failed", isFatal: false }],
     ["no room for its files", prepare, full, { type: "failed", isFatal: true }],
     ["pruned before its start", { type: "start", ...container }, gone, { type: "container-gone" }],
-    ["start refused", { type: "start", ...container }, refused, { type: "failed", isFatal: true }],
-    ["stop refused", { type: "stop", ...container }, refused, { type: "failed", isFatal: false }],
-    ["engine away", { type: "start", ...container }, away, { type: "engine-away" }],
+    [
+      "a rejected start",
+      { type: "start", ...container },
+      refused,
+      { type: "failed", isFatal: true },
+    ],
+    [
+      "a rejected stop",
+      { type: "stop", ...container },
+      refused,
+      { type: "failed", isFatal: false },
+    ],
+    ["an unavailable engine", { type: "start", ...container }, away, { type: "engine-away" }],
   ] as [string, EngineStep, Error, object][])(
-    "%s gives its outcome",
+    "returns the outcome for %s",
     async (_name, step, failure, outcome) => {
       const { run } = setUp(aTask("t1"), failure);
       expect(await run(step, undefined)).toMatchObject({ ...outcome, message: failure.message });
     },
   );
 
-  test("what has not arrived yet is no verdict on the task", async () => {
+  test("a missing dependency does not fail the task", async () => {
     const networks = [{ networkId: "gone", address: "10.0.0.1", aliases: [] }];
     const { run } = setUp(aTask("t1", { networks }));
     expect(await run(prepare)).toMatchObject({ type: "failed", isFatal: false });

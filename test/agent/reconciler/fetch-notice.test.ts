@@ -10,14 +10,14 @@ function noticeOf(status: Pick<TaskRecord["status"], "state"> & { err?: string }
   return { notice, statusOf: () => all.get("t")?.status };
 }
 
-test("a task says that pulling image, and since when it waits", async () => {
+test("a slow pull is shown in the task's error, and keeps the status time", async () => {
   const { notice, statusOf } = noticeOf({ state: "preparing" });
   notice.begin();
   while (statusOf()?.err === undefined) await Bun.sleep(1);
   expect(statusOf()).toMatchObject({ atMs: 7, err: "pulling image" });
 });
 
-test("nothing is said when the image has come, or when there is more to say", async () => {
+test("nothing is reported after the pull has finished, or over an existing warning", async () => {
   const come = noticeOf({ state: "preparing" });
   come.notice.begin();
   come.notice.end();
@@ -25,7 +25,7 @@ test("nothing is said when the image has come, or when there is more to say", as
   further.notice.begin();
   const warned = noticeOf({ state: "preparing", err: "another volume" });
   warned.notice.begin();
-  // All timers of before have had their turn.
+  // Wait until all the timers have fired.
   await Bun.sleep(20);
   expect(come.statusOf()?.err).toBeUndefined();
   expect(further.statusOf()?.err).toBeUndefined();

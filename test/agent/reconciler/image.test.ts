@@ -4,13 +4,13 @@ import { decodeRegistryAuth } from "../../../agent/reconciler/registry-auth.ts";
 import { createImages } from "../../../agent/reconciler/image.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
-/** Only the two calls that matter; any other is a bug and throws. */
+/** A mock with only the two image calls. Any other call throws. */
 function engineWith(calls: Pick<Docker, "hasImage" | "pullImage">): Docker {
   return calls as Docker;
 }
 
 describe("images.ensure()", () => {
-  /** An engine that has the image, and notes what it is asked to pull. */
+  /** A mock engine that has the image and records its pulls. */
   function present(pull: (onAnswer: () => void) => Promise<void>) {
     const pulled: string[] = [];
     const docker = engineWith({
@@ -26,7 +26,7 @@ describe("images.ensure()", () => {
     throw new ClusterError("docker", "denied");
   };
 
-  test("pulls no digest and no id that is present, but a tag, which may have moved", async () => {
+  test("pulls a present tag, which may have moved, but not a present digest or ID", async () => {
     const { docker, pulled } = present(async () => {});
     const images = createImages(docker);
     await images.ensure({ Image: `nginx:1@sha256:${"a".repeat(64)}` });
@@ -37,7 +37,7 @@ describe("images.ensure()", () => {
     expect(pulled).toEqual(["nginx:latest", "nginx:latest"]);
   });
 
-  test("follows the pull policy: missing leaves a present tag, never pulls nothing, always must", async () => {
+  test("follows the pull policies missing, never and always", async () => {
     const { docker, pulled } = present(denied);
     const images = createImages(docker);
     const by = (PullPolicy: string, Image = "nginx") =>
@@ -64,7 +64,7 @@ describe("images.ensure()", () => {
     );
   });
 
-  test("takes a present tag when its registry refuses, and asks once for a burst of tasks", async () => {
+  test("uses a present tag when the pull fails, and pulls once for a burst of tasks", async () => {
     const { docker, pulled } = present(denied);
     let nowMs = 1_000_000;
     const images = createImages(docker, { nowMs: () => nowMs, failureMemoryMs: 2_000 });
@@ -75,7 +75,7 @@ describe("images.ensure()", () => {
     expect(pulled).toHaveLength(2);
   });
 
-  test("waits for a silent registry only so long, and later tasks not at all", async () => {
+  test("limits the wait for an unresponsive registry, and later tasks do not wait", async () => {
     const { docker, pulled } = present(() => new Promise(() => {}));
     let nowMs = 0;
     const images = createImages(docker, { nowMs: () => nowMs, silenceMaxMs: 20 });
@@ -85,7 +85,7 @@ describe("images.ensure()", () => {
     expect(pulled).toHaveLength(1);
   });
 
-  test("waits for the bytes of a registry that has answered", async () => {
+  test("waits for the download once the registry has responded", async () => {
     let finish = () => {};
     const { docker } = present((onAnswer) => {
       onAnswer();
@@ -104,7 +104,7 @@ describe("images.ensure()", () => {
     await ready;
   });
 
-  test("pulls once for tasks that ask at the same time, with their credentials", async () => {
+  test("shares one pull between concurrent tasks with the same credentials", async () => {
     const pulled: string[] = [];
     const images = createImages(
       engineWith({
@@ -121,7 +121,7 @@ describe("images.ensure()", () => {
     expect(pulled.sort()).toEqual(["nginx:latest undefined", "nginx:latest x"]);
   });
 
-  test("ignores a failed pull when the image has come otherwise", async () => {
+  test("ignores a failed pull if the image was loaded in the meantime", async () => {
     let asked = 0;
     const images = createImages(
       engineWith({
@@ -134,7 +134,7 @@ describe("images.ensure()", () => {
     await images.ensure({ Image: "nginx" });
   });
 
-  test("tells the image and the reason", async () => {
+  test("reports the image and the reason for a failed pull", async () => {
     const images = createImages(
       engineWith({
         hasImage: async () => false,
@@ -147,7 +147,7 @@ describe("images.ensure()", () => {
     expect(error).toMatchObject({ message: "No such image: nginx:latest (pull: denied)" });
   });
 
-  test("pulls the image by its name once it has come by way of the site, and says when", async () => {
+  test("pulls by name after the site cache has supplied the image, and reports the end of the pull", async () => {
     const steps: string[] = [];
     const docker = engineWith({
       hasImage: async () => false,
@@ -168,7 +168,7 @@ describe("images.ensure()", () => {
     expect(steps).toEqual(["seed nginx:latest x", "pull nginx:latest", "pulled"]);
   });
 
-  test("passes on that the engine is away", async () => {
+  test("propagates an engine outage", async () => {
     const images = createImages(
       engineWith({
         hasImage: async () => false,
@@ -182,7 +182,7 @@ describe("images.ensure()", () => {
   });
 });
 
-test("decodeRegistryAuth() reads X-Registry-Auth and takes nothing from an empty one", () => {
+test("decodeRegistryAuth() decodes X-Registry-Auth and ignores an empty value", () => {
   const encode = (value: unknown) => Buffer.from(JSON.stringify(value)).toString("base64url");
   expect(decodeRegistryAuth(encode({ username: "u", password: "p" }))).toEqual({
     username: "u",

@@ -27,13 +27,13 @@ describe("awaitedPorts()", () => {
       {},
       ["80/tcp", "443/tcp", "53/udp"],
     ],
-    ["none of SCTP", web({ ports: published("9/sctp") }), {}, []],
+    ["none for SCTP", web({ ports: published("9/sctp") }), {}, []],
     ["any port of a container that others can call", aTask("t1"), {}, ["any"]],
-    ["none on the engine's own bridge", aTask("t1"), { dockerNetworks: ["bridge"] }, []],
+    ["none on the default bridge", aTask("t1"), { dockerNetworks: ["bridge"] }, []],
     ["none on the host's network", web(), { dockerNetworks: ["host"] }, []],
     ["none with a healthcheck", web(), { health: "healthy" }, []],
-    ["none of a job", web({ jobIteration: 1 }), {}, []],
-    ["none of a plugin", web(), { pid: 0 }, []],
+    ["none for a job", web({ jobIteration: 1 }), {}, []],
+    ["none for a plugin", web(), { pid: 0 }, []],
     [
       "some of a whole range",
       web({ ports: published(...Array.from({ length: 900 }, (_, i) => `${i + 1}`)) }),
@@ -47,7 +47,7 @@ describe("awaitedPorts()", () => {
 });
 
 describe("listenWait()", () => {
-  /** Seconds after the start until which the task is waited for. */
+  /** Returns how many seconds after its start the task is waited for. */
   const waited = (task: Task, container: Partial<ObservedContainer> = {}) => {
     const wait = listenWait(task, started(container), START_MS);
     return wait === undefined ? 0 : (wait.untilMs - START_MS) / 1_000;
@@ -60,7 +60,7 @@ describe("listenWait()", () => {
     expect(waited(task, { openPorts: ["443/tcp", "80/tcp"] })).toBe(0);
   });
 
-  test("is long where the task before listened, and none where it never did", () => {
+  test("is long if the previous task listened, and zero if it never did", () => {
     expect(waited(web({ portsSeenBefore: before("80/tcp", true) }))).toBe(60);
     expect(waited(web({ portsSeenBefore: before("80/tcp", false) }))).toBe(0);
     expect(waited(aTask("t1"))).toBe(1);
@@ -68,12 +68,12 @@ describe("listenWait()", () => {
     expect(waited(aTask("t1", { portsSeenBefore: before("any", false) }))).toBe(0);
   });
 
-  test("is never long for UDP, whose ports are opened when they are used", () => {
+  test("is always short for UDP ports", () => {
     const ports = published("53/udp");
     expect(waited(web({ ports, portsSeenBefore: before("53/udp", true) }))).toBe(5);
   });
 
-  test("is what the label says", () => {
+  test("follows the shoal.listen label", () => {
     const labelled = (text: string) => web({ serviceLabels: { "shoal.listen": text } });
     expect(waited(labelled("2m"))).toBe(120);
     expect(waited(labelled("none"))).toBe(0);
@@ -82,14 +82,14 @@ describe("listenWait()", () => {
     expect(listenProblem({ "shoal.listen": "2h" })).toContain("at most 1h");
   });
 
-  test("does not outlast a clock that is put back, and is none when nothing can be seen", () => {
+  test("ends if the clock is set back or the ports cannot be read", () => {
     expect(listenWait(web(), started(), START_MS - DAY_MS)).toBeUndefined();
     const { openPorts: _, ...unseen } = started();
     expect(listenWait(web(), unseen, START_MS)).toBeUndefined();
   });
 });
 
-/** The task's states over time, with a program that listens at `opensAtMs` after its start. */
+/** Simulates a task whose program starts listening `opensAtMs` after its start. */
 function follow(task: Task, opensAtMs: number, durationMs: number) {
   let lookCount = 0;
   let nowMs = START_MS;
@@ -116,15 +116,15 @@ function follow(task: Task, opensAtMs: number, durationMs: number) {
     if (step?.type === "report") record = step.record;
     if (record.status.state === "running") runningAtMs ??= nowMs - START_MS;
     if (record.status.err) errors.add(record.status.err);
-    // As the loop, which makes a pass each 10 s by itself.
+    // Like the real loop, run a pass at least every 10 s.
     const wakes = [nowMs + 10_000, wakeAtMs ?? Infinity, looked.wakeAtMs ?? Infinity];
     nowMs = Math.max(nowMs + 5, Math.min(...wakes));
   }
   return { runningAtMs, lookCount, record, errors: [...errors] };
 }
 
-describe("a task that starts", () => {
-  test("runs soon after it listens, and is looked at no more", () => {
+describe("a starting task", () => {
+  test("becomes running soon after it listens, and polling stops", () => {
     const { runningAtMs, lookCount, record, errors } = follow(web(), 3_000, DAY_MS);
     expect(runningAtMs).toBeGreaterThanOrEqual(3_000);
     expect(runningAtMs).toBeLessThan(3_700);
@@ -133,12 +133,12 @@ describe("a task that starts", () => {
     expect(errors).toEqual([]);
   });
 
-  test("reports at once that it only awaits its ports, and no longer once it runs", () => {
+  test("reports isAwaitingPorts at once, and clears it when it is running", () => {
     expect(follow(web(), 3_000, 1).record.status.isAwaitingPorts).toBeTrue();
     expect(follow(web(), 3_000, 10_000).record.status.isAwaitingPorts).toBeUndefined();
   });
 
-  test("says what it waits for, and no more once it runs", () => {
+  test("reports the awaited ports until it is running", () => {
     const task = web({ portsSeenBefore: [{ port: "80/tcp", isOpen: true }] });
     const { runningAtMs, record, errors } = follow(task, 30_000, 60_000);
     expect(runningAtMs).toBeGreaterThanOrEqual(30_000);
@@ -146,14 +146,14 @@ describe("a task that starts", () => {
     expect(record.status.err).toBeUndefined();
   });
 
-  test("and never listens runs all the same, and costs few looks", () => {
+  test("that never listens becomes running after the timeout, with few polls", () => {
     const { runningAtMs, lookCount, record } = follow(web(), Infinity, DAY_MS);
     expect(runningAtMs).toBe(5_000);
     expect(lookCount).toBeLessThan(100);
     expect(record.status.portsSeen).toEqual([{ port: "80/tcp", isOpen: false }]);
   });
 
-  test("and listens after it was let run is known to listen", () => {
+  test("that listens only after the timeout is still recorded as listening", () => {
     const { runningAtMs, record } = follow(web(), 40_000, 120_000);
     expect(runningAtMs).toBe(5_000);
     expect(record.status.portsSeen).toEqual([{ port: "80/tcp", isOpen: true }]);

@@ -10,7 +10,7 @@ test("a process is identified by its start time, not by its PID alone", async ()
   const { pid } = child;
   try {
     expect(probes.findProcess({ id: "another-container", pid })).toBeUndefined();
-    // Every control group's path contains a slash.
+    // Every cgroup path contains a slash, so this ID always matches.
     const found = probes.findProcess({ id: "/", pid });
     if (!found) throw new Error(`Process ${pid} was not found`);
     expect([probes.hasPid(pid), probes.hasExited(found)]).toEqual([true, false]);

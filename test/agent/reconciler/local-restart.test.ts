@@ -5,7 +5,7 @@ import { aContainer, aTask } from "./wanted.ts";
 
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
-/** Two o'clock at night. */
+/** 02:00 UTC. */
 const MADE_MS = Date.parse("2026-05-04T02:00:00Z");
 
 describe("startAgain()", () => {
@@ -19,7 +19,7 @@ describe("startAgain()", () => {
     status: { state: "complete", atMs: MADE_MS + 5_000, message: "finished" },
     ...set,
   });
-  /** `timeMs`: of the cluster. */
+  /** `timeMs` is the cluster's time. */
   const at = (timeMs: number, aheadMs: number) => ({
     fromMs: 0,
     nowMs: timeMs + aheadMs,
@@ -32,7 +32,7 @@ describe("startAgain()", () => {
     ["at 1970", -MADE_MS],
     ["years ahead", 800 * DAY_MS],
     ["an hour ahead, as of another time zone", HOUR_MS],
-  ])("a job runs at its time on a host whose clock is %s", (_, aheadMs) => {
+  ])("a cron job runs on schedule on a host whose clock is %s", (_, aheadMs) => {
     const record = over({ overAtMs: MADE_MS + 5_000 });
     const dueMs = MADE_MS + HOUR_MS;
     expect(startAgain(job, record, at(MADE_MS + 10_000, aheadMs))).toEqual({
@@ -45,11 +45,11 @@ describe("startAgain()", () => {
         status: { startedAgain: { why: "the scheduled run was due" } },
       },
     });
-    // Until it is over again.
+    // The end time is cleared until the new run has finished.
     expect(begun).not.toHaveProperty("record.overAtMs");
   });
 
-  test("what has ended with its host starts at once, and loses no attempt; a failure keeps its delay", () => {
+  test("a task stopped by a reboot restarts at once without using an attempt; a failed task keeps its delay", () => {
     const policy = { Condition: "on-failure", MaxAttempts: 1, Delay: 60_000_000_000 } as const;
     const base = aTask("web");
     const web = { ...base, spec: { ...base.spec, RestartPolicy: policy } };
@@ -65,7 +65,7 @@ describe("startAgain()", () => {
       },
     });
     expect(again).not.toHaveProperty("record.hasEndedWithHost");
-    // The way in which it ended says nothing, but of a job.
+    // After a reboot the exit code is ignored, except for a job.
     const done = { ...withHost, status: { ...failed.status, state: "complete" } } as const;
     expect(startAgain(web, done, now)).toHaveProperty("record");
     expect(startAgain({ ...web, jobIteration: 1 }, done, now)).toBeUndefined();
@@ -73,18 +73,18 @@ describe("startAgain()", () => {
     expect(startAgain(never, withHost, now)).toBeUndefined();
   });
 
-  test("what managers have begun to take out of service stays ended", () => {
+  test("a task that the managers have started to withdraw is not restarted", () => {
     const web = aTask("web");
     const record = {
       status: { state: "failed", atMs: MADE_MS, message: "started" },
       hasEndedWithHost: true,
     } as const;
     expect(startAgain(web, record, at(MADE_MS, 0))).toHaveProperty("record");
-    // Its place and addresses may be another one's by now.
+    // Its slot and addresses may belong to another task by now.
     expect(startAgain({ ...web, isLeaving: true }, record, at(MADE_MS, 0))).toBeUndefined();
   });
 
-  test("a last run that lies ahead was by a clock that has been set back, and counts as now", () => {
+  test("a last run in the future, after the clock was set back, counts as now", () => {
     const record = over({ overAtMs: MADE_MS + 800 * DAY_MS });
     const again = startAgain(job, record, at(MADE_MS, 0));
     expect(again).toEqual({ record: { ...record, overAtMs: MADE_MS } });

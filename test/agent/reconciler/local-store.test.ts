@@ -16,8 +16,8 @@ afterEach(() => rmSync(dir, { recursive: true, force: true }));
 
 const record = { status: { state: "running", atMs: 1, message: "started" } } as const;
 
-describe("journal", () => {
-  test("keeps assignments and records over a reopening, readable by root only", () => {
+describe("node.db", () => {
+  test("keeps assignments and records across a reopen, readable only by root", () => {
     const [a, b] = [items.task(aTask("a")), items.task(aTask("b"))];
     const journal = openJournal(dir);
     expect(journal.hasCompleteSet()).toBe(false);
@@ -38,7 +38,7 @@ describe("journal", () => {
     reopened.close();
   });
 
-  test("a complete set replaces what was there", () => {
+  test("a complete set replaces the stored assignments", () => {
     const journal = openJournal(dir);
     journal.putAssignments({ isComplete: false, put: [items.task(aTask("a"))], removed: [] });
     expect(journal.hasCompleteSet()).toBe(false);
@@ -48,7 +48,7 @@ describe("journal", () => {
     journal.close();
   });
 
-  test("a broken file is moved aside, and nothing counts as a complete set", () => {
+  test("a corrupt file is moved aside, and no complete set is assumed", () => {
     writeFileSync(join(dir, "node.db"), "this is no database, but long enough to be read as one");
     const journal = openJournal(dir);
     expect(journal.hasCompleteSet()).toBe(false);
@@ -56,7 +56,7 @@ describe("journal", () => {
     journal.close();
   });
 
-  test("takes over a file from before formats had numbers, and refuses one from after", () => {
+  test("opens a file without a format version, and rejects a newer format", () => {
     const task = items.task(aTask("a"));
     const db = new Database(join(dir, "node.db"), { create: true });
     for (const table of [
@@ -85,7 +85,7 @@ describe("journal", () => {
   });
 });
 
-test("a journal that another program has locked goes on in memory, and with a new file", async () => {
+test("a locked node.db continues in memory and is then replaced by a new file", async () => {
   const journal = openJournal(dir);
   const other = new Database(join(dir, "node.db"));
   try {
@@ -102,8 +102,8 @@ test("a journal that another program has locked goes on in memory, and with a ne
   reopened.close();
 });
 
-describe.skipIf(process.getuid?.() !== 0)("journal on a full disk", () => {
-  test("goes on in memory without a file, and makes a new one when there is room", async () => {
+describe.skipIf(process.getuid?.() !== 0)("node.db on a full disk", () => {
+  test("continues in memory, and recreates the file when space is available", async () => {
     const disk = smallDisk(1024 * 1024);
     try {
       const journal = openJournal(disk.dir);

@@ -1,4 +1,4 @@
-/** Networks of local drivers; bridges of overlay networks are in reconciler.test.ts, on an engine. */
+/** Tests local-driver networks. Overlay bridges are tested against a real engine in reconciler.test.ts. */
 import { expect, test } from "bun:test";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Docker, NetworkDetails } from "../../../agent/reconciler/docker.ts";
@@ -8,7 +8,7 @@ import { aNetwork } from "./wanted.ts";
 const network = aNetwork("netm", { name: "mv", driver: "macvlan" });
 network.spec.ConfigFrom = "cfg";
 
-/** `probed`: what the engine tells of a network that is made from a configuration. */
+/** A mock engine. `probed` is the IPAM that it reports for a network created from a config-only network. */
 function fake(configs: Record<string, NetworkDetails>, probed?: unknown) {
   const made: Record<string, unknown>[] = [];
   const probes = new Map<string, NetworkDetails>();
@@ -20,12 +20,12 @@ function fake(configs: Record<string, NetworkDetails>, probed?: unknown) {
       else probes.set(String(body["Name"]), { IPAM: probed });
     },
     removeNetwork: async (name: string) => void probes.delete(name),
-    // The part of the port that is used here.
+    // The mock has only the calls that these tests use.
   } as unknown as Docker;
   return { made, probes, networks: createDockerNetworks(docker, 1500) };
 }
 
-test("a network of a local driver has what this node's configuration says, once", async () => {
+test("a local-driver network is created once, with this node's config-only settings", async () => {
   const IPAM = { Driver: "default", Config: [{ Subnet: "10.7.0.0/24", IPRange: "10.7.0.64/28" }] };
   const cfg = {
     ConfigOnly: true,
@@ -56,7 +56,7 @@ test("a network of a local driver has what this node's configuration says, once"
   ]);
 });
 
-test("an engine that does not tell a configuration's addresses is asked by a network made from it", async () => {
+test("IPAM settings that the engine hides are read from a temporary network", async () => {
   const IPAM = { Driver: "default", Config: [{ Subnet: "10.7.0.0/24" }] };
   const cfg = { ConfigOnly: true, IPAM: { Driver: "default", Config: null } };
   const { made, probes, networks } = fake({ cfg }, IPAM);
@@ -65,7 +65,7 @@ test("an engine that does not tell a configuration's addresses is asked by a net
   expect(probes.size).toBe(0);
 });
 
-test("a node without the configuration says what is missing and what to do", async () => {
+test("a missing config-only network is reported with the remedy", async () => {
   const refusal = (configs: Record<string, NetworkDetails>) =>
     fake(configs)
       .networks.ensure(network, "cluster1")
@@ -78,7 +78,7 @@ test("a node without the configuration says what is missing and what to do", asy
   );
 });
 
-test("another network that has the name or the subnet is waited for", async () => {
+test("a name or subnet conflict is retryable", async () => {
   const wanted = aNetwork("new", { name: "net" });
   const refusal = (text: string) => {
     const docker = {
@@ -86,7 +86,7 @@ test("another network that has the name or the subnet is waited for", async () =
       createNetwork: async () => {
         throw new ClusterError("docker", text);
       },
-      // The part of the port that is used here.
+      // The mock has only the calls that this test uses.
     } as unknown as Docker;
     const ensured = createDockerNetworks(docker, 1500).ensure(wanted, "cluster1");
     return ensured.then(

@@ -1,4 +1,4 @@
-/** What is believed of an engine that answers late, not at all, or what is not so. */
+/** Tests the observer against an engine that responds late, not at all, or with stale data. */
 import { describe, expect, test } from "bun:test";
 import {
   CLUSTER_ID_LABEL,
@@ -14,7 +14,7 @@ const STARTED = "2026-01-01T00:00:00Z";
 
 type Container = { State?: object; Config?: object; Name?: string };
 
-/** Of task `t<id>`, as the engine tells of it. */
+/** Returns the engine's inspection of the container of task `t<id>`. */
 function details(id: string, { State, Config, Name = `/web.t${id}` }: Container = {}) {
   const Labels = {
     [CLUSTER_ID_LABEL]: "cluster1",
@@ -35,10 +35,10 @@ function details(id: string, { State, Config, Name = `/web.t${id}` }: Container 
     },
     Config: { Labels, ...Config },
     NetworkSettings: { Networks: {}, Ports: {} },
-  } as unknown as ContainerDetails; // what is read of it
+  } as unknown as ContainerDetails; // only the fields that the observer reads
 }
 
-/** An engine with containers a, b and c, whose answers can be changed by id. */
+/** A mock engine with containers a, b and c, whose inspections can be replaced by ID. */
 function anEngine() {
   const answers = new Map<string, () => Promise<ContainerDetails | undefined>>();
   const ids = ["a", "b", "c"];
@@ -50,7 +50,7 @@ function anEngine() {
       [...listed].map((id) => ({ id, labels: { [TASK_ID_LABEL]: `t${id}` } })),
     listNetworks: async () => [],
     inspectContainer: async (id: string) => answers.get(id)?.(),
-  } as unknown as Docker; // what an observer asks
+  } as unknown as Docker; // only the calls that the observer makes
   const observer = createObserver({
     docker,
     isKnown: () => false,
@@ -72,7 +72,7 @@ const refuse =
   };
 
 describe("observer", () => {
-  test("one container that cannot be inspected is an open question, the others are seen", async () => {
+  test("a failed inspection affects only that container", async () => {
     const { answers, observe, observer } = anEngine();
     answers.set("b", refuse("docker"));
     expect(await observe()).toMatchObject({ tasks: ["ta", "tc"], unanswered: ["tb"] });
@@ -81,7 +81,7 @@ describe("observer", () => {
     expect(await observe()).toMatchObject({ tasks: ["ta", "tb", "tc"], unanswered: [] });
   });
 
-  test("one that was seen stays as it was while the engine has no answer for it", async () => {
+  test("a known container keeps its state while its inspection times out", async () => {
     const { answers, observe, observer } = anEngine();
     await observe();
     answers.set("b", refuse("unavailable", { isSlow: true }));
@@ -89,7 +89,7 @@ describe("observer", () => {
     expect(await observe()).toMatchObject({ tasks: ["ta", "tb", "tc"], unanswered: ["tb"] });
   });
 
-  test("one that is not answered for long holds nobody up, and is told of later", async () => {
+  test("a slow inspection does not block the others, and its result is used later", async () => {
     const { answers, observe, lateCount } = anEngine();
     const slow = Promise.withResolvers<ContainerDetails>();
     answers.set("b", () => slow.promise);
@@ -100,7 +100,7 @@ describe("observer", () => {
     expect(await observe()).toMatchObject({ tasks: ["ta", "tb", "tc"], unanswered: [] });
   });
 
-  test("an engine that is away is an error, and all is asked again", async () => {
+  test("an unreachable engine is an error, and everything is inspected again", async () => {
     const { answers, observe } = anEngine();
     answers.set("b", refuse("unavailable"));
     expect(observe()).rejects.toThrow("layer does not exist");
@@ -108,7 +108,7 @@ describe("observer", () => {
     expect(await observe()).toMatchObject({ tasks: ["ta", "tb", "tc"], unanswered: [] });
   });
 
-  test("a list that leaves one out, and a name that is not found, do not end it", async () => {
+  test("a container is not dropped because of an incomplete list or an unknown name", async () => {
     const { listed, observe, observer } = anEngine();
     await observe();
     listed.delete("b");
@@ -117,7 +117,7 @@ describe("observer", () => {
     expect((await observe()).tasks).toEqual(["ta", "tb", "tc"]);
   });
 
-  test("one that is gone has ended as the engine's event said", async () => {
+  test("a removed container keeps the exit code from the engine's event", async () => {
     const { answers, listed, observe, observer } = anEngine();
     await observe();
     for (const id of ["a", "b"]) {
@@ -139,7 +139,7 @@ describe("observedContainer()", () => {
     observedContainer(details("a", { State, Config: { Healthcheck } }), "ta").health;
   const unhealthy = (FailingStreak: number) => ({ Health: { Status: "unhealthy", FailingStreak } });
 
-  test("bad health is that only after as many failures as it takes", () => {
+  test("a container is unhealthy only after enough failed checks", () => {
     expect(health(unhealthy(3))).toBe("unhealthy");
     expect(health(unhealthy(2))).toBe("starting");
     expect(health(unhealthy(0))).toBe("starting");

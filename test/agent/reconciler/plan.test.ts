@@ -37,7 +37,7 @@ function planInput(set: Partial<PlanInput> = {}): PlanInput {
   };
 }
 
-/** What may happen between two plans, drawn by fast-check. */
+/** The events that fast-check can generate between two plans. */
 type Happening =
   | { type: "desire"; task: number; desired: DesiredState }
   | { type: "exit"; task: number; exitCode: number }
@@ -63,7 +63,7 @@ const happening: fc.Arbitrary<Happening> = fc.oneof(
   fc.record({ type: fc.constant("agent-restart") }),
 );
 
-/** A node with an engine in memory; counts what must not happen twice. */
+/** A model of a node with an in-memory engine. It counts the actions that must not be repeated. */
 function modelNode(hasHealthcheck: boolean) {
   const ids = ["a", "b", "c"];
   const tasks = new Map<string, Task>(ids.map((id) => [id, aTask(id, attached)]));
@@ -121,7 +121,7 @@ function modelNode(hasHealthcheck: boolean) {
     }
   };
 
-  /** Plans and acts until the plan is empty; `fails` says by bits which engine steps fail. */
+  /** Plans and executes until the plan is empty. The bits of `failBits` select the engine steps that fail. */
   const settle = (failBits: number) => {
     let bits = failBits;
     for (let round = 0; round < 100; round++) {
@@ -167,7 +167,7 @@ function modelNode(hasHealthcheck: boolean) {
     if (what.type === "unassign") tasks.delete(id);
     if (what.type === "vanish") {
       containers.delete(id);
-      // Made again as long as it never ran.
+      // A container that never ran may be created again.
       if (container?.state === "created") counts.delete(`create ${id}`);
     }
     if (what.type === "exit" && container?.state === "running") {
@@ -181,7 +181,7 @@ function modelNode(hasHealthcheck: boolean) {
 }
 
 describe("planTasks()", () => {
-  test("comes to rest after anything, moves states forward only, creates and starts once", () => {
+  test("always converges, only moves states forward, and creates and starts a container once", () => {
     fc.assert(
       fc.property(fc.array(happening, { maxLength: 30 }), fc.boolean(), (happenings, health) => {
         const node = modelNode(health);
@@ -191,7 +191,7 @@ describe("planTasks()", () => {
         for (const [id, container] of node.containers) {
           const task = node.tasks.get(id);
           const state = node.records.get(id)?.status.state;
-          // Only tasks have containers, and only living, wanted ones have running containers.
+          // Every container has a task, and a running container has a live task that should run.
           expect(task).toBeDefined();
           if (container.state === "running") {
             expect(["starting", "running"]).toContain(state ?? "");
@@ -204,7 +204,7 @@ describe("planTasks()", () => {
     );
   });
 
-  test("starts no stateful task while another one of its slot runs here", () => {
+  test("does not start a stateful task while another container of its slot runs here", () => {
     const stateful = { serviceLabels: { "shoal.stateful": "true" }, slot: 3 };
     const old = aTask("old", { ...stateful, desiredState: "shutdown" });
     const next = aTask("next", stateful);
@@ -231,18 +231,18 @@ describe("planTasks()", () => {
     };
     const running = aContainer({ taskId: "old", state: "running", name: "web.3.old" });
     expect(startsWith([next, old], running)).toBe(false);
-    // It was started a moment ago, and not seen since.
+    // The old container was just started and has not been observed since.
     const starting = { ...running, state: "created" as const };
     expect(startsWith([next], starting, ["old"])).toBe(false);
     expect(startsWith([next], starting)).toBe(true);
-    // Managers have forgotten it already.
+    // The old task is no longer assigned.
     expect(startsWith([next], running)).toBe(false);
     expect(startsWith([next, old], { ...running, state: "exited" })).toBe(true);
     expect(startsWith([next], { ...running, name: "web.31.old" })).toBe(true);
     expect(startsWith([{ ...next, serviceLabels: {} }, old], running)).toBe(true);
   });
 
-  test("after a power cut a task starts once what it needs serves, or a minute later", () => {
+  test("after a power failure, a task starts once its dependency is serving, or after a minute", () => {
     const db = aTask("db", { serviceName: "db" });
     const labels = { "shoal.depends-on": "db:healthy" };
     const shop = aTask("shop", { serviceName: "shop", serviceLabels: labels });
@@ -273,11 +273,11 @@ describe("planTasks()", () => {
     expect(isStarted(withHost, 20_000)).toBe(false);
     expect(isStarted(withHost, 20_000, "running")).toBe(true);
     expect(isStarted(withHost, 70_000)).toBe(true);
-    // As managers do, it replaces what has failed whatever became of the others.
+    // As with the managers, an ordinary failure is restarted regardless of its dependencies.
     expect(isStarted({}, 20_000)).toBe(true);
   });
 
-  test("leaves tasks with a step under way alone", () => {
+  test("skips tasks that have a step in progress", () => {
     const tasks = new Map([["a", aTask("a")]]);
     expect(planTasks(planInput({ tasks, busyTaskIds: new Set(["a"]) })).steps).toEqual([]);
   });
@@ -290,13 +290,13 @@ describe("planNetworks()", () => {
       lastUsedMs: new Map([["neta", lastUsedMs]]),
     });
 
-  test("makes what a living task needs and lacks", () => {
+  test("creates the missing networks of a live task", () => {
     const tasks = new Map([["a", aTask("a", attached)]]);
     const plan = planNetworks({ ...planInput({ tasks }), lastUsedMs: new Map() });
     expect(plan.create).toEqual([network]);
   });
 
-  test("makes nothing for a dead or unwanted task", () => {
+  test("creates no network for a dead or stopping task", () => {
     for (const set of [
       { status: { state: "failed", atMs: 1, message: "" } },
       { desiredState: "shutdown" },
@@ -307,7 +307,7 @@ describe("planNetworks()", () => {
     }
   });
 
-  test("drops an unused one only after its time", () => {
+  test("removes an unused network only after the delay", () => {
     expect(idle(1_000, 1_000 + NETWORK_LINGER_MS - 1)).toMatchObject({
       remove: [],
       wakeAtMs: 1_000 + NETWORK_LINGER_MS,
@@ -315,7 +315,7 @@ describe("planNetworks()", () => {
     expect(idle(1_000, 1_000 + NETWORK_LINGER_MS).remove).toEqual(["neta"]);
   });
 
-  test("drops one at once whose name a new network waits for, and makes that afterwards", () => {
+  test("removes a network at once if a new network needs its name, then creates the new network", () => {
     const tasks = new Map([["a", aTask("a", attached)]]);
     const old = { dockerId: "d9", name: network.spec.Name, networkId: "gone" };
     const plan = planNetworks({
@@ -329,7 +329,7 @@ describe("planNetworks()", () => {
     expect([plan.remove, plan.create]).toEqual([["gone"], []]);
   });
 
-  test("drops one at once whose subnet a new network has, and makes that afterwards", () => {
+  test("removes a network at once if a new network needs its subnet, then creates the new network", () => {
     const tasks = new Map([["a", aTask("a", attached)]]);
     const old = { dockerId: "d9", name: "before", networkId: "gone" };
     const planned = (subnet: string) =>
@@ -350,7 +350,7 @@ describe("planNetworks()", () => {
     expect([elsewhere.remove, elsewhere.create]).toEqual([[], [network]]);
   });
 
-  test("drops one of a local driver as soon as it is unused", () => {
+  test("removes a local-driver network as soon as it is unused", () => {
     const local = new Map([
       ["netm", { dockerId: "d2", name: "mv", networkId: "netm", isLocal: true as const }],
     ]);
@@ -361,7 +361,7 @@ describe("planNetworks()", () => {
     expect(plan.remove).toEqual(["netm"]);
   });
 
-  test("keeps one while a container of an unwanted task is on it", () => {
+  test("keeps a network while an unassigned task's container uses it", () => {
     const containers = new Map([["gone", aContainer({ taskId: "gone" })]]);
     const plan = planNetworks({
       ...planInput({ nowMs: 1_000_000, observed: { containers, networks: present } }),

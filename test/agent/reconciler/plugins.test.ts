@@ -58,7 +58,7 @@ describe("pluginContainers()", () => {
     expect(seen(state, plugin(found))).toBe(wanted);
   });
 
-  test("one that shall be disabled runs when it was started, and not when it shall go", () => {
+  test("a plugin that should be disabled counts as running once started, until its task stops", () => {
     const disabled = { ...spec, disabled: true };
     expect(seen("ready", plugin(), pluginTask("t", {}, disabled))).toBe("created");
     expect(seen("running", plugin(), pluginTask("t", {}, disabled))).toBe("running");
@@ -66,7 +66,7 @@ describe("pluginContainers()", () => {
     expect(seen("running", plugin(), stopped)).toBe("exited");
   });
 
-  test("belongs to the wanted task of those that name it, to nobody when a user installed it", () => {
+  test("a plugin belongs to the live task that names it, or to no task if a user installed it", () => {
     const tasks = new Map([
       ["new", pluginTask("new")],
       ["old", pluginTask("old", { desiredState: "shutdown", createdAtMs: 5_000 })],
@@ -76,7 +76,7 @@ describe("pluginContainers()", () => {
       ["gone", record("running")],
     ]);
     const enabled = plugin({ isEnabled: true });
-    // Prepared anew by the new one; the old one has nothing any more.
+    // The new task prepares the plugin again, and the old task no longer owns it.
     expect([...pluginContainers([enabled], tasks, records).keys()]).toEqual([]);
     expect([...pluginContainers([plugin()], tasks, records).keys()]).toEqual(["new"]);
     tasks.clear();
@@ -86,17 +86,17 @@ describe("pluginContainers()", () => {
   });
 });
 
-test("a task that follows another one owns its plugin before the other is forgotten", () => {
+test("a replacement task owns the plugin before the old task's record is deleted", () => {
   const next = pluginTask("next", { status: { state: "assigned", atMs: 1, message: "" } });
   const records = new Map([["old", record("shutdown")]]);
   const taken = () => takenOverPlugins([plugin()], new Map([["next", next]]), records);
   expect([...taken()]).toEqual([["next", { status: next.status, plugin: "driver:latest" }]]);
-  // It is removed before it has prepared anything: the plugin goes with it.
+  // The replacement is removed before it has prepared anything, so the plugin is removed with it.
   records.delete("old");
   records.set("next", record("shutdown"));
   expect(taken().size).toBe(0);
   expect([...pluginContainers([plugin()], new Map(), records).keys()]).toEqual(["next"]);
-  // A user's own is taken over by nobody.
+  // No task takes over a plugin that a user installed.
   records.clear();
   expect(taken().size).toBe(0);
 });
@@ -122,7 +122,7 @@ describe("preparePlugin()", () => {
     return refusal ?? calls;
   }
 
-  test("installs, upgrades or only sets, as what there is needs it", async () => {
+  test("installs, upgrades or only configures, depending on the existing plugin", async () => {
     const set = "set driver:latest A=1";
     expect(await prepare([], true)).toEqual(["pull driver:latest reg:5000/lab:1", set]);
     expect(await prepare([plugin({ isEnabled: true })], true)).toEqual([
@@ -137,7 +137,7 @@ describe("preparePlugin()", () => {
     ]);
   });
 
-  test("leaves a plugin of the user's own, and grants what the spec names only", async () => {
+  test("rejects a plugin that a user installed, and privileges that the spec does not grant", async () => {
     expect(await prepare([plugin()], false)).toContain("plugin already exists: driver:latest");
     const ungranted = await prepare([], true, { ...spec, privileges: [] });
     expect(ungranted).toContain("also requires network [host]");

@@ -7,7 +7,7 @@ import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { TaskState } from "../../../core/objects/task.ts";
 import { aContainer } from "./wanted.ts";
 
-test("only the first one since a boot is the first", () => {
+test("isFirstSinceBoot() returns true once per boot", () => {
   const dir = mkdtempSync(join(tmpdir(), "host-end-"));
   const mark = join(dir, "run", "mark");
   expect([isFirstSinceBoot(mark), isFirstSinceBoot(mark)]).toEqual([true, false]);
@@ -16,7 +16,7 @@ test("only the first one since a boot is the first", () => {
   rmSync(dir, { recursive: true });
 });
 
-test("what lived when the host went down and is found to have ended has ended with it", () => {
+test("tasks that were alive before a reboot and have exited are marked as stopped by it", () => {
   const states: Record<string, TaskState> = { ran: "running", slow: "starting", dead: "failed" };
   const all = new Map<string, TaskRecord>(
     Object.entries(states).map(([id, state]) => [id, { status: { state, atMs: 1, message: "" } }]),
@@ -26,10 +26,10 @@ test("what lived when the host went down and is found to have ended has ended wi
   const exited = (taskId: string) => [taskId, aContainer({ taskId, state: "exited" })] as const;
   look(new Map([exited("ran"), exited("dead")]));
   expect(ended()).toEqual(["ran"]);
-  // The engine tells of it later.
+  // The engine reports this container in a later observation.
   look(new Map([exited("slow")]));
   expect(ended()).toEqual(["ran", "slow"]);
-  // It was started since, and ends by itself.
+  // A task that was restarted after the reboot and then exits is not marked again.
   all.set("ran", { status: { state: "running", atMs: 2, message: "" } });
   look(new Map([exited("ran")]));
   expect(ended()).toEqual(["slow"]);

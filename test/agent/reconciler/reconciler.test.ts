@@ -1,4 +1,4 @@
-/** The reconciler against a real dockerd of its own; see engine.ts. */
+/** Tests the reconciler against a real dockerd, started by engine.ts. */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
@@ -62,9 +62,9 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     node.assign([items.task({ ...task, desiredState: "shutdown" })]);
     const shutdown = await node.untilState("t1", "shutdown");
     expect(shutdown.message).toBe("shutdown");
-    // Kept while it is assigned: its logs are still there.
+    // The container is kept while the task is assigned, so that its logs stay available.
     expect(engine.docker("inspect", "-f", "{{.State.Status}}", name)).toBe("exited");
-    await waitFor("main was told", () => node.sent.get("t1")?.state === "shutdown");
+    await waitFor("the status is reported", () => node.sent.get("t1")?.state === "shutdown");
   });
 
   test("exit codes decide between complete and failed", async () => {
@@ -83,7 +83,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     });
   });
 
-  test("a task held back stays ready until it is wanted running", async () => {
+  test("a task stays ready until its desired state is running", async () => {
     const task = aTask("held", { desiredState: "ready" });
     node.assign([items.task(task)]);
     await node.untilState("held", "ready");
@@ -92,35 +92,35 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     await node.untilState("held", "running");
   });
 
-  test("a missing image rejects the task with the engine's text", async () => {
+  test("a missing image rejects the task with the engine's message", async () => {
     node.assign([items.task(aTask("noimg", { container: { Image: "127.0.0.1:1/none" } }))]);
     const status = await node.untilState("noimg", "rejected");
     expect(status.message).toBe("preparing");
     expect(status.err).toStartWith("No such image: 127.0.0.1:1/none:latest");
   });
 
-  test("a host that is named anew says so", async () => {
+  test("a hostname change is reported", async () => {
     const clock = { aheadMs: 0 };
     const host = { name: "before" };
     await node.reconciler.stop();
     node = startNode(engine, node.sent, clock, host);
     node.assign([]);
-    await waitFor("the first name is told", () => node.hostname() === "before");
+    await waitFor("the first hostname is reported", () => node.hostname() === "before");
     host.name = "after";
-    // Nothing tells of it but time.
+    // No event reports the change, so advance the clock to the next refresh.
     clock.aheadMs = 60_000;
     node.assign([]);
-    await waitFor("the next name is told", () => node.hostname() === "after");
+    await waitFor("the new hostname is reported", () => node.hostname() === "after");
     clock.aheadMs = 0;
   });
 
-  test("a configuration whose addresses the engine keeps to itself is read by a network made from it", async () => {
+  test("a config-only network with hidden IPAM settings is read through a temporary network", async () => {
     const range = ["--subnet", "10.7.0.0/24", "--ip-range", "10.7.0.64/28"];
     engine.docker("network", "create", "--config-only", ...range, "cfg");
     const docker = createDocker(engine.socket);
     const silent = {
       ...docker,
-      // As Engine 29 tells it.
+      // Hide the IPAM settings, as Engine 29 does.
       inspectNetwork: async (ref: string) => {
         const found = await docker.inspectNetwork(ref);
         return found?.ConfigOnly ? { ...found, IPAM: { Config: null } } : found;
@@ -137,7 +137,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     engine.docker("network", "rm", "made", "cfg");
   });
 
-  test("a volume with other options than the service's is used, and that is said", async () => {
+  test("a volume with other options than the service's is used, with a warning", async () => {
     const volume = (Name: string, Options: Record<string, string>) => ({
       Mounts: [
         {
@@ -162,14 +162,14 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     engine.docker("volume", "rm", "vol1");
   });
 
-  test("a command that cannot be started fails the task with the engine's text", async () => {
+  test("a command that cannot be started fails the task with the engine's message", async () => {
     node.assign([items.task(aTask("nocmd", { container: { Command: ["/nowhere"] } }))]);
     const status = await node.untilState("nocmd", "failed");
     expect(status.message).toBe("starting");
     expect(status.err).toContain("/nowhere");
   });
 
-  test("a healthcheck gates running, and bad health fails the task", async () => {
+  test("a health check gates the running state, and an unhealthy container fails the task", async () => {
     const container = {
       Command: ["sh", "-c", "sleep 600 & wait"],
       Healthcheck: {
@@ -197,13 +197,13 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
   test("a task with a published port runs once a program in its container listens there", async () => {
     const port = { Protocol: "tcp", TargetPort: 80, PublishedPort: 8_080, PublishMode: "ingress" };
     const portsSeenBefore = [{ port: "80/tcp", isOpen: true }];
-    // By a child, on IPv6's wildcard, after an answer on loopback that is for nobody else.
+    // Listen on loopback first, which must not count, then on the IPv6 wildcard address from a child process.
     const serve =
       "busybox httpd -f -p 127.0.0.1:80 & until test -e /tmp/go; do sleep 0.1; done; kill $!; wait; busybox httpd -p '[::]:80'; sleep 600";
     const container = { Command: ["sh", "-c", serve] };
     const task = aTask("listens", { ports: [port], portsSeenBefore, container });
     node.assign([items.task(task)]);
-    await waitFor("it says why it waits", () => node.last("listens")?.err);
+    await waitFor("the awaited port is reported", () => node.last("listens")?.err);
     expect(node.last("listens")).toMatchObject({
       state: "starting",
       err: "not listening on 80/tcp yet",
@@ -214,7 +214,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(status.err).toBeUndefined();
   });
 
-  test("a container killed or removed by hand fails its task", async () => {
+  test("a container that is killed or removed manually fails its task", async () => {
     const [killed, removed] = [aTask("killed"), aTask("removed", { slot: 2 })];
     node.assign([items.task(killed), items.task(removed)]);
     await node.untilState("killed", "running");
@@ -229,7 +229,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     });
   });
 
-  test("a container that is paused, committed or renamed lives on, also with a healthcheck", async () => {
+  test("a container that is paused, committed or renamed keeps its task running, even with a health check", async () => {
     const Healthcheck = { Test: ["CMD", "true"], Interval: 1_000_000_000, Retries: 2 };
     const Command = ["sh", "-c", "sleep 600 & wait"];
     const tasks = ["paused", "committed", "moved"].map((id, slot) =>
@@ -243,16 +243,19 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     engine.docker("pause", paused);
     engine.docker("commit", committed, "snapshot");
     engine.docker("rename", moved, "elsewhere");
-    // What the engine writes there while no check runs.
+    // The engine reports this status while checks are suspended.
     expect(health(paused)).toBe("unhealthy");
-    await waitFor("the next check of the committed one", () => health(committed) === "healthy");
+    await waitFor(
+      "the next check of the committed container",
+      () => health(committed) === "healthy",
+    );
     engine.docker("unpause", paused);
-    await waitFor("the next check of the paused one", () => health(paused) === "healthy");
+    await waitFor("the next check of the paused container", () => health(paused) === "healthy");
     for (const { id } of tasks) expect(node.last(id)?.state).toBe("running");
     expect(engine.docker("ps", "-q").split("\n")).toHaveLength(tasks.length);
   });
 
-  test("a paused container stops when its task is to stop", async () => {
+  test("a paused container is stopped when its task is shut down", async () => {
     const task = aTask("frozen");
     node.assign([items.task(task)]);
     await node.untilState("frozen", "running");
@@ -261,7 +264,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     await node.untilState("frozen", "shutdown");
   });
 
-  test("a prune harms no task: what waits for its start is made again, what has ended well is complete", async () => {
+  test("after a prune, an unstarted container is recreated and a finished job is complete", async () => {
     const held = aTask("waits", { desiredState: "ready" });
     const job = aTask("job", {
       slot: 2,
@@ -288,7 +291,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(node.last("serves")?.state).toBe("running");
   });
 
-  test("a task that waits for its start outlives a prune of its network", async () => {
+  test("an unstarted task survives a prune of its network", async () => {
     const alpha = aNetwork("netalpha0001", { name: "alpha" });
     const networks = [{ networkId: alpha.id, address: "10.77.1.9", aliases: [] }];
     const held = aTask("lacks", { desiredState: "ready", networks });
@@ -300,7 +303,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(engine.docker("exec", taskName(held), "ip", "-4", "addr")).toContain("10.77.1.9/24");
   });
 
-  test("a restarted reconciler adopts the container, and tells an exit it was away for", async () => {
+  test("a restarted reconciler adopts running containers and reports the exits that it missed", async () => {
     const [stays, ends] = [aTask("stays"), aTask("ends", { slot: 2 })];
     node.assign([items.task(stays), items.task(ends)]);
     const before = await node.untilState("stays", "running");
@@ -309,12 +312,12 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     engine.docker("stop", "-t", "0", taskName(ends));
     const finishedAt = engine.docker("inspect", "-f", "{{.State.FinishedAt}}", taskName(ends));
     node = startNode(engine, node.sent);
-    // A manager is heard.
+    // Simulate a new manager session.
     node.reconciler.reportAll();
     const ended = await node.untilState("ends", "failed");
     expect(ended.err).toBe("task: non-zero exit (137)");
     expect(ended.atMs).toBe(Date.parse(finishedAt));
-    // Nothing is assigned again: it goes on from the journal.
+    // No assignments are sent again, so the reconciler resumes from node.db.
     await waitFor("reported again", () => node.sent.get("stays")?.state === "running");
     expect(engine.docker("inspect", "-f", "{{.Id}}", taskName(stays))).toBe(
       before.container?.id ?? "",
@@ -322,7 +325,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(node.sequence("stays")).toEqual([]);
   });
 
-  test("what ends while no manager is in reach is started again, by the rules of its service", async () => {
+  test("tasks that exit while no manager is reachable are restarted under their restart policy", async () => {
     const withPolicy = (task: Task, policy: RestartPolicy): Task => ({
       ...task,
       spec: { ...task.spec, RestartPolicy: { Delay: 0, ...policy } },
@@ -337,7 +340,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     node.assign(tasks.map((task) => items.task(task)));
     for (const { id } of tasks) await node.untilState(id, "running");
     const id = engine.docker("inspect", "-f", "{{.Id}}", taskName(lost));
-    // The host loses power, and finds nobody when it is back.
+    // Simulate a power failure, after which no manager is reachable.
     await node.reconciler.stop();
     for (const task of tasks) engine.docker("stop", "-t", "0", taskName(task));
     const clock = { aheadMs: 0 };
@@ -345,7 +348,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     for (const task of tasks) await node.untilState(task.id, "failed");
     const isRunning = (task: Task) =>
       engine.docker("inspect", "-f", "{{.State.Running}}", taskName(task)) === "true";
-    // A manager may be heard in a moment: it is left to it.
+    // Nothing restarts yet, because a manager may still become reachable.
     expect(tasks.map(isRunning)).toEqual([false, false, false]);
     clock.aheadMs = 10_000;
     const again = await node.untilState("lost", "running");
@@ -356,27 +359,27 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
       why: "the task exited (task: non-zero exit (137))",
     });
     expect(node.last("once")?.state).toBe("failed");
-    // It has no attempt left, the other one as many as it takes.
+    // `limited` has used its only attempt, while `lost` has no limit.
     for (const task of [lost, limited]) engine.docker("kill", taskName(task));
     await waitFor("the second start", () => node.last("lost")?.startedAgain?.count === 2);
     await node.untilState("lost", "running");
     await node.untilState("limited", "failed");
-    // From now on managers decide.
+    // Once a manager is reachable, the node no longer restarts tasks.
     node.reconciler.reportAll();
     engine.docker("kill", taskName(lost));
     expect((await node.untilState("lost", "failed")).err).toBe("task: non-zero exit (137)");
     clock.aheadMs = 60_000;
     node.reconciler.reportAll();
-    await waitFor("all are told", () => node.sent.get("lost")?.state === "failed");
+    await waitFor("all statuses are reported", () => node.sent.get("lost")?.state === "failed");
     expect(tasks.map(isRunning)).toEqual([false, false, false]);
-    // Until none is heard any more.
+    // Local restarts resume when contact is lost again.
     node.reconciler.managersLost();
     clock.aheadMs = 70_000;
     expect((await node.untilState("lost", "running")).startedAgain?.count).toBe(3);
     expect(isRunning(limited)).toBe(false);
   });
 
-  test("after a power cut tasks start again without their delay, in their order", async () => {
+  test("after a power failure, tasks restart without delay and in dependency order", async () => {
     const patient = (task: Task): Task => ({
       ...task,
       spec: { ...task.spec, RestartPolicy: { Delay: 3_600_000_000_000 } },
@@ -416,7 +419,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
   test.each([
     ["right", 0],
     ["at 1970, and known to be later than some hours ago", -Date.now()],
-  ])("a job runs at its times without managers, by a clock that is %s", async (_, offMs) => {
+  ])("a cron job runs on schedule without managers, with a clock that is %s", async (_, offMs) => {
     const due = aTask(`due${offMs}`, {
       jobIteration: 1,
       desiredState: "complete",
@@ -440,10 +443,10 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     await node.untilState(due.id, "complete");
     clock.aheadMs = offMs + 3_610_000;
     node.reconciler.managersLost();
-    // Managers hear of the last run: to them that is the one before, until this one is over.
+    // The managers see the previous run's status until the local run has finished.
     await waitFor("the second run", () => node.last(due.id)?.state === "running");
     await waitFor(
-      "its word",
+      "the status of the second run",
       () => node.sent.get(due.id)?.message === "finished; the next run has started",
     );
     expect(node.sent.get(due.id)?.state).toBe("complete");
@@ -455,7 +458,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(node.last(once.id)?.startedAgain).toBeUndefined();
   });
 
-  test("what must not run without managers stops in time, also when the agent restarts", async () => {
+  test("a task with shoal.when-silent=stop stops on time, even across an agent restart", async () => {
     const task = aTask("alone", { serviceLabels: { "shoal.when-silent": "stop:1m" } });
     node.assign([items.task(task)]);
     await node.untilState("alone", "running");
@@ -476,7 +479,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(node.last("alone")?.state).toBe("failed");
   });
 
-  test("an engine restart harms no task", async () => {
+  test("an engine restart does not affect tasks", async () => {
     const task = aTask("lasting");
     node.assign([items.task(task)]);
     const before = await node.untilState("lasting", "running");
@@ -491,7 +494,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     );
   });
 
-  test("overlay legs have their addresses, secrets are files in memory, all goes with the task", async () => {
+  test("a task gets its overlay addresses and tmpfs secrets, which are removed with it", async () => {
     const alpha = aNetwork("netalpha0001", { name: "alpha" });
     const beta = aNetwork("netbeta00002", {
       name: "beta",
@@ -538,14 +541,14 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(existsSync(dir)).toBe(false);
     expect(engine.docker("volume", "ls", "-q")).toBe("");
     await waitFor("it is forgotten", () => node.journal.records().size === 0);
-    // Networks removed by hand are made again.
+    // Networks that were removed manually are created again.
     engine.docker("network", "rm", "alpha", "beta");
     node.assign([items.task({ ...task, id: "net2" })]);
     await node.untilState("net2", "running");
     expect(engine.docker("network", "ls", "--format", "{{.Name}}")).toContain("beta");
   });
 
-  test("a network is kept for a user's container from its assignment on", async () => {
+  test("a network is kept once a standalone container's attachment is assigned", async () => {
     const network = aNetwork("netkept00001", { name: "kept" });
     const body = {
       taskId: "attachment1",
@@ -558,14 +561,14 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     const key = "endpoint/attachment1";
     expect(node.reconciler.keepsNetworkOf("attachment1")).toBe(false);
     node.assign([items.network(network), { key, kind: "endpoint", body }]);
-    await waitFor("it is there to stay", () => {
+    await waitFor("the network is kept", () => {
       return node.reconciler.keepsNetworkOf("attachment1") && node.networks().includes(network.id);
     });
     node.assign([], { removed: [key] });
     expect(node.reconciler.keepsNetworkOf("attachment1")).toBe(false);
   });
 
-  test("a host-mode port is bound and told", async () => {
+  test("a host-mode port is bound and reported", async () => {
     const port = { Protocol: "tcp", TargetPort: 80, PublishedPort: 0, PublishMode: "host" };
     node.assign([items.task(aTask("port", { ports: [port] }))]);
     const { ports } = await node.untilState("port", "running");
@@ -573,7 +576,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect(ports?.[0]?.PublishedPort).toBeGreaterThan(0);
   });
 
-  test("containers of others are never touched", async () => {
+  test("containers that shoal did not create are never touched", async () => {
     const labels = (cluster: string) =>
       [
         `shoal.cluster.id=${cluster}`,
@@ -581,30 +584,33 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
         "com.docker.swarm.task.name=web.1.gone",
       ].flatMap((label) => ["--label", label]);
     engine.docker("create", "--name", "other", ...labels("cluster2"), TEST_IMAGE, "true");
-    // As run from an image committed from a task's container: our labels, another name.
+    // Like a container from a committed task image, this has shoal's labels but another name.
     engine.docker("create", "--name", "copy", ...labels("cluster1"), TEST_IMAGE, "true");
     engine.docker("create", "--name", "web.1.gone", ...labels("cluster1"), TEST_IMAGE, "true");
     node.assign([]);
-    await waitFor("the unwanted one is gone", () => {
+    await waitFor("the unassigned container is removed", () => {
       return engine.docker("ps", "-a", "--format", "{{.Names}}") === "copy\nother";
     });
     engine.docker("rm", "copy", "other");
   });
 
-  test("a container that somebody renamed is still the task's", async () => {
+  test("a renamed container still belongs to its task", async () => {
     node.assign([items.task(aTask("renamed"))]);
     const { container } = await node.untilState("renamed", "running");
     engine.docker("rename", container?.id ?? "", "anything");
     await node.reconciler.stop();
     node = startNode(engine, node.sent);
     node.reconciler.reportAll();
-    await waitFor("it is told again", () => node.sent.get("renamed")?.state === "running");
+    await waitFor(
+      "the status is reported again",
+      () => node.sent.get("renamed")?.state === "running",
+    );
     expect(engine.docker("ps", "-a", "--format", "{{.Names}}")).toBe("anything");
     node.assign([], { isComplete: true });
     await waitFor("it is gone", () => engine.docker("ps", "-aq") === "");
   });
 
-  test("the worker thread answers its protocol", async () => {
+  test("the worker thread implements the protocol", async () => {
     const worker = new Worker(new URL("../../../agent/reconciler-worker.ts", import.meta.url));
     const client = workerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(
       worker,
@@ -625,7 +631,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
     expect((await exited).code).toBe(0);
   });
 
-  test("wipe removes containers and networks and forgets", async () => {
+  test("wipe removes containers, networks and records", async () => {
     const alpha = aNetwork("netalpha0001", { name: "alpha" });
     const networks = [{ networkId: alpha.id, address: "10.77.1.9", aliases: [] }];
     node.assign([items.network(alpha), items.task(aTask("wiped", { networks }))]);
@@ -665,7 +671,7 @@ function startNode(
     images: createImages(docker),
     networks: createDockerNetworks(docker, 1_500),
     files: createTaskFiles(join(engine.dir, "tasks")),
-    // The journal sees every status, the output only the latest of each batch.
+    // Record statuses from the store, which sees them all. The output has only the latest status of each batch.
     journal: {
       ...journal,
       putRecord: (taskId, record) => {

@@ -15,7 +15,7 @@ const secret = items.secret(aSecret("s1", "pass", "hunter2"));
 const task = items.task(aTask("t1", { container: { PullOptions: { RegistryAuth: "hunter3" } } }));
 const put = [secret, task, items.config(aSecret("c1", "conf", "public"))];
 
-test("node.db has secrets and credentials sealed, and gives them back", () => {
+test("node.db stores secrets and credentials encrypted, and decrypts them", () => {
   const keyPath = join(dir, "apart", "journal.key");
   const journal = openJournal(join(dir, "node"), keyPath);
   journal.putAssignments({ isComplete: true, put, removed: [] });
@@ -34,7 +34,7 @@ test("node.db has secrets and credentials sealed, and gives them back", () => {
   again.close();
 });
 
-test("without its key node.db is moved aside, and nothing counts as a complete set", () => {
+test("without its key, node.db is moved aside and no complete set is assumed", () => {
   const keyPath = join(dir, "journal.key");
   const journal = openJournal(dir, keyPath);
   journal.putAssignments({ isComplete: true, put, removed: [] });

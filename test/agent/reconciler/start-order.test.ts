@@ -13,7 +13,7 @@ const shop = (needs: string) =>
   aTask("shop", { serviceName: "shop", serviceLabels: { "shoal.depends-on": needs } });
 const record = (state: TaskState): TaskRecord => ({ status: { state, atMs: 1, message: "" } });
 
-/** `here`: the states of db's tasks on this host; `there`: whether those on others serve. */
+/** `here` has the states of db's local tasks. `there` has the serving state of its tasks on other nodes. */
 function isHeld(needs: string, here: readonly TaskState[], there?: readonly boolean[]): boolean {
   const db = here.map((_, n) => aTask(`db${n}`, { serviceName: "db", slot: n }));
   const tasks = new Map<string, Task>([shop(needs), ...db].map((task) => [task.id, task]));
@@ -25,21 +25,21 @@ function isHeld(needs: string, here: readonly TaskState[], there?: readonly bool
 }
 
 describe("heldUntilMs()", () => {
-  test("a service that needs another one started waits for a first task of it, here or elsewhere", () => {
+  test("the condition started waits for one task of the dependency, on any node", () => {
     expect(isHeld("db", ["failed"], [])).toBe(true);
     expect(isHeld("db", ["failed", "starting"])).toBe(false);
     expect(isHeld("db", ["failed"], [true])).toBe(false);
     expect(isHeld("db", [], [false])).toBe(true);
   });
 
-  test("one that needs it healthy waits for all of them", () => {
+  test("the condition healthy waits for all tasks of the dependency", () => {
     expect(isHeld("db:healthy", ["running", "starting"], [])).toBe(true);
     expect(isHeld("db:healthy", ["running", "running"], [])).toBe(false);
     expect(isHeld("db:healthy", ["running"], [true, false])).toBe(true);
     expect(isHeld("db:healthy", ["running"], [true])).toBe(false);
   });
 
-  test("what can never come, or is not needed any more, is not waited for; what is not known yet is", () => {
+  test("waits while remote tasks are unknown, but not for jobs or services without tasks", () => {
     expect(isHeld("db:healthy", [], [])).toBe(false);
     expect(isHeld("db", [], [])).toBe(false);
     expect(isHeld("db", [])).toBe(true);
@@ -48,7 +48,7 @@ describe("heldUntilMs()", () => {
   });
 });
 
-test("awaited are the services that tasks need which have ended with their host", () => {
+test("awaitedServices() lists the dependencies of tasks stopped by a reboot", () => {
   const tasks = new Map([["shop", shop("db:healthy,cache,migrate:completed")]]);
   const known = (one: TaskRecord) => ({ tasks, records: new Map([["shop", one]]) });
   expect(awaitedServices(known(record("failed")))).toEqual([]);

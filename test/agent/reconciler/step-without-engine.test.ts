@@ -30,7 +30,7 @@ const restarting = (Condition: NonNullable<RestartPolicy["Condition"]>): Task =>
 });
 
 describe("stepWithoutEngine()", () => {
-  test("leaves a running process alone, also when the engine will stop it", () => {
+  test("leaves a running process alone, even if the engine is about to stop it", () => {
     expect(decide(web, "running", { stopsContainers: true })).toBe("unchanged");
   });
 
@@ -40,13 +40,13 @@ describe("stepWithoutEngine()", () => {
     expect(decide(web, "starting", { exitedForMs: 1_000 })).toBe("failed");
   });
 
-  test("lets a working engine report the exit, up to a bound", () => {
+  test("waits a limited time for a working engine to report the exit", () => {
     const after = (exitedForMs: number) =>
       decide(web, "running", { exitedForMs, isEngineDown: false });
     expect([0, 5_000, EXIT_CODE_WAIT_MS].map(after)).toEqual(["unchanged", "withdrawn", "failed"]);
   });
 
-  test("waits for an exit code that matters", () => {
+  test("waits for the exit code if the restart policy depends on it", () => {
     for (const task of [restarting("on-failure"), restarting("none")]) {
       expect(decide(task, "running", { exitedForMs: EXIT_CODE_WAIT_MS - 1 })).toBe("withdrawn");
       expect(decide(task, "running", { exitedForMs: EXIT_CODE_WAIT_MS })).toBe("failed");

@@ -28,7 +28,7 @@ test("the engine never falls back to a host's ndots option", () => {
   expect(options).toEqual(["attempts:2"]);
 });
 
-test("a task on internal networks alone inherits the host's search domains and options", () => {
+test("a task with only internal networks inherits the host's search domains and options", () => {
   expect(taskDns({ ...plain, isInternalOnly: true }).resolvConf).toBe(
     "nameserver 10.0.1.1\nsearch lan\noptions ndots:0 edns0\n",
   );

@@ -25,7 +25,7 @@ type Given = {
   isUnhealthy?: boolean;
 };
 
-/** The decision as one short line. */
+/** Formats stepTask()'s decision as one short line. */
 function decide({
   state,
   desired = "running",
@@ -68,10 +68,10 @@ describe("stepTask()", () => {
   const table: [string, Given, string][] = [
     ["assigned", { state: "assigned" }, "report accepted | accepted"],
     ["accepted", { state: "accepted" }, "report preparing | preparing"],
-    ["preparing, nothing there", { state: "preparing" }, "prepare"],
+    ["preparing, no container", { state: "preparing" }, "prepare"],
     ["preparing, created", { state: "preparing", container: created }, "report ready | prepared"],
     [
-      "preparing, a leg is missing",
+      "preparing, a network attachment is missing",
       { state: "preparing", container: { ...created, dockerNetworks: [] } },
       "prepare",
     ],
@@ -99,7 +99,7 @@ describe("stepTask()", () => {
       "report rejected | in preparing | no",
     ],
     [
-      "preparing, the engine was away for long",
+      "preparing, after a long engine outage",
       {
         state: "preparing",
         attempt: anAttempt("prepare", { isEngineAway: true, firstAtMs: 0, atMs: 0 }),
@@ -107,10 +107,14 @@ describe("stepTask()", () => {
       "prepare",
     ],
     ["ready, held back", { state: "ready", desired: "ready", container: created }, "nothing"],
-    ["ready, wanted", { state: "ready", container: created }, "report starting | starting"],
+    [
+      "ready, desired running",
+      { state: "ready", container: created },
+      "report starting | starting",
+    ],
     ["ready, container gone", { state: "ready", desired: "ready" }, "prepare"],
     [
-      "ready, container gone and not to be made again",
+      "ready, container gone and cannot be recreated",
       { state: "ready", attempt: anAttempt("prepare", { isFatal: true, message: "No such" }) },
       "report rejected | in ready | No such",
     ],
@@ -229,7 +233,7 @@ describe("stepTask()", () => {
     expect(decide(given)).toBe(expected);
   });
 
-  test("an exit is told with the time at which it was", () => {
+  test("an exit is reported with the container's exit time", () => {
     const { step } = stepTask("t1", {
       task: aTask("t1"),
       record: { status: { state: "running", atMs: 1, message: "started" } },
@@ -241,7 +245,7 @@ describe("stepTask()", () => {
     expect(step).toMatchObject({ record: { status: { atMs: 50, container: { exitCode: 0 } } } });
   });
 
-  test("the managers' status counts when it is further than the own one", () => {
+  test("the managers' status wins when it is more advanced than the local status", () => {
     const status = { state: "rejected", atMs: 5, message: "task rejected by constraint enforcer" };
     const { step } = stepTask("t1", {
       task: aTask("t1", { status: { ...status, state: "rejected" } }),
@@ -254,7 +258,7 @@ describe("stepTask()", () => {
     expect(step?.type).toBe("stop");
   });
 
-  test("what is not wanted is stopped, removed, forgotten", () => {
+  test("an unassigned task is stopped, removed and forgotten", () => {
     const steps = [aContainer(), aContainer(exited(0)), undefined].map(
       (container) =>
         stepTask("t1", {
@@ -268,7 +272,7 @@ describe("stepTask()", () => {
   });
 });
 
-test("a warning is told as the error of a task that lives, and of none that has ended", () => {
+test("a warning is shown as the error of a live task, but not of a dead task", () => {
   const record = (state: TaskState): TaskRecord => ({
     status: { state, atMs: 1, message: state },
     warning: "volume data is used as it is",

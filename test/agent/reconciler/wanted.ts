@@ -1,4 +1,4 @@
-/** Builders of assigned tasks for the reconciler's tests: only what matters is given. */
+/** Builds assigned tasks and related objects, with defaults, for the reconciler's tests. */
 import type { AssignmentItem, NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import type { Network } from "../../../core/objects/network.ts";
 import type { Config, Secret } from "../../../core/objects/secret.ts";

@@ -1,4 +1,6 @@
-/** No setting is accepted and ignored: checks the table in setting-outcomes.ts against the schemas and the API. */
+/**
+ * Checks that no setting is silently ignored, by testing the table in setting-outcomes.ts against the schemas and API.
+ */
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
@@ -29,7 +31,7 @@ afterEach(() => lab.engine.stop());
 
 /** Returns the paths of the schema's fields that have no fields of their own. */
 function leafPaths(schema: z.ZodType, path = ""): string[] {
-  // Each kind of zod schema has some of these.
+  // Each zod schema type has only some of these fields.
   const { shape, ...wrapped } = schema.def as unknown as {
     shape?: Record<string, z.ZodType>;
   } & Partial<Record<"element" | "innerType" | "in" | "out", z.ZodType>>;

@@ -92,7 +92,7 @@ export const SERVICE_OUTCOMES: Record<string, Outcome> = {
     User: container("a"),
     Groups: container(["a"]),
     ...below("Privileges", {
-      // Engines on Linux refuse a credential spec, and the task shows their error.
+      // Linux engines reject a credential spec, and the task shows the engine's error.
       ...below("CredentialSpec", {
         Config: read(VALIDATE),
         File: container("a"),
@@ -259,7 +259,7 @@ export const NETWORK_OUTCOMES: Record<string, Outcome> = {
   Attachable: read("core/allocator/attachments.ts"),
   Ingress: read("core/allocator/allocate.ts"),
   ConfigOnly: NETWORK_PLAN,
-  // Networks of local drivers support it.
+  // Only local-driver networks support ConfigFrom.
   "ConfigFrom.Network": error("cfg", "cannot use the node-local configuration cfg"),
   "IPAM.Driver": error("other", 'IPAM driver "other"'),
   "IPAM.Config.Subnet": NETWORK_PLAN,
@@ -271,14 +271,14 @@ export const NETWORK_OUTCOMES: Record<string, Outcome> = {
   "IPAM.Options": warning({ a: "b" }, "IPAM option a"),
   EnableIPv4: warning(false, "EnableIPv4=false"),
   EnableIPv6: NETWORK_PLAN,
-  // Apart from the MTU, encryption and the VXLAN ID.
+  // Options other than the MTU, encryption and the VXLAN ID cause a warning.
   Options: warning({ a: "b" }, "driver option a"),
   Labels: BRIDGE,
 };
 
 const CA_CONFIG = read("agent/api/routes/ca-config.ts");
 
-/** The warnings are those of GET /info after an update. */
+/** The outcomes for the swarm spec. Its warnings appear in GET /info after an update. */
 export const SWARM_OUTCOMES: Record<string, Outcome> = {
   Name: error("other", 'must be named "default"'),
   Labels: inert("they are only shown"),

@@ -26,7 +26,7 @@ describe("expandTemplate()", () => {
     ['{{if eq .Service.Labels.tier "db"}}data{{else}}none{{end}}', "data"],
     ["{{range $key, $value := .Service.Labels}}{{$key}}:{{$value}} {{end}}", "a.b:dotted tier:db "],
     ['{{.Service.Name | printf "%s-%s" .Node.Hostname}}', "host1-web"],
-  ])("gives %p as %p", (text, expected) => {
+  ])("expands %p to %p", (text, expected) => {
     expect(expandTemplate(text, context)).toBe(expected);
   });
 
@@ -38,11 +38,11 @@ describe("expandTemplate()", () => {
     ["{{}}", "empty command"],
     ["{{.constructor.name}}", "unknown field: constructor"],
     ["{{toString .Service.Name}}", "unknown function: toString"],
-  ])("refuses %p: %s", (text, why) => {
+  ])("rejects %p: %s", (text, why) => {
     expect(() => expandTemplate(text, context)).toThrow(why);
   });
 
-  test("quotes nothing of a text that has a wrong template", () => {
+  test("does not quote the text around an invalid template", () => {
     const error = errorOf(() => expandTemplate("PASSWORD=hunter2 {{", context));
     expect(error).toContain("at line 1, column 18");
     expect(error).not.toContain("hunter2");
@@ -59,7 +59,7 @@ describe("expandTemplate()", () => {
     "{{if hunter2}}",
     "{{hunter2|x}}",
     '{{index "a" "hunter2"}}',
-  ])("names the secret and the place alone for %p in a payload", (template) => {
+  ])("reports only the secret's name and the position for %p in a payload", (template) => {
     const payload = `user\nhunter2 ${template}`;
     const error = errorOf(() =>
       expandTemplate(payload, { ...context, payloadOf: "secret db-password" }),
@@ -68,14 +68,14 @@ describe("expandTemplate()", () => {
     expect(error).not.toContain("hunter2");
   });
 
-  test("gives all texts of a task together no more steps than one may have", () => {
+  test("shares one step limit between all templates of a task", () => {
     const own = taskTemplateContext(task, node);
     const expand = () => expandVariable("A={{range 400000}}{{end}}", own);
     expect([expand(), expand()]).toEqual(["A=", "A="]);
     expect(expand).toThrow("of variable A: the template exceeds the execution limit");
   });
 
-  test("names the variable that has the wrong template", () => {
+  test("names the variable that has the invalid template", () => {
     const error = errorOf(() => expandVariable("STAGE={{.Nope}}", context));
     expect(error).toContain('Cannot expand template "{{.Nope}}" of variable STAGE: ');
   });
@@ -86,7 +86,7 @@ describe("expandTemplate()", () => {
     expect(expandTemplate("{{.Task.Name}}", context)).toStartWith("web.0.");
   });
 
-  test("a global task has its node's id as slot", () => {
+  test("a global task uses its node's ID as its slot", () => {
     const context = taskTemplateContext({ ...task, slot: 0 }, node);
     expect(expandTemplate("{{.Task.Slot}}", context)).toBe("node1");
   });

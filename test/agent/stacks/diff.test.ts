@@ -23,13 +23,13 @@ test.each([
       { path: "Labels.a", from: "" },
     ],
   ],
-  // What Go's clients write where nothing was given.
+  // Go clients send these zero values for unset fields.
   [{ a: 0, b: "", c: false, d: [], e: { f: null } }, {}, []],
-])("of %j and %j", (from, to, wanted) => {
+])("diffFields() of %j and %j", (from, to, wanted) => {
   expect(diffFields(from, to)).toEqual(wanted);
 });
 
-test("a long list of changes is cut, and says so", () => {
+test("a long list of changes is truncated, with a count of the rest", () => {
   const many = Object.fromEntries(Array.from({ length: 150 }, (_, i) => [`f${i}`, i + 1]));
   const changes = diffFields({}, many);
   expect(changes).toHaveLength(101);

@@ -77,7 +77,7 @@ const told = ({ changes }: StackPlan) =>
 const stack = () => ports.rows.stackByName("shop") ?? expect.unreachable();
 
 describe("planStack()", () => {
-  test("makes everything in one proposal, and nothing the second time", async () => {
+  test("creates everything in one proposal, and changes nothing the second time", async () => {
     const withSecret = model({
       services: [service("web", {}, { Secrets: [secretOf("shop_key-1")] })],
       secrets: [{ Name: "shop_key-1", Labels }],
@@ -97,7 +97,7 @@ describe("planStack()", () => {
     expect(network?.spec.Labels).toEqual({ ...Labels, [STACK_ID_LABEL]: stack().id });
     const secret = ports.rows.secretByName("shop_key-1");
     expect(spec.TaskTemplate.ContainerSpec.Secrets?.[0]?.["SecretID"]).toBe(secret?.id ?? "");
-    // Sealed, and in no revision.
+    // The secret's data is encrypted, and is not stored in the revision.
     expect(secret?.spec.Data).toBeUndefined();
     expect(JSON.stringify(stack())).not.toContain(btoa("hush"));
     const again = await deploy(withSecret, { data });
@@ -109,7 +109,7 @@ describe("planStack()", () => {
     expect([again.isChange, again.revision]).toEqual([false, 1]);
   });
 
-  test("an update names the fields and the tasks it costs; a change of labels costs none", async () => {
+  test("an update lists the changed fields and replaced tasks; a label change replaces none", async () => {
     await deploy(model());
     const changed = plan(
       model({ services: [service("web", {}, { Image: "lab:2", Env: ["A=1"] })] }),
@@ -130,7 +130,7 @@ describe("planStack()", () => {
     expect(scaled.changes.at(-1)?.effect).toBe("no task is replaced; starts 3 tasks");
   });
 
-  test("services that the model lacks go, unless they are to stay; what is not the stack's never", async () => {
+  test("removes services that the model lacks, unless pruning is off", async () => {
     await deploy(model({ services: [service("web"), service("db")] }));
     const pruned = plan(model());
     expect(told(pruned)).toContain("remove service shop_db");
@@ -138,7 +138,7 @@ describe("planStack()", () => {
     expect(pruned.actions.filter(({ type }) => type === "remove")).toHaveLength(1);
   });
 
-  test("a port goes from a removed service to a new one", async () => {
+  test("a port moves from a removed service to a new service", async () => {
     const EndpointSpec = { Ports: [{ TargetPort: 80, PublishedPort: 8080 }] };
     await deploy(model({ services: [service("old", { EndpointSpec })] }));
     expect(
@@ -150,7 +150,7 @@ describe("planStack()", () => {
     expect(ports.rows.services().map(({ spec }) => spec.Name)).toEqual(["shop_new"]);
   });
 
-  /** Ingress ports as published, by service: what the spec names and what is served. */
+  /** Returns each service's published ports: those in its spec and those allocated to it. */
   const published = () =>
     Object.fromEntries(
       ports.rows
@@ -166,7 +166,7 @@ describe("planStack()", () => {
     service(name, {
       EndpointSpec: { Ports: numbers.map((PublishedPort) => ({ TargetPort: 80, PublishedPort })) },
     });
-  /** As the allocator does after each change. */
+  /** Allocates the services' ports, as the allocator does after each change. */
   async function serveAll() {
     for (const { id, spec, specVersion } of ports.rows.services()) {
       const served = (spec.EndpointSpec?.Ports ?? []).map(
@@ -183,11 +183,11 @@ describe("planStack()", () => {
   }
 
   test.each([
-    ["to a service that is there", { a: [8_080], b: [] }, { a: [], b: [8_080] }],
-    ["to a new one", { a: [8_080, 8_081] }, { a: [8_081], b: [8_080] }],
+    ["to an existing service", { a: [8_080], b: [] }, { a: [], b: [8_080] }],
+    ["to a new service", { a: [8_080, 8_081] }, { a: [8_081], b: [8_080] }],
     ["to each other", { a: [8_080], b: [8_081] }, { a: [8_081], b: [8_080] }],
-    ["in a circle", { a: [1], b: [2], c: [3] }, { a: [2], b: [3], c: [1] }],
-  ] as const)("ports go %s in one deployment", async (_how, from, to) => {
+    ["in a cycle", { a: [1], b: [2], c: [3] }, { a: [2], b: [3], c: [1] }],
+  ] as const)("ports move %s in one deployment", async (_how, from, to) => {
     const modelOf = (wish: Readonly<Record<string, readonly number[]>>) =>
       model({ services: Object.entries(wish).map(([name, of]) => publishing(name, ...of)) });
     await deploy(modelOf(from));
@@ -198,7 +198,7 @@ describe("planStack()", () => {
       expect(published()[`shop_${name}`]?.[0]).toEqual([...numbers]);
     }
     const after = ports.rows.serviceByName("shop_a") ?? expect.unreachable();
-    // Goes back to what it was, but for ports that others have by then.
+    // The rollback spec is the old spec without the ports that moved to other services.
     const old = before.spec.EndpointSpec?.Ports ?? [];
     const kept: readonly number[] = to.a;
     const Ports = old.filter(({ PublishedPort = 0 }) => kept.includes(PublishedPort));
@@ -213,23 +213,23 @@ describe("planStack()", () => {
     expect((await deploy(modelOf(to))).isChange).toBe(false);
   });
 
-  test("whatever the ports were, those of a file are given, and none to two services", async () => {
+  test("random port assignments never give one port to two services", async () => {
     const random = seededRandom(2026);
     const below = (limit: number) => Math.floor(random.next() * limit);
     for (let round = 0; round < 60; round += 1) {
       const wish = new Map(["a", "b", "c"].map((name): [string, number[]] => [name, []]));
-      // Each port has one service, or none.
+      // Assign each port to one service or to none.
       for (const port of [1, 2, 3, 4]) wish.get(["a", "b", "c", ""][below(4)] ?? "")?.push(port);
       const services = [...wish].map(([name, of]) => publishing(name, ...of));
       await deploy(model({ services: services.slice(below(2)) }));
-      // Sometimes the allocator has not been there since.
+      // Sometimes skip the allocator, as if it had not run yet.
       if (below(3) > 0) await serveAll();
       const held = Object.values(published()).map((lists) => [...new Set(lists.flat())]);
       expect(held.flat()).toHaveLength(new Set(held.flat()).size);
     }
   });
 
-  test("an ingress port that becomes a host port is free for others that want it so", async () => {
+  test("an ingress port that becomes a host port can be shared with other host-mode services", async () => {
     const onHost = (name: string) =>
       service(name, {
         EndpointSpec: { Ports: [{ TargetPort: 80, PublishedPort: 8_080, PublishMode: "host" }] },
@@ -243,7 +243,7 @@ describe("planStack()", () => {
     expect(published()).toMatchObject({ shop_a: [[8_080], []], shop_b: [[8_080], []] });
   });
 
-  test("a port that its service keeps, or that another stack has, goes nowhere", async () => {
+  test("a port does not move if its service keeps it or another stack has it", async () => {
     await deploy(model({ services: [publishing("a", 8_080), publishing("b", 0)] }));
     await serveAll();
     const taken = (wish: StackModel) => expect(refusal(wish));
@@ -261,7 +261,7 @@ describe("planStack()", () => {
     );
   });
 
-  test("a service that changes meanwhile keeps its port: the proposal is refused as a whole", async () => {
+  test("a concurrent service change rejects the whole proposal, and the port does not move", async () => {
     const two = (a: number, b: number) =>
       model({ services: [publishing("a", a), publishing("b", b)] });
     await deploy(two(1, 2));
@@ -273,7 +273,7 @@ describe("planStack()", () => {
     expect(JSON.stringify(published())).toBe(before);
   });
 
-  test("a service that gives a port away is warned that its update cannot undo itself", async () => {
+  test("warns that a service cannot roll back to a port that it releases", async () => {
     const withRollback = (name: string, port: number) => {
       const made = publishing(name, port);
       return { ...made, UpdateConfig: { FailureAction: "rollback" as const } };
@@ -287,7 +287,7 @@ describe("planStack()", () => {
     ]);
   });
 
-  test("other labels of a secret are set in place, and back again; no task is replaced", async () => {
+  test("a secret's labels are updated and rolled back in place, without replacing tasks", async () => {
     const labelled = (more: Record<string, string>) =>
       model({
         services: [service("web", {}, { Secrets: [secretOf("shop_key-1")] })],
@@ -318,7 +318,7 @@ describe("planStack()", () => {
     expect(secret().spec).toEqual(before.spec);
   });
 
-  test("another template driver under the same name is refused", async () => {
+  test("rejects a changed template driver under the same name", async () => {
     const templated = (set: Partial<StackData>) =>
       model({ services: [], configs: [{ Name: "motd", Labels, ...set }] });
     const data = { secrets: new Map(), configs: new Map([["motd", btoa("hi")]]) };
@@ -328,7 +328,7 @@ describe("planStack()", () => {
     );
   });
 
-  test("a network that is kept as it is although the file says otherwise is warned of", async () => {
+  test("warns about network changes that cannot be applied", async () => {
     const withNetwork = (set: Record<string, unknown>) =>
       model({
         services: [],
@@ -352,14 +352,14 @@ describe("planStack()", () => {
     ]);
   });
 
-  test("two new networks get subnets of their own", async () => {
+  test("two new networks get different subnets", async () => {
     const networks = ["shop_a", "shop_b"].map((Name) => ({ Name, Driver: "overlay", Labels }));
     await deploy(model({ services: [], networks }));
     const subnets = networks.map(({ Name }) => ports.rows.networkByName(Name)?.subnet);
     expect(new Set(subnets).size).toBe(2);
   });
 
-  test("revisions are kept, and one can be applied again without its data", async () => {
+  test("stores revisions, and restores one without its secret data", async () => {
     const revision = (digest: string) =>
       model({
         services: [service("web", {}, { Secrets: [secretOf(`shop_key-${digest}`)] })],
@@ -389,7 +389,7 @@ describe("planStack()", () => {
     );
   });
 
-  test("takes over what docker stack deploy has made, and refuses what is another's", async () => {
+  test("adopts objects created by docker stack deploy, and rejects objects of other stacks", async () => {
     await deploy(model());
     const before = stack().id;
     await ports.propose([{ type: "remove", table: "stack", id: before }]);
@@ -408,14 +408,14 @@ describe("planStack()", () => {
     );
   });
 
-  test("the token stands for what is done and what it was planned from", async () => {
+  test("the token covers the request and the versions that it was planned from", async () => {
     await deploy(model());
     const next = model({ services: [service("web", {}, { Image: "lab:2" })] });
     const { token } = plan(next);
     expect(plan(next).token).toBe(token);
     expect(plan(model()).token).not.toBe(token);
     const { id, spec } = ports.rows.serviceByName("shop_web") ?? expect.unreachable();
-    // The allocator's work is no change.
+    // A write by the allocator does not change the token.
     const endpoint = { specVersion: 1, mode: "vip" as const, ports: [], virtualIps: [] };
     await ports.propose([{ type: "update", table: "service", id, set: { endpoint } }]);
     expect(plan(next).token).toBe(token);
@@ -423,7 +423,7 @@ describe("planStack()", () => {
     expect(plan(next).token).not.toBe(token);
   });
 
-  test("the token stands for all of what is made, also of what is new", () => {
+  test("the token also covers the specs of new objects", () => {
     const tokens = [
       plan(model()),
       plan(model({ services: [service("web", {}, { Image: "evil" })] })),
@@ -437,7 +437,7 @@ describe("planStack()", () => {
     expect(new Set(tokens).size).toBe(tokens.length);
   });
 
-  test("a tag that has moved is a revision, and the one before has the image of then", async () => {
+  test("a moved tag creates a revision, and the previous revision keeps its digest", async () => {
     const pinned = (digit: string) => ({
       images: new Map([["shop_web", `lab@sha256:${digit.repeat(64)}`]]),
     });
@@ -471,7 +471,7 @@ describe("planStack()", () => {
     );
   });
 
-  test("an update that was given up is tried again", async () => {
+  test("a paused update is retried", async () => {
     await deploy(model());
     const { id } = ports.rows.serviceByName("shop_web") ?? expect.unreachable();
     const updateStatus = { state: "paused" as const, startedAtMs: 1, message: "update paused" };
@@ -482,7 +482,7 @@ describe("planStack()", () => {
     expect(plan(model()).isChange).toBe(false);
   });
 
-  test("a change by hand is seen, and a forced update is none", async () => {
+  test("detects a manual change, but ignores a forced update", async () => {
     await deploy(model());
     const { id, spec } = ports.rows.serviceByName("shop_web") ?? expect.unreachable();
     const byHand = (more: object) => ({ ...spec, TaskTemplate: { ...spec.TaskTemplate, ...more } });
@@ -509,7 +509,7 @@ describe("planStack()", () => {
       "service shop_web: network shop_default not found",
     ],
     [
-      "externals that are not there",
+      "missing external resources",
       model({ externals: { networks: ["far"], secrets: ["s"], configs: [] } }),
       "these external resources do not exist: network far, secret s",
     ],
@@ -525,22 +525,22 @@ describe("planStack()", () => {
       "service shop_web: ",
     ],
     [
-      "a node's own driver",
+      "a local-scope driver",
       model({ networks: [{ Name: "shop_default", Driver: "bridge", Labels }] }),
       'network shop_default: driver "bridge" has local scope',
     ],
-  ])("refuses %s and proposes nothing", (_, given, text) => {
+  ])("rejects %s and proposes nothing", (_, given, text) => {
     expect(refusal(given)).toContain(text);
   });
 
-  test("refuses while a manager does not know the object", () => {
+  test("rejects a deployment while a manager lacks stack support", () => {
     const old = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "older", { role: "manager" });
     delete old.description?.knows;
     ports.put("node", old);
     expect(refusal(model())).toContain("managers older run a shoal version without stack support");
   });
 
-  test("refuses to change a network, or the data of a secret that the file names", async () => {
+  test("rejects changes to a network, or to the data of an explicitly named secret", async () => {
     const wanted = model({ secrets: [{ Name: "fixed", Labels }] });
     const data = (text: string) => ({
       data: { secrets: new Map([["fixed", btoa(text)]]), configs: new Map() },

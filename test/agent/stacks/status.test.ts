@@ -65,7 +65,7 @@ test.each([
   expect(status.services[0]?.reason).toBe(reason);
 });
 
-test("an update that waits for another service says for which", () => {
+test("an update that waits for another service names that service", () => {
   const web = inStack("web", { replicas: 1 });
   const message = "update waits for job to complete";
   const updateStatus = { state: "updating", startedAtMs: START_MS, message } as const;
@@ -73,7 +73,7 @@ test("an update that waits for another service says for which", () => {
   expect(status).toMatchObject({ state: "updating", services: [{ reason: message }] });
 });
 
-test("the stack is as far as its service that is furthest from running", () => {
+test("the stack's state is the worst state of its services", () => {
   const web = inStack("web", { replicas: 1 });
   const tasks = [aTask(web, { nodeId: "n1" }), run("a", "failed"), run("b", "failed")];
   expect(statusOf([web, job], tasks)).toMatchObject({

@@ -21,6 +21,6 @@ test.each([
   ["latin-1", Buffer.from("Grüße", "latin1")],
   ["half a character of UTF-16", utf16(false).subarray(0, 5)],
   ["UTF-16 that breaks off within a pair", Buffer.from([0xff, 0xfe, 0x3d, 0xd8])],
-])("decodeText() takes %s for no text", (_name, bytes) => {
+])("decodeText() rejects %s", (_name, bytes) => {
   expect(decodeText(bytes)).toBeUndefined();
 });

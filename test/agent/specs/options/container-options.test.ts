@@ -55,7 +55,7 @@ describe("labels", () => {
       { "shoal.tmpfs.a": "/a:size=1m,mode=700", "shoal.tmpfs.b": "/b" },
       { Tmpfs: { "/a": "size=1m,mode=700", "/b": "" } },
     ],
-    ["an empty list of protected paths is one", { "shoal.masked-path": "" }, { MaskedPaths: [] }],
+    ["a list of protected paths may be empty", { "shoal.masked-path": "" }, { MaskedPaths: [] }],
     [
       "GPUs as docker run has them",
       { "shoal.gpus.1": "all", "shoal.gpus.2": "driver=cdi,device=nvidia.com/gpu=all" },
@@ -70,7 +70,7 @@ describe("labels", () => {
     expect(ofLabels(labels)).toEqual(wanted);
   });
 
-  test("every example of the table is read, and accepted as a field too", () => {
+  test("every example in the table parses, and its value is also accepted as a field", () => {
     for (const [name, option] of Object.entries(CONTAINER_OPTIONS)) {
       const template = {
         Resources: { Limits: { MemoryBytes: 64 * 1024 * 1024 } },
@@ -83,7 +83,7 @@ describe("labels", () => {
     }
   });
 
-  test("labels may be the containers', and are left where they are", () => {
+  test("may be container labels, and are not removed from the spec", () => {
     const given = spec({ container: { Labels: { "shoal.pid": "host" } }, labels: { a: "b" } });
     const result = resolveContainerOptions(given);
     expect(result.TaskTemplate.ContainerSpec.EngineOptions).toEqual({ PidMode: "host" });
@@ -91,27 +91,31 @@ describe("labels", () => {
     expect(resolveContainerOptions(result)).toEqual(result);
   });
 
-  test("labels that are the service's own are left to who reads them", () => {
+  test("that configure the service itself are not treated as options", () => {
     const labels = { "shoal.drain": "5s", "shoal.update.progress-deadline": "1m" };
     expect(ofLabels(labels)).toBeUndefined();
   });
 
-  test("no option leaves the spec as it was", () => {
+  test("a spec without options is unchanged", () => {
     const given = spec({ labels: { a: "b" } });
     expect(resolveContainerOptions(given)).toEqual(given);
   });
 
   test.each<[string, Given, string]>([
     ["a name", { labels: { "shoal.privleged": "1" } }, "did you mean shoal.privileged?"],
-    ["a name like none", { labels: { "shoal.zzzzzzzzzz": "1" } }, "unknown option"],
+    ["a name without a close match", { labels: { "shoal.zzzzzzzzzz": "1" } }, "unknown option"],
     ["a flag of docker run that services have", { labels: { "shoal.cap-add": "X" } }, "--cap-add"],
-    ["what means nothing", { labels: { "shoal.name": "x" } }, "names must be unique"],
+    [
+      "a flag that does not apply to services",
+      { labels: { "shoal.name": "x" } },
+      "names must be unique",
+    ],
     ["a value", { labels: { "shoal.pid": "hots" } }, 'shoal.pid="hots": the value must be host or'],
     ["a range", { labels: { "shoal.memory-swappiness": "101" } }, "from 0 to 100"],
     ["an empty list", { labels: { "shoal.device": "" } }, "/dev/host[:/dev/container][:rwm]"],
     ["a broken item", { labels: { "shoal.gpus": 'device="0' } }, "all, a count, or fields"],
-    ["a suffix of one value", { labels: { "shoal.pid.1": "host" } }, "use shoal.pid"],
-    ["our own labels", { labels: { "shoal.task.id": "x" } }, "unknown option"],
+    ["a suffix on a single-valued option", { labels: { "shoal.pid.1": "host" } }, "use shoal.pid"],
+    ["labels reserved for shoal", { labels: { "shoal.task.id": "x" } }, "unknown option"],
     [
       "a field of no option",
       { container: { Shoal: { Privlieged: true } as ContainerOptions } },
@@ -133,12 +137,12 @@ describe("labels", () => {
       "different values",
     ],
     [
-      "label and twin",
+      "a label and the equivalent field",
       { labels: { "shoal.oom-score-adj": "5" }, container: { OomScoreAdj: 6 } },
       "ContainerSpec.OomScoreAdj=6",
     ],
     [
-      "quota beside a limit",
+      "a CPU quota with a CPU limit",
       {
         labels: { "shoal.cpu-quota": "5000" },
         template: { Resources: { Limits: { NanoCPUs: 1e9 } } },
@@ -155,12 +159,12 @@ describe("labels", () => {
       "at least the memory limit of 2097152",
     ],
     [
-      "a mode beside networks",
+      "a network mode with networks",
       { labels: { "shoal.network": "none" }, template: { Networks: [{ Target: "n" }] } },
       "cannot be combined with networks",
     ],
     [
-      "a mode beside ports",
+      "a network mode with ports",
       {
         labels: { "shoal.network": "none" },
         spec: { EndpointSpec: { Ports: [{ TargetPort: 1 }] } },
@@ -189,25 +193,25 @@ describe("labels", () => {
     ],
     ["a label of the service, misspelt", { labels: { "shoal.drian": "1s" } }, "shoal.drain?"],
     [
-      "one hardware address for two tasks",
+      "one MAC address for two tasks",
       {
         labels: { "shoal.mac-address": "02:42:0a:00:00:99" },
         spec: { Mode: { Replicated: { Replicas: 2 } } },
       },
       "one replica",
     ],
-  ])("are refused with what to do: %s", (_title, given, text) => {
+  ])("are rejected with a remedy: %s", (_title, given, text) => {
     expect(() => resolved(given)).toThrow(text);
   });
 
-  test("no flag is both an option and refused", () => {
+  test("no flag is both supported and rejected", () => {
     const labels = Object.values(CONTAINER_OPTIONS).map((option) => option.label);
     expect(new Set(labels).size).toBe(labels.length);
     expect(labels.filter((label) => Object.hasOwn(REFUSED_OPTIONS, label))).toEqual([]);
   });
 });
 
-test("an update without fields keeps them, an empty object takes them away", () => {
+test("an update without Shoal keeps the options, and an empty Shoal removes them", () => {
   const before = spec({ container: { Shoal: { PidMode: "host" } } });
   const kept = keepShoalFields(spec({}), before);
   expect(kept.TaskTemplate.ContainerSpec.Shoal).toEqual({ PidMode: "host" });
@@ -216,7 +220,7 @@ test("an update without fields keeps them, an empty object takes them away", () 
 });
 
 describe("applyContainerOptions()", () => {
-  test("joins lists and maps with what is there, and puts the rest in its place", () => {
+  test("merges lists and maps with existing values, and sets other options at their paths", () => {
     const body = {
       HostConfig: { SecurityOpt: ["a"] },
       ExposedPorts: { "80/tcp": {} },
@@ -236,7 +240,7 @@ describe("applyContainerOptions()", () => {
     });
   });
 
-  test("refuses what an old engine would drop", () => {
+  test("rejects options that an old engine would ignore", () => {
     const options = { Annotations: { a: "b" } };
     const apply = (version: string) => applyContainerOptions({ HostConfig: {} }, options, version);
     expect(() => apply("20.10.24+dfsg1")).toThrow("requires Docker Engine 24");

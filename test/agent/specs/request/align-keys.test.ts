@@ -20,12 +20,12 @@ describe("alignKeys()", () => {
     });
   });
 
-  test("leaves the keys of maps alone, and those that nobody knows", () => {
+  test("does not change map keys or unknown fields", () => {
     const given = { Labels: { name: "x", NAME: "y" }, nosuch: { name: 1 } };
     expect(alignKeys(given, serviceSpecSchema)).toEqual(given);
   });
 
-  test("takes the key that fits as it is when there are two", () => {
+  test("prefers an exact match over a case variant", () => {
     expect(alignKeys({ name: "a", Name: "b" }, networkCreateSchema)).toEqual({
       name: "a",
       Name: "b",
@@ -33,7 +33,7 @@ describe("alignKeys()", () => {
     expect(parseBody('{"name":"a","Name":"b"}', networkCreateSchema).Name).toBe("b");
   });
 
-  test("leaves values of another type to the schema", () => {
+  test("passes values of the wrong type on to the schema", () => {
     expect(alignKeys("text", serviceSpecSchema)).toBe("text");
     expect(alignKeys({ Labels: [1] }, serviceSpecSchema)).toEqual({ Labels: [1] });
   });

@@ -20,7 +20,7 @@ describe("goTime()", () => {
     [1e300, "0001-01-01T00:00:00Z"],
     [-1e300, "0001-01-01T00:00:00Z"],
     [Number.NaN, "0001-01-01T00:00:00Z"],
-    // The year 10000, which no client reads.
+    // The year 10000, which clients cannot parse.
     [253_402_300_800_000, "0001-01-01T00:00:00Z"],
   ])("of %i is %s", (atMs, text) => {
     expect(goTime(atMs)).toBe(text);
@@ -32,12 +32,12 @@ test("withoutNulls() drops nulls of objects at every depth", () => {
   expect(withoutNulls(value)).toEqual({ b: [{ d: 0 }], e: {} });
 });
 
-test("withoutNulls() refuses more values than a request can mean", () => {
+test("withoutNulls() rejects a body with too many values", () => {
   expect(() => withoutNulls({ a: [1, 2, 3] }, 4)).toThrow("the body has more than 4 values");
   expect(withoutNulls({ a: [1, 2, 3] }, 5)).toEqual({ a: [1, 2, 3] });
 });
 
-test("omitEmpty() drops what Go drops, but for pointers and structs", () => {
+test("omitEmpty() drops zero values, except for pointers and structs", () => {
   const value = { a: "", b: 0, c: false, d: [], e: {}, f: "x", init: false };
   expect(omitEmpty(value, ["init"])).toEqual({ e: {}, f: "x", init: false } as typeof value);
 });
@@ -61,7 +61,7 @@ describe("parseGoBool() and isTruthy()", () => {
   });
 });
 
-test.each([undefined, "", "-1", "1.5", "abc", "1e3"])("parseVersion() refuses %p", (text) => {
+test.each([undefined, "", "-1", "1.5", "abc", "1e3"])("parseVersion() rejects %p", (text) => {
   expect(() => parseVersion("node", text)).toThrow("invalid node version '");
 });
 
@@ -74,7 +74,7 @@ describe("isOlder() and checkVersion()", () => {
   ])("isOlder(%s, %s) is %p", (version, other, isIt) => {
     expect(isOlder(version, other)).toBe(isIt);
   });
-  test("checkVersion() takes both bounds", () => {
+  test("checkVersion() accepts the minimum and the maximum version", () => {
     checkVersion("1.24", "1.41");
     checkVersion("1.41", "1.41");
     expect(() => checkVersion("1.41.1", "1.41")).toThrow("too new");

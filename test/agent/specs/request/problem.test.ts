@@ -30,28 +30,28 @@ describe("renderProblem()", () => {
     expect(renderProblem(new ClusterError(code, "Words"))).toEqual({ status, message: "Words" });
   });
 
-  test("gives every conflict of versions stock's text", () => {
+  test("uses Swarm's message for every version conflict", () => {
     expect(renderProblem(new ClusterError("version-conflict", "anything"))).toEqual({
       status: 500,
       message: "rpc error: code = Unknown desc = update out of sequence",
     });
   });
 
-  test("takes any thrown value", () => {
+  test("accepts any thrown value", () => {
     expect(renderProblem(new TypeError("odd"))).toEqual({ status: 500, message: "odd" });
     expect(renderProblem("text")).toEqual({ status: 500, message: "text" });
   });
 });
 
 describe("asControlError()", () => {
-  test("puts the prefix before refusals, once", () => {
+  test("adds the prefix only once", () => {
     const refusal = new ClusterError("in-use", "network x is in use by service y");
     const prefixed = "rpc error: code = FailedPrecondition desc = network x is in use by service y";
     expect(renderProblem(asControlError(refusal)).message).toBe(prefixed);
     expect(renderProblem(asControlError(asControlError(refusal))).message).toBe(prefixed);
   });
 
-  test("leaves failures alone", () => {
+  test("does not prefix errors without a gRPC code", () => {
     const failure = new ClusterError("no-quorum", "No leader");
     expect(asControlError(failure)).toBe(failure);
     expect(controlError("deadline", "Late").message).toBe("Late");

@@ -5,7 +5,7 @@ import { aNode, aService, aState, START_MS } from "../../../fixtures/cluster.ts"
 
 const DAY_MS = 86_400_000;
 
-test("a job that gets other times, or times at all, is not run by that", () => {
+test("adding or changing a job's schedule does not run the job", () => {
   const [lastMs, nowMs] = [START_MS - 5 * DAY_MS, START_MS];
   const jobStatus = { iteration: 3, lastExecutionAtMs: lastMs };
   for (const before of [{}, { "shoal.schedule": "@monthly" }]) {
@@ -16,7 +16,7 @@ test("a job that gets other times, or times at all, is not run by that", () => {
     expect(changed.jobStatus.iteration).toBe(3);
     const { view } = aState({ nodes: [aNode({ id: "n1" })], services: [changed] });
     expect(nextRunAtMs(view, changed, nowMs)).toBeGreaterThan(nowMs);
-    // Whatever else changes leaves its times as they are.
+    // Other changes do not affect the schedule.
     expect(nextRun(changed, { ...spec, Labels: { ...labels, a: "b" } }, nowMs)).toEqual({});
   }
 });

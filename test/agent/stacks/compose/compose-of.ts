@@ -1,4 +1,4 @@
-/** Compose texts as models, for the tests of this folder. */
+/** Helpers that convert Compose text to stack models, for the tests in this folder. */
 import { composeToModel } from "../../../../agent/stacks/compose/compose.ts";
 import type { ComposeInput, ComposeResult } from "../../../../agent/stacks/compose/model.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -7,13 +7,13 @@ import type { ContainerSpec } from "../../../../core/objects/task.ts";
 
 type Options = Partial<Pick<ComposeInput, "env" | "contents">>;
 
-/** Files are named a.yml, b.yml, … */
+/** Converts the texts as files named a.yml, b.yml and so on. */
 export function compose(texts: string | string[], options: Options = {}): ComposeResult {
   const files = [texts].flat().map((text, i) => ({ name: `${"abcdef"[i]}.yml`, text }));
   return composeToModel({ stack: "s", files, env: {}, contents: {}, ...options });
 }
 
-/** The refusal's lines. */
+/** Returns the lines of the conversion's error message. */
 export function problemsOf(texts: string | string[], options: Options = {}): string[] {
   try {
     compose(texts, options);
@@ -26,7 +26,7 @@ export function problemsOf(texts: string | string[], options: Options = {}): str
   return [];
 }
 
-/** Of a service with the lines given, beside its image; `top` is what stands beside `services`. */
+/** Builds a file with one service that has an image and `lines`. `top` is added at the top level. */
 export function fileOf(lines: string, top = ""): string {
   const indented = lines.replaceAll("\n", "\n    ");
   return `services:\n  web:\n    image: nginx\n    ${indented}\n${top}`;

@@ -1,8 +1,8 @@
-/** Refusals and warnings: place, key, value and what to do. */
+/** Tests that errors and warnings give the position, key, value and remedy. */
 import { expect, test } from "bun:test";
 import { compose, fileOf, problemsOf } from "./compose-of.ts";
 
-/** The lines begin at line 4, column 5. */
+/** Each case is inserted at line 4, column 5. */
 test.each([
   ["imagee: x", "a.yml:4:5: services.web.imagee: unknown key: did you mean image?"],
   ["hostnam: x", "a.yml:4:5: services.web.hostnam: unknown key: did you mean hostname?"],
@@ -103,7 +103,7 @@ test.each([
     "ulimits: {a: {soft: 1}}",
     "services.web.ulimits.a: must be a number, or a map with soft and hard",
   ],
-])("%s is refused", (lines, problem) => {
+])("rejects %s", (lines, problem) => {
   expect(problemsOf(fileOf(lines)).join("\n")).toContain(problem);
 });
 
@@ -122,11 +122,11 @@ test.each([
     "services:\n  a b: {image: x}\n",
     "services.a b: a service name may contain only letters, digits",
   ],
-])("the file %j is refused", (text, problem) => {
+])("rejects the file %j", (text, problem) => {
   expect(problemsOf(text).join("\n")).toContain(problem);
 });
 
-test("problems of all files are told, in their order, at most 20", () => {
+test("reports up to 20 problems from all files, in file order", () => {
   const first = fileOf("tty: maybe\nports: ['x']");
   const second = "services:\n  web:\n    shm_size: x\n";
   expect(problemsOf([first, second]).map((line) => line.split(" ")[0])).toEqual([
@@ -159,11 +159,11 @@ test.each([
     "networks: {default: {ipv6_address: '::1'}}",
     "services.web.networks.default.ipv6_address: ignored",
   ],
-])("%s is a warning", (lines, warning) => {
+])("warns about %s", (lines, warning) => {
   expect(compose(fileOf(lines)).warnings.join("\n")).toContain(warning);
 });
 
-test("a name that is the stack's, extensions and version are taken without a word", () => {
+test("a matching name, extensions and version cause no warning", () => {
   const top = "name: s\nversion: '3'\nx-a: [1]\n";
   expect(compose(fileOf("x-b: 1\ndeploy: {x-c: 2}", top)).warnings).toEqual([]);
   expect(compose(fileOf("", "name: other\n")).warnings).toEqual([
@@ -171,7 +171,7 @@ test("a name that is the stack's, extensions and version are taken without a wor
   ]);
 });
 
-test("services and what they need are ordered by name", () => {
+test("services are sorted by name", () => {
   const { model } = compose("services:\n  z: {image: x}\n  a: {image: x}\n");
   expect(model.services.map(({ Name }) => Name)).toEqual(["s_a", "s_z"]);
 });

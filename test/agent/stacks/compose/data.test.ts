@@ -11,7 +11,7 @@ const digest = (...parts: string[]) => {
   return hash.digest("hex").slice(0, 10);
 };
 
-test("the name of an own secret has a digest of its data, its file has the key", () => {
+test("a secret's name includes a digest of its data, and its file is named after the key", () => {
   const top = "secrets:\n  a: {file: ./a, labels: [x=y]}\n";
   const contents = { "./a": base64("data") };
   const { model } = compose(fileOf("secrets: [a]", top), { contents });
@@ -24,7 +24,7 @@ test("the name of an own secret has a digest of its data, its file has the key",
   expect(other.model.secrets[0]?.Name).toBe(`s_a-${digest("other")}`);
 });
 
-test("a template driver is part of the digest; a name of the user's is taken as it is", () => {
+test("the digest covers the template driver, and an explicit name is used unchanged", () => {
   const top =
     "configs:\n  t: {content: x, template_driver: golang}\n  n: {content: x, name: mine}\n  p: {content: x}\n";
   const { model } = compose(fileOf("", top));
@@ -40,20 +40,20 @@ test("a template driver is part of the digest; a name of the user's is taken as 
   ]);
 });
 
-test("inline content is not allowed for secrets, which is kept and shown", () => {
+test("a secret cannot have inline content, because Compose files are stored and shown", () => {
   expect(problemsOf(fileOf("secrets: [a]", "secrets:\n  a: {content: hush}\n")).join()).toContain(
     "inline content is not allowed for secrets",
   );
 });
 
-test("contents come of files, of texts with variables and of variables", () => {
+test("data can come from interpolated content or from an environment variable", () => {
   const top = "configs:\n  c: {content: 'a=${A}'}\nsecrets:\n  e: {environment: A}\n";
   const { model } = compose(fileOf("", top), { env: { A: "1" } });
   expect(model.configs[0]?.Data).toBe(base64("a=1"));
   expect(model.secrets[0]?.Data).toBe(base64("1"));
 });
 
-test("external ones keep their names, and are needed only if something refers to them", () => {
+test("external secrets and configs keep their names, and are required only if used", () => {
   const top =
     "secrets:\n  a: {external: true}\n  b: {external: {name: other}}\n  c: {external: true}\nconfigs:\n  d: {external: true, name: dd}\n";
   const lines =
@@ -66,7 +66,7 @@ test("external ones keep their names, and are needed only if something refers to
   ]);
 });
 
-test("variables of files come before those of the file, blank ones from the caller", () => {
+test("environment overrides env_file, and empty variables come from the client", () => {
   const lines =
     "env_file: [one, {path: two, required: false}, {path: three, required: false}]\nenvironment: {C: own, F: }";
   const contents = {
@@ -91,11 +91,11 @@ test.each([
   ["is not UTF-8", btoa("A=\xff"), /env_file.path is "one": the file is not valid UTF-8/],
   ["has a NUL", btoa("A=1\nB=\0"), /line 2 of the file contains a NUL/],
   ["is larger than all may be", "A".repeat(NAMED_FILES_BYTES_MAX * 2), /exceed 2097152 bytes/],
-])("a file of variables that %s is refused", (_what, one, problem) => {
+])("an env_file that %s is rejected", (_what, one, problem) => {
   expect(problemsOf(fileOf("env_file: one"), { contents: { one } })[0]).toMatch(problem);
 });
 
-test("files of variables count for each service that names them", () => {
+test("an env_file counts towards the limit once per service", () => {
   const one = base64(`A=${"x".repeat(NAMED_FILES_BYTES_MAX / 2)}`);
   const twice = "services:\n  a: {image: x, env_file: one}\n  b: {image: x, env_file: one}\n";
   expect(problemsOf(twice, { contents: { one } })[0]).toMatch(
@@ -104,7 +104,7 @@ test("files of variables count for each service that names them", () => {
   expect(containerOf("env_file: one", "", { contents: { one } }).Env).toHaveLength(1);
 });
 
-test("labels of files come before those of the file", () => {
+test("labels overrides label_file", () => {
   const contents = { l: base64("a=1\nb=1\n") };
   expect(containerOf("label_file: l\nlabels: {b: 2}", "", { contents }).Labels).toEqual({
     a: "1",
@@ -113,7 +113,7 @@ test("labels of files come before those of the file", () => {
   });
 });
 
-test("what is needed are the files of env_file, label_file, secrets and configs, each once", () => {
+test("neededContents() lists each env, label, secret and config file once", () => {
   const top =
     "secrets:\n  a: {file: '${DIR}/a'}\n  b: {external: true}\nconfigs:\n  c: {file: ./c}\n  d: {file: ./c}\n";
   const text = fileOf("env_file: ./e\nlabel_file: [l]\nports: [nonsense]", top);
@@ -141,11 +141,11 @@ test.each([
     `configs: {a${"b".repeat(70)}: {content: x}}`,
     "is longer than 64 characters: set a shorter one",
   ],
-])("%s is refused", (top, problem) => {
+])("rejects %s", (top, problem) => {
   expect(problemsOf(fileOf("", top)).join("\n")).toContain(problem);
 });
 
-test("long names are cut before the digest, and stay apart", () => {
+test("long names are truncated before the digest and stay unique", () => {
   const keys = ["a", "b"].map((end) => `${"long_".repeat(11)}${end}`);
   const top = `configs:\n${keys.map((key) => `  ${key}: {content: x}\n`).join("")}`;
   const names = compose(fileOf("", top)).model.configs.map(({ Name }) => Name);

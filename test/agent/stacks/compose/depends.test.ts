@@ -1,4 +1,4 @@
-/** `depends_on`, which is about several services. */
+/** Tests `depends_on`, using files with several services. */
 import { expect, test } from "bun:test";
 import { compose, problemsOf } from "./compose-of.ts";
 
@@ -50,11 +50,11 @@ test.each([
     "depends_on: {migrate: {condition: service_healthy}}",
     "services.web.depends_on: s_migrate is a job, so it never becomes healthy: use the condition completed",
   ],
-])("%s is refused", (lines, problem) => {
+])("rejects %s", (lines, problem) => {
   expect(problemsOf(fileOf(lines)).join("\n")).toContain(problem);
 });
 
-test("services that wait for each other are refused, each with its place", () => {
+test("a dependency cycle is reported at each service's position", () => {
   const text = "services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, depends_on: [a]}\n";
   expect(problemsOf(text)).toEqual([
     "a.yml:2:29: services.a.depends_on: s_a waits for s_b waits for s_a, so none of them would ever start: remove one of these dependencies",
@@ -62,13 +62,13 @@ test("services that wait for each other are refused, each with its place", () =>
   ]);
 });
 
-test("restart is a warning", () => {
+test("restart causes a warning", () => {
   expect(compose(fileOf("depends_on: {db: {restart: true}}")).warnings).toEqual([
     "a.yml:7:23: services.web.depends_on.db.restart: ignored: a service is not restarted when its dependencies are updated",
   ]);
 });
 
-test("a list in one file and a map in another are one", () => {
+test("a list in one file is merged with a map in another", () => {
   const first = fileOf("depends_on: [db, cache]");
   const second = "services:\n  web: {depends_on: {db: {condition: service_healthy}}}\n";
   const web = compose([first, second]).model.services.find(({ Name }) => Name === "s_web");

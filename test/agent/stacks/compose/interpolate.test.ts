@@ -25,7 +25,7 @@ test.each([
   ["$$SET $${SET}", "$SET ${SET}"],
   ["100$$", "100$"],
   ["$NONE|", "|"],
-  // Hashes of passwords, as in many stack files.
+  // Password hashes, which many stack files contain.
   ["${NONE:-$2y$05$oZcj4F/x}", "$2y$05$oZcj4F/x"],
   ["u:${NONE-$apr1$zXyz$ab} $SET", "u:$apr1$zXyz$ab value"],
   ["${NONE:-$SET/${NONE}$}", "value/$"],
@@ -41,31 +41,31 @@ test.each([
   ["${EMPTY:?set it}", "the variable EMPTY is required: set it"],
   ["${NONE?}", "the variable NONE is required"],
   ["${NONE:?see $SET}", "the variable NONE is required: see value"],
-])("the text %s is refused", (text, problem) => {
+])("rejects the text %s", (text, problem) => {
   expect(interpolate(text, ENV)).toEqual({ problem });
 });
 
-test("names in the prototype of objects are not set", () => {
+test("Object.prototype members are not treated as variables", () => {
   expect(interpolate("$constructor$toString", {})).toEqual({
     text: "",
     unset: ["constructor", "toString"],
   });
 });
 
-test("values that would be too large together are refused", () => {
+test("rejects values whose total size exceeds the limit", () => {
   const lines = Array.from({ length: 20 }, (_, i) => `  L${i}: "\${BIG}"`).join("\n");
   const env = { BIG: "x".repeat(1024 * 1024) };
   expect(problemsOf(fileOf(`labels:\n${lines}`), { env })[0]).toContain("exceed 8388608");
 });
 
-test("variables are replaced in values and not in keys, and an unset one is warned of once", () => {
+test("interpolates values but not keys, and warns once about an unset variable", () => {
   const text = fileOf("labels:\n  $SET: $SET$NONE$NONE\n  x: $NONE", "x-own: ${NOT CLOSED\n");
   const { model, warnings } = compose(text, { env: ENV });
   expect(model.services[0]?.TaskTemplate.ContainerSpec.Labels).toMatchObject({ $SET: "value" });
   expect(warnings).toEqual(["The variable NONE is not set: using an empty string"]);
 });
 
-test("any text is either interpolated or refused in words", () => {
+test("any text is either interpolated or rejected with a message", () => {
   const part = fc.constantFrom("$", "{", "}", "A", "SET", ":-", ":?", "+", "-", "$$", " ", "1");
   fc.assert(
     fc.property(fc.array(part, { maxLength: 20 }), (parts) => {

@@ -1,4 +1,4 @@
-/** Whatever stands behind a key, it is read, or refused in words with its place. */
+/** Fuzzes the values of known keys: each must be accepted, or rejected with a message and a position. */
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { neededContents } from "../../../../agent/stacks/compose/compose.ts";
@@ -48,7 +48,7 @@ const file = fc.record({
   configs: section("config"),
 });
 
-test("any values behind known keys are read or refused in words", () => {
+test("any value of a known key is accepted or rejected with a message", () => {
   fc.assert(
     fc.property(file, file, (first, second) => {
       const texts = [JSON.stringify(first), JSON.stringify(second)];

@@ -6,7 +6,9 @@ import { nearestName } from "../../../../agent/specs/nearest-name.ts";
 
 const DESIGN = join(import.meta.dir, "../../../../agent/stacks/compose/DESIGN.md");
 
-/** The table of DESIGN.md, one line a key. To renew it: UPDATE_TABLE=1 bun test FILE, and paste. */
+/**
+ * Builds the rows of the key table in DESIGN.md. To update it, run this file with UPDATE_TABLE=1 and paste the output.
+ */
 function keyTable(): string[] {
   return Object.entries(KEY_SECTIONS).flatMap(([section, rules]) =>
     Object.entries(rules).map(([key, rule]) => {
@@ -19,7 +21,7 @@ function keyTable(): string[] {
   );
 }
 
-test("the table of DESIGN.md is the one of the code", () => {
+test("the key table in DESIGN.md matches the code", () => {
   if (process.env["UPDATE_TABLE"]) process.stdout.write(`${keyTable().join("\n")}\n`);
   const rows = readFileSync(DESIGN, "utf8")
     .split("\n")

@@ -30,7 +30,7 @@ test.each<[string, string, string, Record<string, unknown>]>([
     },
   ],
   [
-    "ports by what is published",
+    "ports by published port",
     "ports: ['80:80', '53:53/udp', '90']",
     "ports: ['80:81', {target: 53, published: 53, protocol: tcp}]",
     {
@@ -123,7 +123,7 @@ test("networks of both files are attached, and their definitions are merged", ()
 });
 
 test.each([["shop.yml"], ["shop.override.yml"], ["modes.yml"], ["job.yml"]])(
-  "%s merged with itself is itself",
+  "%s merged with itself is unchanged",
   (name) => {
     const names = name === "shop.override.yml" ? ["shop.yml", name] : [name];
     const texts = names.map((one) => readFileSync(join(FIXTURES, one), "utf8"));
@@ -141,7 +141,7 @@ test.each([["shop.yml"], ["shop.override.yml"], ["modes.yml"], ["job.yml"]])(
   },
 );
 
-/** Several files have their mounts sorted, as in stock; one has them as they are written. */
+/** Sorts the mounts for comparison. As in the Docker CLI, mounts are sorted only when several files are merged. */
 function mountsSorted(model: ReturnType<typeof compose>["model"]) {
   return model.services.map((spec) => ({
     ...spec,
@@ -170,7 +170,7 @@ const service = fc.record(
   { requiredKeys: ["image"] },
 );
 
-test("any service merged with itself is itself", () => {
+test("any service merged with itself is unchanged", () => {
   fc.assert(
     fc.property(service, (web) => {
       const text = JSON.stringify({ services: { web } });

@@ -27,20 +27,20 @@ test.each<[string, unknown]>([
   ["0.0.0.0", "0.0.0.0"],
 ])("the value %s is %p", (text, value) => expect(parsed(`a: ${text}`)).toEqual({ a: value }));
 
-test("anchors and merge keys are resolved, own keys first and the first of several maps next", () => {
+test("resolves anchors and merge keys, preferring own keys and then earlier maps", () => {
   const text = "a: &a {x: 1, y: 1}\nb: &b {x: 2, z: 2}\nc:\n  <<: [*a, *b]\n  y: 3\nd: *a\n";
   expect(parsed(text)).toMatchObject({ c: { x: 1, y: 3, z: 2 }, d: { x: 1, y: 1 } });
 });
 
-test("an anchor that is given again means the newer one from there on", () => {
+test("a redefined anchor applies to later aliases", () => {
   expect(parsed("a: &a 1\nb: *a\nc: &a 2\nd: *a\n")).toEqual({ a: 1, b: 1, c: 2, d: 2 });
 });
 
-test("a key can be that of an anchor", () => {
+test("a key can be an alias", () => {
   expect(parsed("a: &a x\n*a : 1\n")).toEqual({ a: "x", x: 1 });
 });
 
-test("values know their place, also those of a merge key", () => {
+test("values record their position, including values from a merge key", () => {
   const text = "a: &a\n  x: 1\nb:\n  <<: *a\n  y: [2]\n";
   const top = parseFile(newReport(), { name: "a.yml", text });
   const b = top?.entries.get("b");
@@ -73,25 +73,25 @@ test.each([
     "a.yml:2:1: found a non-breaking space (U+00A0) in the indentation: use plain spaces",
   ],
   [
-    "one of them",
+    "a single non-breaking space",
     INDENTED.replace("      -", "\u00a0     -"),
     "a.yml:5:1: found a non-breaking space (U+00A0) in the indentation: use plain spaces",
   ],
   [
-    "one behind a colon",
+    "a non-breaking space after a colon",
     INDENTED.replace("image: x", "image:\u00a0x"),
     "a.yml:3:11: found a non-breaking space (U+00A0) before the value: use plain spaces",
   ],
   [
-    "one behind a dash",
+    "a non-breaking space after a dash",
     INDENTED.replace("- 80", "-\u00a080"),
     "a.yml:5:8: found a non-breaking space (U+00A0) before the value: use plain spaces",
   ],
-])("a file with %s is told so", (_what, text, problem) => {
+])("reports a file with %s", (_what, text, problem) => {
   expect(problemsOf(text)).toContain(problem);
 });
 
-test("tabs and non-breaking spaces where they mean nothing are no problem", () => {
+test("tabs and non-breaking spaces are allowed in values and comments", () => {
   const value = "a\n\tb\n\u00a0c\n";
   const lines = value.trimEnd().replaceAll("\n", "\n        ");
   const text = `${INDENTED}    environment:\n      A: |\n        ${lines}\n    # \u00a0\t\n`;
@@ -130,6 +130,6 @@ test.each([
   ],
   ["deep lists", `a: ${"[".repeat(20_000)}`, /invalid YAML/],
   ["too much text", `# ${"x".repeat(1024 * 1024)}`, /^The Compose files have 1048578 characters/],
-])("a file with %s is refused", (_what, text, problem) => {
+])("rejects a file with %s", (_what, text, problem) => {
   expect(problemsOf(text)[0]).toMatch(problem);
 });

@@ -1,4 +1,4 @@
-/** Each key of a service: what is written, and what becomes of it. */
+/** Tests the spec produced by each service key. */
 import { expect, test } from "bun:test";
 import { KEY_SECTIONS } from "../../../../agent/stacks/compose/keys.ts";
 import { resolveContainerOptions } from "../../../../agent/specs/options/container-options.ts";
@@ -6,7 +6,7 @@ import { compose, containerOf, fileOf, serviceOf } from "./compose-of.ts";
 
 const LABELS = { "com.docker.stack.namespace": "s" };
 
-/** Lines of the service, and fields of ContainerSpec. */
+/** Each row has a service's YAML and the expected ContainerSpec fields. */
 const CONTAINER: [string, Record<string, unknown>][] = [
   [
     "cap_add: [net_admin, SYS_TIME, CAP_NET_ADMIN]",
@@ -68,7 +68,7 @@ test.each(CONTAINER)("in ContainerSpec: %s", (lines, expected) => {
   expect(containerOf(lines)).toMatchObject(expected);
 });
 
-test("a service with an image alone has what docker sends for it, and no more", () => {
+test("a service with only an image has exactly the spec that the Docker CLI sends", () => {
   expect(serviceOf("")).toEqual({
     Name: "s_web",
     Labels: { ...LABELS, "com.docker.stack.image": "nginx" },
@@ -85,7 +85,7 @@ test("a service with an image alone has what docker sends for it, and no more", 
   });
 });
 
-/** Lines of the service, and fields of its spec or of TaskTemplate. */
+/** Each row has a service's YAML and the expected ServiceSpec fields. */
 const SPEC: [string, Record<string, unknown>][] = [
   [
     "deploy: {replicas: 3, labels: {a: 1}}",
@@ -216,7 +216,7 @@ test.each(TASK)("in TaskTemplate: %s", (lines, expected) => {
   expect(serviceOf(lines).TaskTemplate).toMatchObject(expected);
 });
 
-/** Lines of the service, and ContainerSpec.Shoal as a whole. */
+/** Each row has a service's YAML and the complete expected ContainerSpec.Shoal. */
 const SHOAL: [string, Record<string, unknown>][] = [
   ["privileged: true", { Privileged: true }],
   ["annotations: [a=b]", { Annotations: { a: "b" } }],
@@ -303,12 +303,12 @@ const SHOAL: [string, Record<string, unknown>][] = [
 test.each(SHOAL)("in ContainerSpec.Shoal: %s", (lines, expected) => {
   const spec = serviceOf(lines);
   expect(spec.TaskTemplate.ContainerSpec.Shoal).toEqual(expected);
-  // The cluster takes it.
+  // The API's option validation accepts the result too.
   expect(resolveContainerOptions(spec).TaskTemplate.ContainerSpec.EngineOptions).toEqual(expected);
 });
 
 test.each(["daily", "weekly", "every_12h", "refresh\npull_refresh_after: 1w"])(
-  "pull_policy: %s is what tasks do by themselves",
+  "pull_policy: %s needs no option",
   (policy) => {
     const { TaskTemplate } = serviceOf(`pull_policy: ${policy}`);
     expect(TaskTemplate.ContainerSpec.Shoal).toBeUndefined();
@@ -384,7 +384,7 @@ test.each(MOUNTS)("the volume %s", (volume, expected) => {
   expect(containerOf(`volumes:\n  - ${volume}`, VOLUMES, { env }).Mounts).toEqual([expected]);
 });
 
-test("networks are named in full, with the service's name among its aliases", () => {
+test("networks get their full names, with the service's name as an alias", () => {
   const top =
     "networks:\n  a: {driver_opts: {x: 1}, labels: [l=m], ipam: {driver: d, config: [{subnet: 10.1.0.0/16, ip_range: 10.1.1.0/24, gateway: 10.1.0.1, aux_addresses: {h: 10.1.0.9}}]}}\n  b: {external: true}\n  c: {name: own, driver: macvlan, internal: true, attachable: true, enable_ipv6: true}\n  h: {name: host, external: true}\n  unused:\n";
   const lines =
@@ -433,7 +433,7 @@ test("networks are named in full, with the service's name among its aliases", ()
   expect(serviceOf("networks: [h]", top).TaskTemplate.Networks).toEqual([{ Target: "host" }]);
 });
 
-test("each key that goes somewhere has a row here or a test of its own", () => {
+test("every supported service key is covered by a test", () => {
   const elsewhere = [
     "configs",
     "depends_on",
@@ -452,7 +452,7 @@ test("each key that goes somewhere has a row here or a test of its own", () => {
   expect(keys.filter((key) => !new RegExp(`^${key}:`, "m").test(rows))).toEqual([]);
 });
 
-test("what an external network has beside its name is of no use, and no error", () => {
+test("settings on an external network cause a warning, not an error", () => {
   const top = "networks:\n  proxy: {external: true, driver: overlay}\n";
   const { model, warnings } = compose(fileOf("networks: [proxy]", top));
   expect(model.externals.networks).toEqual(["proxy"]);

@@ -44,7 +44,7 @@ test.each([
   ["0.0000000001", undefined],
   [".", undefined],
   ["1e3", undefined],
-])("%s CPUs are %p billionths", (text, expected) => expect(parseNanoCpus(text)).toBe(expected));
+])("%s CPUs are %p nano-CPUs", (text, expected) => expect(parseNanoCpus(text)).toBe(expected));
 
 test.each([
   [1.1, "1.1"],
@@ -53,7 +53,9 @@ test.each([
   [1e20, "100000000000000000000"],
   [0.0001, "0.0001"],
   [-3, "-3"],
-])("the number %p is %s for Go", (value, expected) => expect(goNumber(value)).toBe(expected));
+])("formats the number %p as %s, like Go", (value, expected) =>
+  expect(goNumber(value)).toBe(expected),
+);
 
 test("numbers written with a point or an exponent are floats for Go", () => {
   const floats = [1e6, 20240115.3, 1048576, 999999, -2e7, 0];
