@@ -65,7 +65,7 @@ const serviceOf = (name: string, replicas: number, publishedPort?: number) => ({
           ],
   },
 });
-/** Tasks that hold the first addresses of the small network. */
+/** Adds tasks that use the first addresses of the small network. */
 const fill = (count: number) => {
   const service = serviceOf("web", count);
   ports.put("service", service);
@@ -90,7 +90,7 @@ describe("addresses", () => {
     expect(wrong(checkPools(ports.rows))).toEqual([...expected]);
   });
 
-  test("a full network is explained in a sentence with what to do", () => {
+  test("reports a full network with a remedy", () => {
     ports.put("network", networkOf("10.9.0.0/29", "10.9.0.1"));
     fill(5);
     const found = checkPools(ports.rows).find(({ severity }) => severity === "error");
@@ -102,7 +102,7 @@ describe("addresses", () => {
 describe("services", () => {
   const check = (afterMs: number) => checkServices(ports.rows, START_MS + afterMs);
 
-  test("without a ready task: a warning at first, then an error that names the closed ports", () => {
+  test("a service without ready tasks is a warning at first, then an error that names its ports", () => {
     ports.put("service", serviceOf("lost", 2, 8_080));
     const find = (afterMs: number) => check(afterMs).find(({ about }) => about === "lost");
     expect(find(1_000)?.severity).toBe("warning");
@@ -113,7 +113,7 @@ describe("services", () => {
     });
   });
 
-  test("scaled to 0: of interest only when it publishes a port", () => {
+  test("a service scaled to 0 is reported only if it publishes a port", () => {
     ports.put("service", serviceOf("quiet", 0));
     ports.put("service", serviceOf("closed", 0, 8_081));
     const found = check(120_000).filter(({ severity }) => severity !== "ok");
@@ -124,7 +124,7 @@ describe("services", () => {
     });
   });
 
-  test("with a running task it is counted as well", () => {
+  test("a service with a running task passes", () => {
     const before = check(0).find(({ severity }) => severity === "ok")?.count ?? 0;
     fill(1);
     expect(check(0).find(({ severity }) => severity === "ok")?.count).toBe(before + 1);
@@ -151,7 +151,7 @@ describe("clocks", () => {
     expect(at(aheadMs).severity).toBe(severity as "ok");
   });
 
-  test("how long the node took does not count", () => {
+  test("the node's processing time does not affect the clock offset", () => {
     expect(at(0, 4_900)).toMatchObject({
       severity: "ok",
       seen: "within 0 ms of the leader's clock",
@@ -161,7 +161,7 @@ describe("clocks", () => {
   });
 });
 
-describe("between nodes", () => {
+describe("cross-node checks", () => {
   const report = (underlayMtu: number): NetNodeReport => ({
     findings: [],
     receivedAtMs: 0,
@@ -169,7 +169,7 @@ describe("between nodes", () => {
     underlayMtu,
   });
 
-  test("different MTUs below the mesh are named with their nodes", () => {
+  test("reports different underlay MTUs with their nodes", () => {
     const nodes = [
       { hostname: "h1", report: report(1_500) },
       { hostname: "h2", report: report(1_400) },
@@ -183,7 +183,7 @@ describe("between nodes", () => {
     expect(checkUnderlays([{ hostname: "h4" }, ...nodes.slice(1)])).toHaveLength(1);
   });
 
-  test("a data path in another network than the connection", () => {
+  test("compares the data path address with the connection's address", () => {
     const node = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "h2", {
       status: { state: "ready", message: "", addr: "203.0.113.4" },
     });
@@ -204,13 +204,13 @@ describe("between nodes", () => {
     ]);
     const same = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "h2");
     expect(checkDataPath(same, "h2", 24)).toMatchObject([{ severity: "ok" }]);
-    // The leader to itself, and a node that could not say.
+    // Skipped if the prefix length is unknown, and for the leader's connection to itself.
     expect(checkDataPath(node, "h2", undefined)).toEqual([]);
     const local = { ...node, status: { ...node.status, addr: "127.0.0.1" } };
     expect(checkDataPath(local, "h2", 24)).toEqual([]);
   });
 
-  test("a node that does not answer", () => {
+  test("reports a node that does not respond", () => {
     const node = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "h2");
     expect(unanswered(node, "h2", "timed out after 5000 ms")).toMatchObject({
       severity: "error",

@@ -80,8 +80,8 @@ function makeFacts(set: Partial<NodeFacts> = {}): NodeFacts {
 }
 const severities = (findings: { severity: string }[]) => findings.map(({ severity }) => severity);
 
-describe("a node's checks", () => {
-  test("all is well: one line for each check, every target counted", () => {
+describe("node checks", () => {
+  test("a healthy node has one finding per check, which counts all targets", () => {
     const findings = checkNode(makeFacts());
     expect(new Set(severities(findings))).toEqual(new Set(["ok"]));
     expect(findings.map(({ check, count }) => `${check} ${count}`)).toEqual([
@@ -98,7 +98,7 @@ describe("a node's checks", () => {
     ]);
   });
 
-  test("every finding that is not ok says what to do", () => {
+  test("every warning and error has a remedy", () => {
     const bad = checkNode(
       makeFacts({
         mesh: { type: "unknown", message: "no" },
@@ -118,7 +118,7 @@ describe("a node's checks", () => {
 });
 
 describe("mesh", () => {
-  test("what was left out, and what was mended", () => {
+  test("reports skipped entries and repairs", () => {
     const status = { type: "status", backend: "iptables", repairs: { rules: 2, link: 0 } } as const;
     const [conflict] = checkMesh(
       makeFacts({ mesh: { ...status, lastError: "Skipped: port 80 twice", hasConflicts: true } }),
@@ -144,7 +144,7 @@ describe("mesh", () => {
     expect(lack).toMatchObject({ severity: "warning", seen: "iptables: no hash" });
   });
 
-  test("no device, no data path address, no table", () => {
+  test("reports a missing device, data path address or table", () => {
     const noDevice = checkMesh(makeFacts({ devices: {} }));
     expect(noDevice.map(({ seen }) => seen)).toEqual([
       "the VXLAN device shmesh is missing",
@@ -156,11 +156,11 @@ describe("mesh", () => {
 });
 
 describe("encryption", () => {
-  test("is not looked at without an encrypted network", () => {
+  test("is not checked without an encrypted network", () => {
     expect(checkEncryption(makeFacts())).toEqual([]);
   });
 
-  test("a kernel that cannot is told with the module, and is a warning", () => {
+  test("missing kernel support is a warning that names the module", () => {
     const [found] = checkEncryption(
       makeFacts({ encryption: { lack: "kernel lacks ESP: load module esp4" } }),
     );
@@ -169,7 +169,7 @@ describe("encryption", () => {
     expect(found?.fix).toContain("modprobe esp4");
   });
 
-  test("silence of the encrypted way alone names the protocol to open", () => {
+  test("names the protocol to open if only the encrypted tunnel fails", () => {
     const encryptedAddress = "169.254.16.2";
     const findings = checkEncryption(
       makeFacts({
@@ -177,7 +177,7 @@ describe("encryption", () => {
         peers: [
           peer(2, { encryptedAddress, encryptedTcp: SILENT }),
           peer(3, { encryptedAddress, encryptedTcp: REFUSED }),
-          // The tunnel's own check tells of this one.
+          // The tunnel check reports this peer instead.
           peer(4, { encryptedAddress, encryptedTcp: SILENT, tcp: SILENT }),
           peer(5),
         ],
@@ -197,7 +197,7 @@ describe("encryption", () => {
 });
 
 describe("tunnels", () => {
-  test("silence names both addresses, the port and what the host itself says", () => {
+  test("a timeout names both addresses, the port and the result of pinging the host", () => {
     const [bad, good] = checkTunnels(
       makeFacts({
         dataPathPort: 4_800,
@@ -212,7 +212,7 @@ describe("tunnels", () => {
     expect(good).toMatchObject({ severity: "ok", about: "h3", count: 1 });
   });
 
-  test("where addresses are translated, only the way out is to be open", () => {
+  test("with NAT, the remedy names the NAT tunnel's port and direction", () => {
     const fixes = (["here", "there", "both"] as const).map(
       (translation) =>
         checkTunnels(makeFacts({ peers: [peer(2, { tcp: SILENT, translation })] }))[0]?.fix,
@@ -224,7 +224,7 @@ describe("tunnels", () => {
     ]);
   });
 
-  test("a peer that answers ping alone has a firewall of its own or broken checksum offload: a warning", () => {
+  test("warns about a firewall or checksum offload if a peer responds only to ping", () => {
     const [found] = checkTunnels(
       makeFacts({ peers: [peer(2, { tcp: SILENT, smallPing: "answered" })] }),
     );
@@ -235,7 +235,7 @@ describe("tunnels", () => {
     });
   });
 
-  test("no route is told as it is, and what was not looked at is counted", () => {
+  test("reports a routing error and counts the skipped peers", () => {
     const failed: TcpOutcome = { type: "failed", message: "EHOSTUNREACH" };
     const [bad, good] = checkTunnels(
       makeFacts({
@@ -249,7 +249,7 @@ describe("tunnels", () => {
 });
 
 describe("mtu", () => {
-  test("large packets that are lost where small ones come through", () => {
+  test("reports a path that drops only large packets", () => {
     const [bad, good] = checkMtu(
       makeFacts({ peers: [peer(2, { ping: "silent", smallPing: "answered" }), peer(3)] }),
     );
@@ -261,7 +261,7 @@ describe("mtu", () => {
     expect(good).toMatchObject({ severity: "ok", count: 1 });
   });
 
-  test("without ping it is said not to be checked, and no check is counted", () => {
+  test("is reported as not checked if ping is unavailable", () => {
     for (const set of [{ ping: "no-tool" }, { ping: "silent", smallPing: "silent" }] as const) {
       const [found, ...more] = checkMtu(makeFacts({ peers: [peer(2, set)] }));
       expect(found).toMatchObject({ severity: "ok", count: 0 });
@@ -270,7 +270,7 @@ describe("mtu", () => {
     }
   });
 
-  test("a mesh device that is smaller than it could be", () => {
+  test("warns if the VXLAN device's MTU does not match the underlay", () => {
     const devices = {
       underlay: { name: "eth0", mtu: 9_000, prefixLength: 24 },
       mesh: { mtu: 1_450, isUp: true },
@@ -281,7 +281,7 @@ describe("mtu", () => {
 });
 
 describe("managers", () => {
-  test("one that cannot be reached is named with its port", () => {
+  test("reports an unreachable manager with its port", () => {
     const manager = { nodeId: "n", hostname: "h2", addr: "192.168.77.2:2378" };
     const [bad, none] = checkManagers(makeFacts({ managers: [{ ...manager, tcp: SILENT }] }));
     expect(bad).toMatchObject({
@@ -315,7 +315,7 @@ describe("endpoints", () => {
 });
 
 describe("ports", () => {
-  test("a published port that does not answer", () => {
+  test("reports a published port that does not accept connections", () => {
     const [bad] = checkPorts(
       makeFacts({
         ports: [{ service: "web", address: "192.168.77.1", publishedPort: 8_080, tcp: REFUSED }],
@@ -327,7 +327,7 @@ describe("ports", () => {
     expect(bad?.fix).toContain("rules are at fault");
   });
 
-  test("behind a task that does not answer it is that task's fault", () => {
+  test("points to the task's error if the task is unreachable too", () => {
     const [bad] = checkPorts(
       makeFacts({
         endpoints: [endpoint("web.1.a", SILENT)],
@@ -382,14 +382,14 @@ describe("conntrack", () => {
     ]);
   });
 
-  test("a kernel that does not tell is not judged", () => {
+  test("is not checked if the counters are unavailable", () => {
     const { conntrack: _, ...facts } = makeFacts();
     expect(checkConntrack(facts)).toMatchObject([{ severity: "ok", count: 0 }]);
   });
 });
 
 describe("settings", () => {
-  test("a wrong one is named in sysctl's words; one that the kernel lacks is not judged", () => {
+  test("reports a wrong sysctl by name and skips missing sysctls", () => {
     const findings = checkSettings(
       makeFacts({ settings: { "net/ipv4/ip_forward": 0, "net/ipv4/conf/shmesh/rp_filter": 2 } }),
     );
@@ -404,7 +404,7 @@ describe("firewall", () => {
   const at = (forward: string[], user: string[]) =>
     checkFirewall(makeFacts({ firewall: { forward, user } }));
 
-  test("another rule before the jump, no jump, no accept", () => {
+  test("reports a rule before the jump, a missing jump and a missing accept", () => {
     expect(at(["-j ufw-before", "-j DOCKER-USER"], [ACCEPT])).toMatchObject([
       { severity: "warning", seen: expect.stringContaining("starting with: -j ufw-before") },
     ]);
@@ -416,28 +416,28 @@ describe("firewall", () => {
     ]);
   });
 
-  test("a rule of the user that drops everything; one with a condition is the user's business", () => {
+  test("reports an unconditional DROP rule but not a conditional rule", () => {
     expect(at(["-j DOCKER-USER"], ["-j DROP", ACCEPT])).toMatchObject([
       { severity: "error", fix: expect.stringContaining("iptables -D DOCKER-USER -j DROP") },
     ]);
     expect(severities(at(["-j DOCKER-USER"], ["-i eth1 -j DROP", ACCEPT]))).toEqual(["ok"]);
   });
 
-  test("an engine that filters by nftables, whatever iptables says", () => {
+  test("reports an engine that uses the nftables firewall backend", () => {
     const firewall = { forward: ["-j DOCKER-USER"], user: [ACCEPT], isEngines: true };
     expect(checkFirewall(makeFacts({ firewall }))).toMatchObject([
       { severity: "error", fix: expect.stringContaining('"firewall-backend": "iptables"') },
     ]);
   });
 
-  test("where iptables cannot be read it is not judged", () => {
+  test("is not checked if iptables cannot be read", () => {
     const { firewall: _, ...facts } = makeFacts();
     expect(checkFirewall(facts)).toMatchObject([{ severity: "ok", count: 0 }]);
   });
 });
 
 describe("listeners", () => {
-  test("the program, its port and the service", () => {
+  test("names the process, the port and the service", () => {
     const [found] = checkListeners(
       makeFacts({ listeners: [{ port: 8_080, service: "web", process: "nginx (pid 4)" }] }),
     );

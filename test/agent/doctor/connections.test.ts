@@ -30,7 +30,7 @@ const flow = (asked: string, askedPort: number, source: string, isOver = false) 
   isOver,
 });
 
-test("open connections to published ports are counted by the task that answers", () => {
+test("counts open connections to published ports by task", () => {
   const table = {
     services: new Map([["s", service]]),
     endpoints: new Map([
@@ -44,7 +44,7 @@ test("open connections to published ports are counted by the task that answers",
     flow(host, 8080, "10.0.1.3"),
     flow(host, 8080, "10.0.1.4"),
     flow(host, 8080, "10.0.1.3", true),
-    // From within the cluster, by the service's own address; to another port; to a task itself; to nobody's.
+    // Not counted: flows to the virtual IP, to another port, directly to a task, and to an unknown address.
     flow("10.0.1.2", 8080, "10.0.1.3"),
     flow(host, 9090, "10.0.1.3"),
     flow("10.0.1.3", 8080, "10.0.1.3"),

@@ -24,11 +24,11 @@ const reportOf = (findings: NetFinding[]): NetNodeReport => ({
 const doctorOf = (findings: NetFinding[]): NodeDoctor => ({
   examine: async () => reportOf(findings),
 });
-/** A session that answers so. */
+/** Returns a fake session that responds with `answer`. */
 const sessionOf = (answer: () => Promise<unknown>): RpcConnection => ({
   peer: { address: "" },
   level: OWN_LEVEL,
-  // The answer of another build may be anything.
+  // A node with another version may return anything.
   request: answer as RpcConnection["request"],
   note: () => true,
   setTick: () => {},
@@ -53,7 +53,7 @@ const named = (findings: NetFinding[] | undefined) =>
   findings?.map(({ check, severity }) => `${check} ${severity}`);
 
 describe("the leader", () => {
-  test("asks itself and every session; groups with errors come first", async () => {
+  test("checks itself and every connected node, and lists nodes with errors first", async () => {
     const session = sessionOf(async () => ({
       report: reportOf([
         ok("mesh", "data path", "fine"),
@@ -70,7 +70,7 @@ describe("the leader", () => {
   test.each([
     ["no session", undefined, "the node is not connected to the leader"],
     [
-      "silence",
+      "a timeout",
       async () => Promise.reject(new ClusterError("deadline", "x")),
       "no response within 5000 ms",
     ],
@@ -79,8 +79,12 @@ describe("the leader", () => {
       async () => Promise.reject(new ClusterError("not-implemented", '"net-check" is no method')),
       "the node runs an older shoal version",
     ],
-    ["rubbish", async () => ({ report: { findings: 7 } }), "the node sent an invalid response"],
-  ])("names a node with %s", async (_what, answer, words) => {
+    [
+      "an invalid report",
+      async () => ({ report: { findings: 7 } }),
+      "the node sent an invalid response",
+    ],
+  ])("reports a node with %s", async (_what, answer, words) => {
     const session = answer && sessionOf(answer);
     const report = await examineCluster(makeCluster(session), "beta");
     expect(report.nodes).toHaveLength(1);
@@ -89,7 +93,7 @@ describe("the leader", () => {
     ]);
   });
 
-  test("one node only, by name; an unknown one is refused", async () => {
+  test("checks a single node by name and rejects an unknown name", async () => {
     const session = sessionOf(async () => ({ report: reportOf([]) }));
     const report = await examineCluster(makeCluster(session), "alpha");
     expect(report.nodes.map(({ hostname }) => hostname)).toEqual(["alpha"]);
@@ -100,7 +104,7 @@ describe("the leader", () => {
 });
 
 describe("a node", () => {
-  test("looks once for all who ask at the same time", async () => {
+  test("shares one check among concurrent callers", async () => {
     let looks = 0;
     const doctor = createNodeDoctor({
       probes: {
@@ -131,7 +135,7 @@ describe("a node", () => {
     expect(looks).toBe(2);
   });
 
-  test("alone says why it is alone", async () => {
+  test("explains why a report covers only this node", async () => {
     const report = await examineHere({
       doctor: doctorOf([ok("mesh", "data path", "fine")]),
       nodeId: NODE_ID,
@@ -147,7 +151,7 @@ describe("a node", () => {
 });
 
 describe("reports", () => {
-  test("findings are bounded, worst first, and none is lost from the sums", () => {
+  test("findings are truncated worst first, and the totals include the omitted findings", () => {
     const many = Array.from({ length: FINDINGS_MAX + 10 }, (_, i) =>
       i % 2 === 0 ? ok("a", String(i), "fine") : warning("b", String(i), "bad", "fix it"),
     );
@@ -157,14 +161,14 @@ describe("reports", () => {
     expect(bounded.reduce((sum, { count }) => sum + count, 0)).toBe(many.length);
   });
 
-  test("text from a node cannot steer the terminal", () => {
+  test("control characters from a node are removed", () => {
     const bad = { ...ok("mesh", "x", "\u001b[2Jgone\nnext"), seen: "\u001b[2Jgone\nnext" };
     const parsed = sanitizeReport(reportOf([bad]));
     expect(parsed.findings[0]?.seen).toBe(" [2Jgone next");
     expect(netNodeReport.safeParse(undefined).success).toBe(false);
   });
 
-  test("as text: a group for each node, what to do below what is wrong, the sums last", () => {
+  test("the text report groups findings by node, shows remedies and ends with totals", () => {
     const text = renderReport({
       scope: "cluster",
       cluster: [ok("services", "2 services", "have ready tasks", 2)],

@@ -10,7 +10,7 @@ const bridge = (device: string) => ({ network: device, device, isInternal: false
 const missing = (device: string, ...lines: string[]) =>
   findMissingRules([bridge(device)], { filter: `${lines.join("\n")}\n`, natPrerouting });
 
-test("bridges are named as the engine names them; other drivers and IPv6-only networks are left out", () => {
+test("uses Docker's bridge names and skips other drivers and IPv6-only networks", () => {
   const Id = "0123456789abcdef";
   const Options = { "com.docker.network.bridge.name": "docker0" };
   expect(
@@ -27,7 +27,7 @@ test("bridges are named as the engine names them; other drivers and IPv6-only ne
   expect(parseBridges({ message: "page not found" })).toEqual([]);
 });
 
-test("Engine 28.0 keeps some rules in an ipset, which is no damage", () => {
+test("rules that Engine 28.0 keeps in an ipset are not reported as missing", () => {
   const byIpset = "-m set --match-set docker-ext-bridges-v4 dst -j DOCKER";
   const intact = { shared: [], networks: [] };
   expect(
@@ -39,7 +39,7 @@ test("Engine 28.0 keeps some rules in an ipset, which is no damage", () => {
   ).toEqual(intact);
 });
 
-test("the rule of a bridge with a longer name does not count", () => {
+test("a rule for a bridge with a longer name does not match", () => {
   const chains = ["-N DOCKER", "-N DOCKER-FORWARD", "-A FORWARD -j DOCKER-FORWARD"];
   const { networks } = missing("br1", ...chains, "-A DOCKER-FORWARD -i br10 -j ACCEPT");
   expect(networks[0]?.rules).toContain("-A DOCKER-FORWARD -i br1");

@@ -44,8 +44,8 @@ const gather = (set: Partial<GatherOptions> & { probes: Probes }) =>
     ...set,
   });
 
-describe("gathering", () => {
-  test("every probe's word becomes a fact", async () => {
+describe("gatherFacts", () => {
+  test("records the result of every probe", async () => {
     const facts = await gather({ probes: makeProbes() });
     expect(facts.peers.map(({ tcp, ping }) => [tcp.type, ping])).toEqual([
       ["refused", "answered"],
@@ -64,7 +64,7 @@ describe("gathering", () => {
     expect(facts.leftOut).toEqual({ peers: 0, endpoints: 0, ports: 0, networks: 0 });
   });
 
-  test("a task that is gone when it is tried again is no finding", async () => {
+  test("drops the failure of a task that is gone at the retry", async () => {
     let loads = 0;
     const tried: string[] = [];
     const facts = await gather({
@@ -87,7 +87,7 @@ describe("gathering", () => {
     expect(facts.endpoints.some(({ address }) => address === "10.101.0.23")).toBeTrue();
   });
 
-  test("what does not end in time is counted as left out; the rest is there", async () => {
+  test("counts probes that miss the deadline as skipped and keeps the rest", async () => {
     const never = new Promise<never>(() => {});
     const facts = await gather({
       timeoutMs: 100,
@@ -105,7 +105,7 @@ describe("gathering", () => {
     expect(facts.leftOut.endpoints).toBeGreaterThan(0);
   });
 
-  test("pings that hang do not hide that a peer is silent", async () => {
+  test("reports an unreachable peer even if its pings hang", async () => {
     const facts = await gather({
       timeoutMs: 1_600,
       probes: makeProbes({

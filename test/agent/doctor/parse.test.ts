@@ -15,8 +15,8 @@ const TCP6 = `  sl  local_address                         remote_address        
    0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 33333 1 0 100 0 0 10 0
 `;
 
-describe("what the kernel shows", () => {
-  test("listeners of both families, and no connections", () => {
+describe("parsers", () => {
+  test("finds IPv4 and IPv6 listeners and ignores connections", () => {
     expect(parseListeners(TCP)).toEqual([{ port: 8_080, inode: "11111" }]);
     expect(parseListeners(TCP6)).toEqual([{ port: 80, inode: "33333" }]);
     expect(parseListeners("")).toEqual([]);
@@ -41,7 +41,7 @@ describe("what the kernel shows", () => {
     expect(readPing(result)).toBe(outcome);
   });
 
-  test("the answer of shoal net ask", () => {
+  test("output of shoal net ask", () => {
     expect(parseAsked('{"type":"silent"}\n')).toEqual({ type: "silent" });
     expect(
       parseAsked('{"type":"answered","code":"NOERROR","isAuthority":true,"ms":1}'),
@@ -53,7 +53,7 @@ describe("what the kernel shows", () => {
     ]);
   });
 
-  test("numbers of /proc/sys", () => {
+  test("numbers in /proc/sys", () => {
     expect([parseNumber("1\n"), parseNumber("-1"), parseNumber(""), parseNumber("1 2")]).toEqual([
       1,
       -1,

@@ -5,7 +5,7 @@ import { emptyTable } from "../../../net/endpoints/table.ts";
 import { beyondMarks, labTable, networkId } from "../../net/mesh/lab-state.ts";
 
 describe("targets", () => {
-  test("peers, ready tasks behind published TCP ports, the ports, DNS of networks that are here", () => {
+  test("selects peers, ready tasks behind published TCP ports, those ports and local DNS servers", () => {
     const devices = new Set([bridgeName(networkId("netA"))]);
     const targets = chooseTargets(labTable(1), devices, 0);
     expect(targets.self).toMatchObject({ nodeId: "node1", dataPathAddr: "192.168.77.1" });
@@ -24,28 +24,28 @@ describe("targets", () => {
       "10.101.0.21",
       "10.101.0.21",
     ]);
-    // Its internal leg is not where the port leads.
+    // The published port does not forward to the task's internal network.
     const mixed = targets.endpoints.filter(({ service }) => service === "mixed");
     expect(mixed.map(({ address }) => address)).toEqual(["10.105.0.13"]);
     const ports = targets.ports.map(({ publishedPort }) => publishedPort);
     expect(ports).toContain(8080);
-    // Of a service without tasks; UDP and SCTP have no connection to try.
+    // Skipped: a service without tasks, and UDP and SCTP ports.
     expect(ports).not.toContain(8083);
     expect(ports).not.toContain(9002);
     expect(targets.published.get(8083)).toBe("empty");
     expect(targets.dns).toMatchObject([{ network: "netA", gateway: "10.101.0.1" }]);
-    // A task of this node, which must find its own service.
+    // A local task, which must resolve its own service.
     expect(["web", "cli"]).toContain(targets.dns[0]?.task?.name ?? "");
     expect(targets.leftOut).toEqual({ peers: 0, endpoints: 0, ports: 0, networks: 0 });
   });
 
-  test("a node beyond the marks is known to hide its clients", () => {
+  test("flags a node with an index above 4,095 as masquerading its clients", () => {
     const { self, peers } = chooseTargets(beyondMarks(labTable(1), 1), new Set(), 0);
     expect(self?.hidesClients).toBe(true);
     expect(peers.filter(({ hidesClients }) => hidesClients)).toEqual([]);
   });
 
-  test("no encrypted packet is tried through an address translation", () => {
+  test("does not probe encryption across NAT", () => {
     const table = labTable(1);
     const [network] = table.networks.values();
     if (!network) throw new Error("the lab has networks");
@@ -59,7 +59,7 @@ describe("targets", () => {
     expect(tried.map(({ nodeId }) => nodeId)).toEqual(["node2"]);
   });
 
-  test("an empty table has none", () => {
+  test("an empty table has no targets", () => {
     const targets = chooseTargets(emptyTable(), new Set(), 3);
     expect([targets.peers, targets.managers, targets.endpoints, targets.ports]).toEqual([
       [],
@@ -70,7 +70,7 @@ describe("targets", () => {
     expect(targets.self).toBeUndefined();
   });
 
-  test("samples are bounded, and by turns everything comes up", () => {
+  test("samples are bounded, and repeated runs cover every target", () => {
     const table = labTable(1);
     const [peer] = table.peers.values();
     const [endpoint] = [...table.endpoints.values()].filter((one) => one.name.startsWith("web"));
@@ -90,7 +90,7 @@ describe("targets", () => {
     expect(seen.size).toBe(252);
   });
 
-  test("a window goes round the end", () => {
+  test("the sample window wraps around", () => {
     expect([0, 1, 2].map((turn) => window([1, 2, 3, 4, 5], 2, turn))).toEqual([
       [1, 2],
       [3, 4],

@@ -15,7 +15,7 @@ const AB2 = "10.102.0.12";
 function ask(table: MeshTable, asker: string, name: string, type = "A"): DnsAnswer {
   return answerQuestion({ name, type }, nameTable(table), asker, random);
 }
-/** Data of the records, `NXDOMAIN`, `none` or `forward`. */
+/** Returns the records' data, or `NXDOMAIN`, `none` or `forward`. */
 function seen(table: MeshTable, asker: string, name: string, type = "A"): string {
   const answer = ask(table, asker, name, type);
   if (answer.type === "forward") return "forward";
@@ -28,41 +28,41 @@ function seen(table: MeshTable, asker: string, name: string, type = "A"): string
 describe("answerQuestion", () => {
   const table = labTable(1);
 
-  test("a service is its address, its tasks are the ready ones", () => {
+  test("a service resolves to its virtual IP, and tasks.NAME to its ready tasks", () => {
     expect(seen(table, A1, "web")).toBe("10.101.0.2");
     expect(seen(table, A1, "tasks.web")).toBe("10.101.0.21 10.101.0.22 10.101.0.23");
     const drained = labTable(1);
     const web2 = { name: "web2", service: "web", node: 2, legs: { netA: "10.101.0.22" } };
     drained.endpoints.set("endpoint/task-web2", labEndpoint(web2, false));
     expect(seen(drained, A1, "tasks.web")).toBe("10.101.0.21 10.101.0.23");
-    // By its own name a task is found while it starts or stops as well.
+    // A task's own name also resolves while it starts or stops.
     expect(seen(drained, A1, "web.1.web2")).toBe("10.101.0.22");
   });
 
-  test("only the names of the asker's networks exist", () => {
+  test("a client sees only the names on its networks", () => {
     expect(seen(table, A1, "far")).toBe("10.101.0.3");
     expect(seen(table, B1, "far")).toBe("10.102.0.3");
     expect(seen(table, B1, "web")).toBe("NXDOMAIN");
     expect(seen(table, A1, "solo")).toBe("NXDOMAIN");
-    // On two networks, the first by name answers; the other can be named.
+    // For a client on two networks, the first by name wins. A suffix selects the other.
     expect(seen(table, AB2, "far")).toBe("10.101.0.3");
     expect(seen(table, AB2, "far.netB")).toBe("10.102.0.3");
     expect(seen(table, A1, "far.netB")).toBe("forward");
   });
 
-  test("a container made by hand is known by the network its address lies in", () => {
+  test("a standalone container sees the network that contains its address", () => {
     expect(seen(table, "10.101.0.200", "web")).toBe("10.101.0.2");
     expect(seen(table, "192.0.2.1", "web")).toBe("NXDOMAIN");
     expect(seen(table, "not an address", "web")).toBe("NXDOMAIN");
   });
 
-  test("case does not matter and is given back, a final dot neither", () => {
+  test("ignores case and a trailing dot, and preserves the case in the answer", () => {
     const answer = ask(table, A1, "WeB");
     expect(answer.type === "reply" && answer.records[0]?.name).toBe("WeB");
     expect(seen(table, A1, "web.")).toBe("10.101.0.2");
   });
 
-  test("other types of our names are empty, unknown single labels may be of the LAN", () => {
+  test("returns no data for other record types and forwards unknown single labels", () => {
     for (const type of ["AAAA", "TXT", "MX", "SRV"]) {
       expect(seen(table, A1, "web", type)).toBe("none");
     }
@@ -72,7 +72,7 @@ describe("answerQuestion", () => {
     expect(seen(table, A1, "", "NS")).toBe("forward");
   });
 
-  test("dnsrr gives the ready tasks in varying order, with a short life", () => {
+  test("dnsrr returns the ready tasks shuffled, with a short TTL", () => {
     const rr = labTable(1);
     rr.services.set("service/web", { ...labService("web"), mode: "dnsrr", virtualIps: [] });
     rr.services.delete("service/service-web");
@@ -88,13 +88,13 @@ describe("answerQuestion", () => {
     }
     expect(firsts.size).toBe(3);
     for (const endpoint of rr.endpoints.values()) endpoint.isReady = false;
-    // Not an empty answer, which c-ares would keep.
+    // NXDOMAIN rather than an empty answer, which c-ares would cache.
     expect(seen(rr, A1, "web")).toBe("NXDOMAIN");
     expect(seen(rr, A1, "tasks.web", "AAAA")).toBe("NXDOMAIN");
     expect(seen(rr, B1, "web")).toBe("NXDOMAIN");
   });
 
-  test("aliases answer on their network, a shared one for both services", () => {
+  test("aliases resolve on their network, and a shared alias returns both services", () => {
     const aliased = labTable(1);
     for (const [name, names] of [
       ["web", ["www", "shared"]],
@@ -110,7 +110,7 @@ describe("answerQuestion", () => {
     expect(seen(aliased, B1, "shared")).toBe("NXDOMAIN");
   });
 
-  test("addresses of the asker's networks have names, others of ours none", () => {
+  test("reverse lookups succeed only on the client's networks", () => {
     const pointer = (address: string) => `${address.split(".").reverse().join(".")}.in-addr.arpa`;
     expect(seen(table, A1, pointer("10.101.0.23"), "PTR")).toBe("web.1.web3.neta");
     expect(seen(table, A1, pointer("10.101.0.2"), "PTR")).toBe("web.neta");
@@ -126,7 +126,7 @@ describe("IPv6", () => {
   const table = emptyTable();
   applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
 
-  test("a service has an AAAA record on networks with IPv6, its tasks theirs", () => {
+  test("services and tasks have AAAA records on IPv6 networks", () => {
     expect(seen(table, A1, "web", "AAAA")).toBe("fd00:101::2");
     expect(seen(table, A1, "tasks.web", "AAAA")).toBe("fd00:101::15 fd00:101::16 fd00:101::17");
     expect(seen(table, A1, "web.1.web3", "AAAA")).toBe("fd00:101::17");
@@ -134,16 +134,16 @@ describe("IPv6", () => {
     expect(seen(table, A1, "web", "ANY")).toBe("10.101.0.2 fd00:101::2");
   });
 
-  test("a name without one exists all the same, and one of another network does not", () => {
+  test("a name without IPv6 has no data, and a name on another network is NXDOMAIN", () => {
     expect(seen(labTable(1), A1, "web", "AAAA")).toBe("none");
     expect(seen(table, "10.105.0.11", "pubonly.1.po1", "AAAA")).toBe("none");
     expect(seen(table, B1, "web", "AAAA")).toBe("NXDOMAIN");
   });
 
-  test("who asks is known by either address", () => {
+  test("identifies a client by its IPv4 or IPv6 address", () => {
     expect(seen(table, "fd00:101::b", "web", "AAAA")).toBe("fd00:101::2");
     expect(seen(table, "fd00:102::b", "web", "AAAA")).toBe("NXDOMAIN");
-    // A container made by hand.
+    // A standalone container.
     expect(seen(table, "fd00:101::99", "web")).toBe("10.101.0.2");
     expect(seen(table, "fd99::1", "web")).toBe("NXDOMAIN");
   });
@@ -152,7 +152,7 @@ describe("IPv6", () => {
     const digits = (parseAddress6(address) ?? 0n).toString(16).padStart(32, "0");
     return `${digits.split("").reverse().join(".")}.ip6.arpa`;
   };
-  test("addresses of the asker's networks have names, others of ours none", () => {
+  test("reverse lookups succeed only on the client's networks", () => {
     expect(seen(table, A1, pointer("fd00:101::2"), "PTR")).toBe("web.neta");
     expect(seen(table, A1, pointer("fd00:101::17").toUpperCase(), "PTR")).toBe("web.1.web3.neta");
     expect(seen(table, A1, pointer("fd00:101::99"), "PTR")).toBe("NXDOMAIN");

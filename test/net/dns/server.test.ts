@@ -32,7 +32,7 @@ async function until<T>(what: string, probe: () => T | undefined | false): Promi
   throw new Error(`Not in time: ${what}`);
 }
 
-/** A server for a task that has our own address on network A, with 40 tasks in service web. */
+/** Starts a server that sees this process as a task on network A. Service web has 40 extra tasks. */
 async function serve(
   resolvers: Resolver[] | (() => Resolver[]) = [],
   change: (table: MeshTable) => void = () => {},
@@ -127,7 +127,7 @@ function askTcp(port: number, questions: Buffer[]): Promise<dnsPacket.DecodedPac
 }
 const encoded = (bytes: Buffer) => dnsPacket.decode(bytes);
 
-/** A name server that knows every name, and says nothing of it. */
+/** Starts an upstream server that returns an empty success for every query. */
 async function startAnswerer(hostname: string) {
   const answerer = await Bun.udpSocket({
     hostname,
@@ -150,7 +150,7 @@ const isTruncated = (packet: dnsPacket.DecodedPacket) =>
   ((packet.flags ?? 0) & dnsPacket.TRUNCATED_RESPONSE) !== 0;
 
 describe("DNS server", () => {
-  test("our names are answered with authority over UDP and TCP", async () => {
+  test("answers cluster names authoritatively over UDP and TCP", async () => {
     const { udp, tcp } = await serve();
     const [overTcp] = await askTcp(tcp, [query("tasks.web")]);
     const overUdp = await askUdp(udp, query("web"));
@@ -164,17 +164,17 @@ describe("DNS server", () => {
     expect([code(other), other.answers]).toEqual([0, []]);
   });
 
-  test("an answer over the asker's size is truncated, EDNS makes room", async () => {
+  test("truncates an answer that exceeds the client's size limit, which EDNS raises", async () => {
     const { udp } = await serve();
     const small = await askUdp(udp, query("tasks.web"));
-    // As many as fit: resolvers that cannot ask over TCP have at least these.
+    // The records that fit are kept, for resolvers that cannot retry over TCP.
     expect([isTruncated(small), small.answers?.length]).toEqual([true, 30]);
     const large = await askUdp(udp, query("tasks.web", { size: 1232 }));
     expect([isTruncated(large), large.answers?.length]).toEqual([false, 43]);
     expect(large.additionals?.[0]?.type).toBe("OPT");
   });
 
-  test("several questions on one connection are all answered", async () => {
+  test("answers several queries on one connection", async () => {
     const { tcp } = await serve();
     const answers = await askTcp(tcp, [query("web"), query("far"), query("nothing")]);
     expect(answers.map(code)).toEqual([0, 0, 3]);
@@ -189,14 +189,14 @@ describe("DNS server", () => {
     const bad = [Buffer.alloc(0), Buffer.from("hello"), good.subarray(0, 14), response];
     bad.push(Buffer.alloc(600, 0xff));
     for (const bytes of bad) socket.send(bytes);
-    // An empty datagram may not be handed over at all.
+    // The runtime may not deliver the empty datagram.
     await until("counted", () => dns.counts().malformed >= 4);
     expect(dns.counts().asked).toBe(0);
     socket.close();
     expect((await askUdp(udp, good)).answers).toHaveLength(1);
   });
 
-  test("other names go to the next resolver when the first is silent, without any to SERVFAIL", async () => {
+  test("tries the next upstream server if one is down, and returns SERVFAIL if there is none", async () => {
     const alone = await serve();
     expect(code(await askUdp(alone.udp, query("example.com")))).toBe(2);
     expect(alone.dns.counts()).toMatchObject({ forwarded: 1, failed: 1 });
@@ -210,7 +210,7 @@ describe("DNS server", () => {
           ids.push(asked.id ?? 0);
           const { questions = [] } = asked;
           const forged = [{ name: "other.example", type: "A" as const }];
-          // An answer to another question first: it must not be taken.
+          // Send a response to a different question first. It must be ignored.
           for (const question of [forged, questions]) {
             const answers = [
               {
@@ -235,7 +235,7 @@ describe("DNS server", () => {
       },
     });
     closers.push(() => answerer.close());
-    // Nobody listens on the first one's port any more: refused, then the next.
+    // The first server's port is closed, so the query moves on to the next server.
     const gone = await Bun.udpSocket({ hostname: HOME });
     const gonePort = gone.port;
     gone.close();
@@ -254,7 +254,7 @@ describe("DNS server", () => {
     expect(new Set(ids).size).toBe(2);
   });
 
-  test("a server that fails or refuses is followed by the next; the LAN's bare names are asked there, too", async () => {
+  test("tries the next server after SERVFAIL or REFUSED, also for single-label names", async () => {
     const answer = async (rcode: "SERVFAIL" | "REFUSED" | "NOERROR") => {
       const server = await Bun.udpSocket({
         hostname: HOME,
@@ -288,17 +288,17 @@ describe("DNS server", () => {
     }
     expect(code(await askUdp(udp, query("nothing")))).toBe(3);
     const none = await serve([refusing, failing]);
-    // As the first one says; of a bare name that nobody knows we say that there is none.
+    // The first server's error is returned, except for a single label, which gets NXDOMAIN.
     expect(code(await askUdp(none.udp, query("example.com")))).toBe(5);
     expect(code(await askUdp(none.udp, query("nas")))).toBe(3);
   });
 
-  test("a task's own name servers are asked in place of the host's", async () => {
+  test("uses a task's own DNS servers instead of the host's", async () => {
     const asked: string[] = [];
     const { udp } = await serve([], (table) => {
       table.resolvers.set("task/self", {
         addresses: [HOME],
-        // The container's loopback is meant, not the host's; and there is no container here.
+        // These addresses refer to the container's loopback, and this test has no container.
         nameservers: ["127.0.0.53", "::1"],
       });
     });
@@ -315,7 +315,7 @@ describe("DNS server", () => {
     expect(asked).toEqual([]);
   });
 
-  test("one container that waits for dead servers leaves room for the others", async () => {
+  test("one client waiting for dead servers does not block other clients", async () => {
     const silent = await Bun.udpSocket({ hostname: HOME, socket: {} });
     const answerer = await startAnswerer(HOME);
     closers.push(() => silent.close());
@@ -329,12 +329,12 @@ describe("DNS server", () => {
         chosen: [{ address: HOME, port }],
       });
     const waiting = Array.from({ length: 5_000 }, () => ask("10.0.0.2", silent.port));
-    // What is beyond its share fails at once.
+    // Queries above the per-client limit fail immediately.
     expect(await waiting.at(-1)).toBeUndefined();
     expect(await ask("10.0.0.3", answerer.port)).toBeDefined();
   });
 
-  test("askers that have not waited for a late answer cost nobody else theirs", async () => {
+  test("late responses to departed clients do not affect other clients", async () => {
     const late: (() => void)[] = [];
     const slow = await Bun.udpSocket({
       hostname: HOME,
@@ -358,18 +358,18 @@ describe("DNS server", () => {
     const patient = askUdp(udp, query("example.org"));
     await until("the last question", () => late.length > gone.length);
     for (const socket of gone) socket.close();
-    // The kernel says of each answer but the last that nobody was there.
+    // Each response to a closed socket causes an ICMP error on the next send.
     for (const answer of late) answer();
     expect((await patient).questions?.[0]?.name).toBe("example.org");
   });
 
-  test("a name server may have an address of IPv6", async () => {
+  test("supports an IPv6 upstream server", async () => {
     const answerer = await startAnswerer("::1");
     const { udp } = await serve([{ address: "::1", port: answerer.port }]);
     expect(code(await askUdp(udp, query("example.com")))).toBe(0);
   });
 
-  test("questions from internal networks are not sent on", async () => {
+  test("does not forward queries from internal networks", async () => {
     let count = 0;
     const { dns, udp } = await serve(
       () => {
@@ -387,7 +387,7 @@ describe("DNS server", () => {
     expect([count, dns.counts().failed]).toEqual([0, 1]);
   });
 
-  test("a question over TCP is sent on over TCP", async () => {
+  test("forwards a TCP query over TCP", async () => {
     const upstream = createServer((socket) => {
       socket.on("data", (bytes: Buffer) => {
         const asked = dnsPacket.streamDecode(bytes);
@@ -413,7 +413,7 @@ describe("DNS server", () => {
     expect(answer?.answers).toMatchObject([{ data: "192.0.2.53" }]);
   });
 
-  test("one container's connections leave room for the others'", async () => {
+  test("limits the TCP connections per client", async () => {
     const { tcp } = await serve();
     const open = new Set<number>();
     const sockets = Array.from({ length: 50 }, (_, place) => {
@@ -430,7 +430,7 @@ describe("DNS server", () => {
     expect(answer && code(answer)).toBe(0);
   });
 
-  test("an address that cannot be bound yet is tried again, one that is not wanted is closed", async () => {
+  test("retries addresses that cannot be bound yet and closes removed addresses", async () => {
     const { dns } = await serve();
     dns.setAddresses(["192.0.2.77", "127.0.0.2"]);
     await until(
@@ -447,7 +447,7 @@ describe("DNS server", () => {
 });
 
 describe("the host's resolvers", () => {
-  test("resolv.conf's name servers are read, loopback ones apart", () => {
+  test("parses resolv.conf and separates loopback servers", () => {
     const text =
       "# x\nnameserver 127.0.0.53\nsearch lan\nnameserver 192.0.2.1 # y\nnameserver $(x)\nnameserver fe80::1%eth0.5\n";
     expect(parseResolvers(text)).toEqual({
@@ -456,7 +456,7 @@ describe("the host's resolvers", () => {
     });
   });
 
-  test("local stubs are asked only when nothing else is known", async () => {
+  test("uses local stubs only if there is no other server", async () => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-dns-"));
     closers.push(() => rmSync(dir, { recursive: true }));
     const [stub, real] = [join(dir, "stub"), join(dir, "real")];
@@ -464,11 +464,11 @@ describe("the host's resolvers", () => {
     writeFileSync(real, "nameserver 192.0.2.1\n");
     expect(await hostResolvers([stub, real])()).toEqual([{ address: "192.0.2.1", port: 53 }]);
     expect(await hostResolvers([stub])()).toEqual([{ address: "127.0.0.53", port: 53 }]);
-    // A lookup sends two queries at once, and both need the first reading.
+    // A lookup sends two queries at once, and both must wait for the first read.
     const resolvers = hostResolvers([real]);
     const [first, second] = await Promise.all([resolvers(), resolvers()]);
     expect(second).toEqual(first);
-    // A resolver of the host's own, beside systemd's.
+    // A local resolver other than systemd-resolved is used as is.
     writeFileSync(stub, "nameserver 127.0.0.1\n");
     expect(await hostResolvers([stub, real])()).toEqual([{ address: "127.0.0.1", port: 53 }]);
     expect(await hostResolvers([join(dir, "none")])()).toEqual([]);

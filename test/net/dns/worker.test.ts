@@ -25,7 +25,7 @@ type Served = {
   ask(name: string): Promise<string[]>;
 };
 
-/** A thread that found a table on disk: this process is a task on network A, whose gateway is here. */
+/** Starts the DNS thread with a saved table in which this process is a task on network A. */
 async function serve(): Promise<Served> {
   const dir = mkdtempSync(join(tmpdir(), "shoal-dns-"));
   const table = labTable(1);
@@ -56,7 +56,7 @@ async function serve(): Promise<Served> {
   return { names, post: (message) => line.port2.postMessage(message), port, ask };
 }
 
-/** Its listeners are open a moment after it is ready. */
+/** Waits for the UDP port, since the listeners open shortly after the thread is ready. */
 async function portOf(client: ReturnType<typeof workerClient<DnsInput, DnsAnswer, never>>) {
   for (let tries = 0; tries < 400; tries += 1) {
     const status = await client.request({ type: "status" });
@@ -104,12 +104,12 @@ function taskItems(count: number, from = 0): NameItem[] {
 }
 
 describe("DNS thread", () => {
-  test("names of the table on disk are served before anybody tells it any", async () => {
+  test("serves the names from the saved table before any update arrives", async () => {
     const { ask } = await serve();
     expect(await ask("web")).toEqual(["10.101.0.2"]);
   });
 
-  test("a change is answered by once it is settled", async () => {
+  test("serves a change once settled() resolves", async () => {
     const { names, ask } = await serve();
     names.change({ put: taskItems(60), removed: ["service/service-web"] });
     await names.settled();
@@ -120,7 +120,7 @@ describe("DNS thread", () => {
     expect(await ask("flood.59")).toEqual([]);
   });
 
-  test("questions are answered while a large change is being taken", async () => {
+  test("answers queries while a large change is being applied", async () => {
     const { names, post, ask, port } = await serve();
     const socket = await openSocket(await port());
     const texts: string[] = [];
@@ -129,7 +129,7 @@ describe("DNS thread", () => {
       texts.push(JSON.stringify({ put, removed: [] }));
     }
     for (const text of texts) post({ type: "names", text });
-    // It has come before the last of the changes is taken, and is answered before that as well.
+    // The query is answered before the last of the changes has been applied.
     expect(await socket.ask("flood.99999")).toEqual([]);
     await names.settled();
     expect(await ask("flood.99999")).toHaveLength(1);

@@ -26,7 +26,7 @@ function aTable() {
   };
 }
 
-test("a node's word stands over what managers say that have not heard it", () => {
+test("a node's reported address overrides the managers' outdated address", () => {
   const table = aTable();
   table.moved("b", "10.0.0.7");
   table.moved("b", "10.0.0.8");
@@ -39,7 +39,7 @@ test("a node's word stands over what managers say that have not heard it", () =>
   expect(table.addresses()).toEqual(["10.0.0.1", "10.0.0.2"]);
 });
 
-test("in the end the managers are right about others, and the node about itself", () => {
+test("end() restores the managers' addresses for all nodes except this one", () => {
   const table = aTable();
   table.moved("a", "10.0.0.2");
   table.moved("b", "10.0.0.1");

@@ -7,7 +7,7 @@ import { labTable, networkId } from "../mesh/lab-state.ts";
 const SUBNETS = { netA: "10.101.0", netB: "10.102.0" };
 type Net = keyof typeof SUBNETS;
 
-/** Services and tasks on netA and netB; `ask` calls from service `shop_app`, which is on both. */
+/** Builds services and tasks on netA and netB. `ask` queries from service `shop_app`, which is on both. */
 function world() {
   const table = labTable(1);
   table.services.clear();
@@ -69,14 +69,14 @@ describe("hostnames", () => {
     expect(ask("db")).toBe("10.102.0.2");
   });
 
-  test("do not hide a host of the LAN from other networks", () => {
+  test("do not hide a LAN host from other networks", () => {
     const { task, ask } = world();
     task("shop_exporter.1", ["netB"], 11, { hostnames: ["h2"] });
     expect(ask("h2", "10.101.0.200")).toBe("forward");
   });
 });
 
-test("a stopped plain container leaves the alias that it shared", () => {
+test("a stopped standalone container is removed from a shared alias", () => {
   const { task, ask } = world();
   task("one", ["netB"], 11, { serviceId: "", name: "one", aliases: ["pool"] });
   task("two", ["netB"], 12, { serviceId: "", name: "two", aliases: ["pool"], isReady: false });
@@ -98,21 +98,24 @@ describe("slot names", () => {
   });
 });
 
-describe("a name that two stacks have", () => {
-  test.each(["netA", "netB"] as const)("is the caller's own, with the other one on %s", (net) => {
-    const { service, task, ask } = world();
-    service("blog_db", net);
-    task("blog_db.1", [net], 21);
-    expect(ask("db")).toBe(`${SUBNETS[net]}.21`);
-    service("shop_db", "netB");
-    // A database that is down must not be replaced by another stack's.
-    expect(ask("db")).toBe("NXDOMAIN");
-    task("shop_db.1", ["netB"], 11);
-    for (const name of ["db", "tasks.db"]) expect(ask(name)).toBe("10.102.0.11");
-    expect(ask("blog_db")).toBe(`${SUBNETS[net]}.21`);
-  });
+describe("a name that two stacks share", () => {
+  test.each(["netA", "netB"] as const)(
+    "resolves to the client's own stack, with the other stack on %s",
+    (net) => {
+      const { service, task, ask } = world();
+      service("blog_db", net);
+      task("blog_db.1", [net], 21);
+      expect(ask("db")).toBe(`${SUBNETS[net]}.21`);
+      service("shop_db", "netB");
+      // A database that is down must not be replaced by another stack's.
+      expect(ask("db")).toBe("NXDOMAIN");
+      task("shop_db.1", ["netB"], 11);
+      for (const name of ["db", "tasks.db"]) expect(ask(name)).toBe("10.102.0.11");
+      expect(ask("blog_db")).toBe(`${SUBNETS[net]}.21`);
+    },
+  );
 
-  test("is shared where both wrote it as an alias on one network", () => {
+  test("resolves to both if both stacks declare it as an alias on one network", () => {
     const { service, task, ask } = world();
     service("blog_search", "netB", {}, ["pool"]);
     service("shop_search", "netB", {}, ["pool"]);

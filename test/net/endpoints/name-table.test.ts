@@ -17,7 +17,7 @@ import { labItems, labNetwork, labService, labTable, networkId } from "../mesh/l
 const NETWORKS = ["netA", "netB", "netI"];
 const addressOf = (place: number) => `10.10${1 + (place % 3)}.0.${10 + place}`;
 
-/** Items of a small world in which names, addresses and networks collide all the time. */
+/** Returns a random item from a small range, so that names, addresses and networks often collide. */
 function randomItem(random: Random): AssignmentItem {
   const pick = (count: number) => Math.floor(random.next() * count);
   const number = pick(6);
@@ -61,7 +61,7 @@ function randomItem(random: Random): AssignmentItem {
   }
 }
 
-/** All that can be asked in that world. */
+/** Returns the answers to all possible queries about those items. */
 function allAnswers(names: NameTable): string[] {
   const asked = ["both", "x", "nobody", "both.netb", "service0.neta", "tasks.x", "host0"];
   for (let number = 0; number < 6; number += 1) {
@@ -85,7 +85,7 @@ function allAnswers(names: NameTable): string[] {
 }
 
 describe("name table", () => {
-  test("changed item by item it answers as one that is made anew", () => {
+  test("incremental updates give the same answers as a rebuilt table", () => {
     for (let seed = 1; seed <= 20; seed += 1) {
       const random = seededRandom(seed);
       const table = emptyTable();
@@ -99,27 +99,27 @@ describe("name table", () => {
         if (turn % 5 === 0) expect(allAnswers(names)).toEqual(allAnswers(nameTable(table)));
       }
       changeNames(names, changeTable(table, { isComplete: true, put: [], removed: [] }).names);
-      // Nothing is left behind.
+      // Removing all items leaves an empty table.
       expect(names).toEqual(createNameTable());
     }
   });
 
-  test("a complete set that is what was known is no change for names", () => {
+  test("an unchanged full resync produces no name updates", () => {
     const table = labTable(1);
     const again = changeTable(table, { isComplete: true, put: labItems(1), removed: [] });
     expect(again.names).toEqual({ put: [], removed: [] });
     const web = { ...labService("web"), ports: [] };
     const item = { key: "service/service-web", kind: "service" as const, body: web };
-    // Ports are nothing to a name.
+    // Ports do not affect names.
     expect(changeTable(table, { isComplete: false, put: [item], removed: [] }).names.put).toEqual(
       [],
     );
   });
 
-  test("a task's own name servers are known by its addresses, and go with it", () => {
+  test("a task's DNS servers are found by its addresses and removed with it", () => {
     const table: MeshTable = emptyTable();
     const names = createNameTable();
-    // Only what is read of a task.
+    // Only these fields of the task are read.
     const task = {
       id: "t",
       spec: { ContainerSpec: { Image: "x", DNSConfig: { Nameservers: ["192.0.2.7"] } } },
@@ -130,7 +130,7 @@ describe("name table", () => {
     expect(change.isChanged).toBeTrue();
     changeNames(names, change.names);
     expect(nameserversOf(names, "10.101.0.9")).toEqual(["192.0.2.7"]);
-    // Its status changes often, its servers do not.
+    // Receiving the same task again, as on a status update, changes nothing.
     expect(changeTable(table, { isComplete: false, put, removed: [] })).toEqual({
       isChanged: false,
       names: { put: [], removed: [] },

@@ -47,7 +47,7 @@ test("a task that its node restarted is listed in DNS, and not balanced, until i
   expect([table.ready(), table.awaiting()]).toEqual([["a1"], []]);
 });
 
-test("a node's word stands for its own tasks until the managers are back", () => {
+test("a node's report applies only to its own tasks, until the managers are back", () => {
   const table = aTable(endpoint("a1", "a"), endpoint("a2", "a", false), endpoint("b1", "b"));
   table.take("a", ["a2", "b1"]);
   expect(table.ready()).toEqual(["a2", "b1"]);
@@ -59,7 +59,7 @@ test("a node's word stands for its own tasks until the managers are back", () =>
   expect(table.ready()).toEqual(["a1", "b1"]);
 });
 
-test("what managers tell of a task ends the word of its node", () => {
+test("a task update from the managers discards its node's report", () => {
   const table = aTable(endpoint("a1", "a"), endpoint("a2", "a"));
   table.take("a", []);
   table.managersTell(endpoint("a1", "a"));
@@ -69,7 +69,7 @@ test("what managers tell of a task ends the word of its node", () => {
   expect(table.ready()).toEqual(["a2"]);
 });
 
-test("of who cannot be reached only what others serve as well is left out, and no user's container", () => {
+test("an unreachable node's tasks are excluded only if the service has others, and standalone containers never are", () => {
   const table = aTable(endpoint("a1", "a"), endpoint("user1", "a"), endpoint("b1", "b"));
   table.take("b", "silent");
   expect(table.ready()).toEqual(["a1", "user1"]);
@@ -77,7 +77,7 @@ test("of who cannot be reached only what others serve as well is left out, and n
   expect(table.ready()).toEqual(["a1", "user1", "b1"]);
 });
 
-test("who cannot be reached serves again once nobody else does, and no longer than that", () => {
+test("an unreachable node's tasks are used only while the service has no other ready task", () => {
   const table = aTable(endpoint("a1", "a"), endpoint("b1", "b"), endpoint("b2", "b", false));
   table.take("a", "silent");
   expect(table.ready()).toEqual(["b1"]);

@@ -11,14 +11,14 @@ import {
 } from "../../../net/endpoints/table.ts";
 import { labItems, labTable } from "../mesh/lab-state.ts";
 
-describe("mesh table", () => {
+describe("endpoint table", () => {
   let dir = "";
   beforeEach(() => {
     dir = mkdtempSync(join(tmpdir(), "shoal-table-"));
   });
   afterEach(() => rmSync(dir, { recursive: true }));
 
-  test("a complete set replaces all, an increment puts and removes", () => {
+  test("a full resync replaces the table, and an update puts and removes items", () => {
     const table = labTable(1);
     applyAssignments(table, { isComplete: false, put: [], removed: ["endpoint/task-web1"] });
     expect(table.endpoints.size).toBe(13);
@@ -28,7 +28,7 @@ describe("mesh table", () => {
     expect(table.settings?.nodeId).toBe("node1");
   });
 
-  test("kinds of others change nothing", () => {
+  test("ignores unrelated kinds of assignments", () => {
     const table = emptyTable();
     const body = { id: "x", version: 1, createdAtMs: 0, updatedAtMs: 0, spec: { Name: "x" } };
     const put = [{ key: "secret/x", kind: "secret" as const, body }];
@@ -36,7 +36,7 @@ describe("mesh table", () => {
     expect(table).toEqual(emptyTable());
   });
 
-  test("what is saved is loaded again", async () => {
+  test("loads a saved table", async () => {
     await saveTable(join(dir, "new"), labTable(2));
     expect(await loadTable(join(dir, "new"))).toEqual(labTable(2));
     expect(readdirSync(join(dir, "new"))).toEqual(["mesh-table.json"]);
@@ -44,7 +44,7 @@ describe("mesh table", () => {
     expect(await loadTable(join(dir, "new"))).toEqual(emptyTable());
   });
 
-  test("a missing, torn or foreign file is an empty table", async () => {
+  test("a missing, truncated or unknown file loads as an empty table", async () => {
     expect(await loadTable(dir)).toEqual(emptyTable());
     for (const text of ["", '{"format":1,"items":[{"k', '{"format":99,"items":[]}', "[]"]) {
       writeFileSync(join(dir, "mesh-table.json"), text);

@@ -6,20 +6,20 @@ import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
 import { labItems6, six } from "./ipv6-lab.ts";
 import { networkId } from "./lab-state.ts";
 
-test("an announcement is a broadcast ARP request of the address for itself", () => {
+test("an IPv4 announcement is a gratuitous ARP request", () => {
   expect(announcementFrame("10.0.1.5", "02:42:ac:00:00:01")?.toString("hex")).toBe(
     [
-      "ffffffffffff", // to all
+      "ffffffffffff", // broadcast
       "0242ac000001", // from the bridge
       "0806", // ARP
       "0001080006040001", // Ethernet, IPv4, request
-      "0242ac0000010a000105", // who says it: the address is here
-      "0000000000000a000105", // who is asked for: the same
+      "0242ac0000010a000105", // sender: the bridge's MAC, the announced IP
+      "0000000000000a000105", // target: the same IP
     ].join(""),
   );
 });
 
-test("in IPv6 it is a neighbour advertisement to all nodes that replaces what they know", () => {
+test("an IPv6 announcement is an unsolicited neighbour advertisement with the override flag", () => {
   const frame = announcementFrame("fd00:101::21", "02:42:ac:00:00:01");
   const text = frame?.toString("hex") ?? "";
   const [checksum = ""] = /(?<=8800)..../.exec(text) ?? [];
@@ -30,30 +30,30 @@ test("in IPv6 it is a neighbour advertisement to all nodes that replaces what th
       "86dd", // IPv6
       "60000000",
       "00203aff", // 32 bytes of ICMPv6, hop limit 255
-      "fe80000000000000000073686f61006c", // of the bridge
+      "fe80000000000000000073686f61006c", // the bridge's link-local address
       "ff020000000000000000000000000001",
       "8800", // neighbour advertisement
       checksum,
-      "20000000", // override, not asked for
-      "fd000101000000000000000000000021", // whose address
-      "0201", // 8 bytes: the MAC address of the target
+      "20000000", // override, unsolicited
+      "fd000101000000000000000000000021", // target address
+      "0201", // option: target MAC address, 8 bytes
       "0242ac000001",
     ].join(""),
   );
-  // Sum of the pseudo header (addresses, length, protocol) and of all that follows: ones only.
+  // The ones' complement sum of the pseudo header and the message must be 0xffff.
   const covered = Buffer.from(`${text.slice(44, 108)}000000200000003a${text.slice(108)}`, "hex");
   let sum = 0;
   for (let place = 0; place < covered.length; place += 2) sum += covered.readUInt16BE(place);
   expect((sum & 0xffff) + (sum >>> 16)).toBe(0xffff);
 });
 
-test("what is no IP or MAC address is not announced", () => {
+test("an invalid IP or MAC address is not announced", () => {
   expect(announcementFrame("web", "02:42:ac:00:00:01")).toBeUndefined();
   expect(announcementFrame("10.0.1.5", "")).toBeUndefined();
   expect(announcementFrame("fd00::1", "02:42")).toBeUndefined();
 });
 
-test("addresses that have come to other nodes are announced on this node's bridge, in both families", () => {
+test("announces new remote IPv4 and IPv6 addresses on the local bridge", () => {
   const table = emptyTable();
   applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
   const plan = planMesh(table, new Set(), {
@@ -66,7 +66,7 @@ test("addresses that have come to other nodes are announced on this node's bridg
   const interfaces = [{ ...bridge, name: bridgeName(networkId("netA")) }];
   const announced = (come: string[]) =>
     announcementsOf(plan, come, "node1", interfaces).map(({ address }) => address);
-  // Of network A; what is on this node is not.
+  // The remote addresses on network A. Local addresses are not announced.
   const elsewhere = ["10.101.0.22", "10.101.0.23", "10.101.0.33", "10.101.0.12"];
   expect(announced(plan.legs).toSorted()).toEqual([...elsewhere, ...elsewhere.map(six)].toSorted());
   expect(announced([])).toEqual([]);

@@ -4,7 +4,7 @@ import { flowSource, kernelFlows, portKey, strayFlowSources } from "../../../net
 import { planMesh } from "../../../net/mesh/plan/plan.ts";
 import { labTable } from "./lab-state.ts";
 
-test("stray are addresses of the cluster's networks that no task, service or gateway has", () => {
+test("strayFlowSources returns overlay addresses that no task, service or gateway has", () => {
   const options = { underlayMtu: 1_500, balance: "random", hasBrNetfilter: true } as const;
   const plan = planMesh(labTable(1), new Set(), options);
   if (!plan) throw new Error("no plan");
@@ -22,7 +22,7 @@ const must = async (argv: string[]) => {
   return result.stdout;
 };
 type Made = { from: string; to: string; task: string; port: number; zone?: number };
-/** A translated connection, as an agent's rules would have made it. */
+/** Inserts a conntrack entry with DNAT, as the mesh's rules would create it. */
 const insert = ({ from, to, task, port, zone }: Made) => {
   const ends = `-s ${from} -d ${to} --sport ${port} --dport 8080`;
   const reply = `-r ${task} -q ${from} --reply-port-src 80 --reply-port-dst ${port}`;
@@ -30,7 +30,7 @@ const insert = ({ from, to, task, port, zone }: Made) => {
   const line = `conntrack -I -p tcp --state ESTABLISHED -u ASSURED -t 300 ${ends} ${reply} --dst-nat ${task}`;
   return must((line + where).split(" "));
 };
-/** Client ports of the flows that are answered from `task`. */
+/** Returns the client ports of the flows whose replies come from `task`. */
 const portsTo = async (task: string) => {
   const family = task.includes(":") ? "ipv6" : "ipv4";
   const listing = await must(["conntrack", "-L", "-f", family, "--reply-src", task]);
@@ -50,7 +50,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     Bun.spawnSync(["ip", "netns", "del", NAMESPACE]);
   });
 
-  test("those of one task are found and forgotten, of either family and in any zone", async () => {
+  test("finds and deletes a task's flows in both families and any zone", async () => {
     await insert({ ...four, task: "10.101.0.5", port: 40_000 });
     await insert({ ...four, task: "10.101.0.5", port: 40_001, zone: 7 });
     await insert({ ...four, task: "10.101.0.50", port: 40_002 });
@@ -66,7 +66,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     expect(await portsTo("fd01::50")).toEqual([40_004]);
   });
 
-  test("a client's next flow from the same port to another task is left alone", async () => {
+  test("keeps a newer flow from the same client port to another task", async () => {
     const client = { ...four, port: 41_000 };
     await insert({ ...client, task: "10.101.0.6" });
     const found = await flows.find(new Set(["10.101.0.6"]));
@@ -77,7 +77,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     expect(await portsTo("10.101.0.7")).toEqual([41_000]);
   });
 
-  test("UDP that began while nobody was behind a port is found by address and port, and nothing else", async () => {
+  test("finds UDP flows without NAT by address and port", async () => {
     const udp = (to: string, port: number, task: string, dport: number) =>
       must(
         `conntrack -I -p udp -t 300 -s 203.0.113.9 -d ${to} --sport ${port} --dport ${dport} -r ${task} -q 203.0.113.9 --reply-port-src ${dport} --reply-port-dst ${port}`.split(
@@ -99,10 +99,10 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     expect(await flows.findAsked({ ...wanted, family: "ipv4", isTranslated: false })).toEqual([]);
   });
 
-  test("more than one datagram of them are all forgotten", async () => {
+  test("deletes more flows than fit in one datagram", async () => {
     const lines = Array.from({ length: 300 }, (_, i) => 42_000 + i);
     for (const port of lines) await insert({ ...four, task: "10.101.0.8", port });
-    // So many addresses are not asked for one by one.
+    // This many addresses trigger a full dump instead of individual queries.
     const many = Array.from({ length: 20 }, (_, i) => `10.101.0.${8 + i}`);
     expect(await flows.forget(await flows.find(new Set(many)))).toBe(lines.length);
     expect(await portsTo("10.101.0.8")).toEqual([]);

@@ -1,4 +1,4 @@
-/** The kernel lab with IPv6 beside IPv4: addresses, servers and items; see lab.ts. */
+/** Adds IPv6 addresses, servers and assignments to the kernel lab in lab.ts. */
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { address6Of } from "../../../core/allocator/address6.ts";
@@ -9,7 +9,7 @@ import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import { type Lab, namespaceOf, NODES } from "./lab.ts";
 import { LAB_TASKS, labItems, labNetwork, networkId } from "./lab-state.ts";
 
-/** The ingress network has none, as when nobody asked for it. */
+/** The ingress network has no IPv6, which is the default. */
 const NETWORKS_WITH_IPV6 = ["netA", "netB", "netC", "netI"];
 export const CLIENT6 = "fd78::9";
 export const UNDERLAY6 = (index: number) => `fd77::${index}`;
@@ -26,7 +26,7 @@ export function labNetwork6(name: string): Network {
   };
 }
 
-/** The IPv6 address beside an IPv4 address of one of the lab's networks. */
+/** Returns the IPv6 counterpart of an IPv4 address on a lab network. */
 export function six(address: string): string {
   const name = [...NETWORKS_WITH_IPV6, "ingress"].find((one) =>
     labNetwork(one).subnet?.startsWith(address.split(".").slice(0, 2).join(".")),
@@ -57,7 +57,7 @@ export function labItems6(node: number): AssignmentItem[] {
   });
 }
 
-/** What the engine does for networks with IPv6, and the outside world; `end` stops the servers. */
+/** Configures IPv6 as Docker would, and on the external network. `end` stops the servers. */
 export async function addIpv6(lab: Lab): Promise<{ end(): Promise<void> }> {
   const must = async (namespace: string, argv: string[], stdin?: string) => {
     const result = await lab.inside(namespace, argv, stdin);

@@ -1,4 +1,4 @@
-/** Rows of the acceptance matrix in IPv6, for one back-end; see matrix.ts, and ipv6-lab.ts for the lab. */
+/** The IPv6 data path tests for one backend. See matrix.ts for IPv4 and ipv6-lab.ts for the setup. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
@@ -39,7 +39,7 @@ async function expectAll(cases: [string, Promise<string>, string | RegExp][]): P
   expect(wrong).toEqual([]);
 }
 
-/** The rows of one back-end, in a lab of their own. */
+/** Defines the tests for one backend, with its own lab. */
 export function describeIpv6Matrix(options: LabUpOptions): void {
   const { backend, variant } = options;
   const title = `mesh in IPv6 by ${backend}${variant ? ` (${variant})` : ""}`;
@@ -69,7 +69,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
     beforeAll(async () => {
       lab = await labUp(options);
       outside = await addIpv6(lab);
-      // As an engine with ip6tables leaves it, on one node.
+      // On one node, set the policy that Docker sets when ip6tables is enabled.
       await lab.inside("h2", ["ip6tables", "-P", "FORWARD", "DROP"]);
       await Promise.all(NODES.map((node) => startNode6(lab, node)));
       for (const mesh of lab.meshes.values()) await mesh.settled();
@@ -79,7 +79,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       await lab?.down();
     });
 
-    test("a node programs both families without an error, and a check finds nothing to mend", async () => {
+    test("a node programs both families without errors, and a check finds no drift", async () => {
       for (const mesh of lab.meshes.values()) await mesh.check();
       expect(lab.outputs).toEqual([]);
       for (const mesh of lab.meshes.values()) {
@@ -120,7 +120,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       await lab.inside("cA1", ["ip", "-6", "addr", "del", forged, "dev", "eth0"]);
     });
 
-    test("a service address spreads over its tasks and keeps the client's address", async () => {
+    test("a virtual IP balances over its tasks and preserves the client's address", async () => {
       expect(await lab.spread(6, () => lab.tcp("cA1", WEB_VIP, 80))).toBe(EVEN);
       await expectAll([
         ["one remote task", lab.tcp("cA1", FAR_VIP, 80), `far3 ${A1}`],
@@ -152,7 +152,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
         ["published on a network without IPv6", lab.tcp("cli", UNDERLAY6(1), 8084), "refused"],
         ["another node's host", lab.tcp("h2", UNDERLAY6(1), 8081), `far3 ${UNDERLAY6(2)}`],
         ["own address", lab.tcp("h1", UNDERLAY6(1), 8081), /^far3 /],
-        // Asked again by 127.0.0.1, which is answered.
+        // Refused at once, so that clients fall back to 127.0.0.1.
         ["localhost", lab.tcp("h1", "::1", 8081), "refused"],
         ["container, own node", lab.tcp("cA1", UNDERLAY6(1), 8081), /^far3 /],
         ["container, other node", lab.tcp("cA1", UNDERLAY6(2), 8081), /^far3 /],
@@ -162,7 +162,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       expect(await lab.spread(6, () => lab.tcp("cli", UNDERLAY6(1), 8080))).toBe(EVEN);
     });
 
-    test("affinity, policy snat and counting are as in IPv4", async () => {
+    test("affinity, policy snat and connection counts work as in IPv4", async () => {
       const tell = async (change: (service: ServiceEntry) => ServiceEntry) => {
         for (const [node, mesh] of lab.meshes) {
           const put = labItems6(node).flatMap((item) =>
@@ -198,7 +198,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       expect(await lab.tcp("cli", UNDERLAY6(1), 8081)).toBe(`far3 ${CLIENT6}`);
     });
 
-    test("a node beyond the marks shows its own address to tasks elsewhere, all others the client's", async () => {
+    test("only a node with an index above 4,095 masquerades clients of remote tasks", async () => {
       const tell = async (index: number) => {
         for (const [node, mesh] of lab.meshes) {
           const put = labItems6(node).flatMap((item) =>
@@ -220,7 +220,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       expect(await lab.tcp("cli", UNDERLAY6(1), 8081)).toBe(`far3 ${CLIENT6}`);
     });
 
-    test("what others remove of IPv6 is mended by the next check and counted", async () => {
+    test("the next check repairs and counts deleted IPv6 objects", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");
       const bridge = bridgeName(networkId("netA"));
@@ -252,7 +252,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       ]);
     });
 
-    test("a task that is gone leaves no route, no proxy and no flow", async () => {
+    test("a removed task leaves no route, proxy entry or flow", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");
       const key = `endpoint/${taskId("far3")}`;
@@ -275,7 +275,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       expect(await lab.tcp("cA1", FAR_VIP, 80)).toBe(`far3 ${A1}`);
     });
 
-    test("where input filters, containers still find their gateway", async () => {
+    test("containers reach their gateway if INPUT filters", async () => {
       const mesh = lab.meshes.get(2);
       const probe = async () => {
         await lab.inside("cAB2", ["ip", "-6", "neigh", "flush", "all"]);
@@ -291,20 +291,20 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       await lab.inside("h2", ["ip6tables", "-P", "INPUT", "ACCEPT"]);
     });
 
-    test("a deleted mesh device comes back with its IPv6", async () => {
+    test("a deleted VXLAN device is recreated with IPv6", async () => {
       await lab.inside("h1", ["ip", "link", "del", "shmesh"]);
       const probe = () => lab.tcp("cA1", FAR_VIP, 80);
       expect(await eventually(`far3 ${A1}`, probe)).toBe(`far3 ${A1}`);
     });
 
-    test("IPv6 that somebody has switched off on the mesh device comes back", async () => {
+    test("IPv6 is enabled again if it is disabled on the VXLAN device", async () => {
       const key = "net.ipv6.conf.shmesh.disable_ipv6";
       await lab.inside("h1", ["sysctl", "-qw", `${key}=1`]);
       await lab.meshes.get(1)?.check();
       expect(await lab.tcp("cA1", FAR_VIP, 80)).toBe(`far3 ${A1}`);
     });
 
-    test("IPv6 goes with the last network that has it, and IPv4 goes on", async () => {
+    test("IPv6 is removed with the last IPv6 network, and IPv4 keeps working", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");
       expect(labNetwork6("netA").subnet6).toBe("fd00:101::/64");
@@ -313,7 +313,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
           ? { ...item, body: { ...item.body, subnet6: undefined, gateway6: undefined } }
           : item,
       );
-      // Old objects: without the fields.
+      // The JSON round trip removes the undefined fields.
       const plain = JSON.parse(JSON.stringify(put)) as typeof put;
       mesh.assignments({ isComplete: true, put: plain as never, removed: [] });
       await mesh.settled();
@@ -325,7 +325,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       expect(await lab.tcp("cA1", "10.101.0.3", 80)).toBe("far3 10.101.0.11");
     });
 
-    test("wipe removes what was made of IPv6", async () => {
+    test("wipe removes all IPv6 objects", async () => {
       await lab.meshes.get(2)?.wipe();
       expect(await shown(2, ["ip", "-6", "route", "show", "table", "all", "proto", "117"])).toBe(
         "",

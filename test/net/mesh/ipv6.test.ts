@@ -1,4 +1,4 @@
-/** The data path in IPv6, in real kernels: the rows of matrix.ts as far as the families differ. */
+/** Tests the IPv6 data path on the real kernel, where it differs from the IPv4 tests in matrix.ts. */
 import { describeIpv6Matrix } from "./ipv6-matrix.ts";
 
 describeIpv6Matrix({ backend: "nftables" });

@@ -1,4 +1,6 @@
-/** The isolation matrix by the back-ends that this machine's kernel has; IPVS and encrypted networks: test/uml. */
+/**
+ * Tests the isolation matrix with the backends that run on this kernel. IPVS and encrypted networks are in test/uml.
+ */
 import { describeIsolation } from "./isolation.ts";
 
 describeIsolation({ backend: "nftables" });

@@ -21,10 +21,10 @@ import { CLIENT, LAB_TASKS, UNDERLAY } from "./lab-state.ts";
 const PYTHON = "/usr/bin/python3";
 /** A plain container on a user-defined bridge of node 1. */
 const USER = "user1";
-/** The engine of node 1 publishes it for the local task on network A. */
+/** The host-mode port that Docker on node 1 publishes for the local task on network A. */
 const HOST_MODE_PORT = 8090;
 
-/** Namespace by source. Network A is the destination's "same overlay". */
+/** The network namespace of each source. */
 const SOURCES = {
   host: "h1",
   "remote host": "h2",
@@ -43,14 +43,14 @@ const except = (...sources: Source[]) => ALL.filter((source) => !sources.include
 
 type Destination = {
   name: string;
-  /** IPv4, and IPv6 where the network has it. */
+  /** The IPv4 address, and the IPv6 address if the network has IPv6. */
   addresses: string[];
-  /** A TCP port on which a task answers; a published port has no UDP probe. */
+  /** The TCP port to probe. Published ports get no UDP probe. */
   port?: number;
   isPublished?: true;
   isHost?: true;
   allowed: Source[];
-  /** The source is the destination. */
+  /** The source that is this destination itself, and is skipped. */
   self?: Source;
   /** The task's default route leaves by another network, so its replies to a host on another node are lost. */
   isOneWayFromHosts?: true;
@@ -72,7 +72,7 @@ const published = (name: string, node: number, port: number, hasIpv6 = true): De
 });
 
 const DESTINATIONS: Destination[] = [
-  // Port 80 of these tasks is the target of a published port, which the receiving node lets in from any client.
+  // Port 80 of these tasks is the target of a published port, so the receiving node accepts it from any client.
   overlay("local task on A", "10.101.0.21", "overlay A"),
   overlay("remote task on A", "10.101.0.23", "overlay A"),
   overlay("VIP on A", "10.101.0.2", "overlay A"),
@@ -90,7 +90,7 @@ const DESTINATIONS: Destination[] = [
     self: "ingress",
   },
   { name: "remote ingress address", addresses: ["10.105.0.13"], port: 80, allowed: HOSTS },
-  // Three connections in turn reach the local task and both remote ones.
+  // With round robin, three connections reach the local task and both remote tasks.
   ...NODES.map((turn) => published(`port published here, connection ${turn}`, 1, 8080)),
   published("port published here for a remote task", 1, 8081),
   published("port published on the task's node", 3, 8081),
@@ -116,10 +116,12 @@ type Probe = {
   title: string;
   namespace: string;
   address: string;
-  /** TCP; without it, one-way UDP. */
+  /** The TCP port. If absent, the probe is a one-way UDP datagram. */
   port?: number;
   source?: string;
-  /** With IPVS a VIP is an address of the host: a datagram that only the host receives has reached no task. */
+  /**
+   * The destination is the host itself. Otherwise delivery to the host does not count, as happens to a VIP with IPVS.
+   */
   isForHost: boolean;
   isAllowed: boolean;
 };
@@ -140,7 +142,7 @@ function probesOf(from: Source, to: Destination): Probe[] {
   });
 }
 
-/** Datagrams that claim an address of the destination's network, and an internal task's to its gateway. */
+/** Returns probes with spoofed source addresses, and probes from an internal task to its gateway. */
 function specialProbes(): Probe[] {
   const blocked = (from: Source, address: string, source?: string): Probe => ({
     title: `${from}${source === undefined ? "" : ` as ${source}`} to ${address}`,
@@ -161,7 +163,7 @@ function specialProbes(): Probe[] {
   ]);
 }
 
-/** Adds the plain containers, and takes away every obstacle but the mesh's rules. */
+/** Adds the standalone containers and removes all filtering except the mesh's rules. */
 async function openHosts(lab: Lab): Promise<void> {
   const shell = async (namespace: string, script: string) => {
     const { code, stderr } = await lab.inside(namespace, ["sh", "-ec", script]);
@@ -197,7 +199,7 @@ END
     `ip route add 10.0.0.0/8 via ${UNDERLAY(1)}; ip route add fd00::/8 via ${UNDERLAY6(1)}
     sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.r1.rp_filter=0`,
   );
-  // The engine gives it no default route, but a container with NET_ADMIN or NET_RAW needs none.
+  // Docker gives an internal task no default route, but a container with NET_ADMIN or NET_RAW can work around that.
   await shell(
     "int1",
     `ip route add default via 10.104.0.1; ip route add default via ${six("10.104.0.1")}`,
@@ -226,7 +228,7 @@ export async function expectIsolation(lab: Lab): Promise<void> {
       }),
     );
     expect(stderr).toBe("");
-    // Printed by the script beside this file.
+    // isolation-probe.py prints the indexes of the probes that got through.
     const reached = new Set(JSON.parse(stdout) as number[]);
     const wrong = probes.flatMap(({ title, isAllowed }, index) =>
       reached.has(index) === isAllowed
@@ -239,7 +241,7 @@ export async function expectIsolation(lab: Lab): Promise<void> {
   }
 }
 
-/** The matrix for one back-end, in a lab of its own. */
+/** Defines the isolation test for one backend, with its own lab. */
 export function describeIsolation(options: LabUpOptions): void {
   const { backend, variant } = options;
   const obstacle = labObstacle(options) ?? (Bun.which(PYTHON) ? undefined : "no python3");

@@ -1,4 +1,4 @@
-/** The matrix of the data path by the back-ends that this machine's kernel has; IPVS: test/uml. */
+/** Tests the data path with the backends that run on this kernel. IPVS is in test/uml. */
 import { describeMatrix } from "./matrix.ts";
 
 describeMatrix({ backend: "nftables" });

@@ -1,4 +1,4 @@
-/** The lab's cluster as the dispatcher would send it: three nodes, five networks, nine services. */
+/** The lab cluster's assignments, as the dispatcher would send them: three nodes, five networks and nine services. */
 import type {
   AssignmentItem,
   EndpointEntry,
@@ -15,7 +15,7 @@ export type LabTask = {
   name: string;
   service: string;
   node: number;
-  /** Network name to address. */
+  /** The task's address on each network, by network name. */
   legs: Record<string, string>;
 };
 
@@ -136,7 +136,7 @@ export function labService(name: string): ServiceEntry {
   };
 }
 
-/** What the node with this index is sent. */
+/** Returns the assignments of the node with this index. */
 export function labItems(node: number, tasks: LabTask[] = LAB_TASKS): AssignmentItem[] {
   const items: AssignmentItem[] = [
     {
@@ -185,7 +185,7 @@ export function labTable(node: number, tasks: LabTask[] = LAB_TASKS): MeshTable 
   return table;
 }
 
-/** The table with this node beyond the marks: as if 4,095 others had joined before. */
+/** Gives the node an index above 4,095, so that it has no return mark. */
 export function beyondMarks(table: MeshTable, node: number): MeshTable {
   const key = `peer/${NODE_ID(node)}`;
   const peer = table.peers.get(key);

@@ -1,10 +1,10 @@
 /**
- * Processes of the kernel lab, started by `lab.ts`:
- *   serve FILE    TCP 80, TCP 9000 and UDP 9000 in many network namespaces, answering "<name> <peer>";
- *                 TCP 7000 is an echo
- *   collide       one UDP source port towards several nodes, in the caller's namespace
- *   ask ADDRESS PORT SOURCE…    a line from a TCP server, by each of the caller's addresses
- *   agent FILE    the mesh worker as main runs it, in the caller's namespace, until stdin ends
+ * Helper processes for the kernel lab, started by `lab.ts`:
+ *
+ * - `serve FILE`: serves "<name> <peer>" on TCP 80, TCP 9000 and UDP 9000, and echo on TCP 7000, in many namespaces
+ * - `collide`: sends from one UDP source port to several nodes
+ * - `ask ADDRESS PORT SOURCE…`: reads a line from a TCP server, once from each source address
+ * - `agent FILE`: runs the mesh worker as the agent does, until standard input closes
  */
 import { closeSync, openSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -20,11 +20,11 @@ export type ServeList = {
   name: string;
   namespace: string;
   addresses: string[];
-  /** TCP, too, on these addresses only: those of IPv6, beside the servers of IPv4. */
+  /** Bind TCP to these addresses only. Used to add IPv6 servers next to the IPv4 servers. */
   isBound?: boolean;
 }[];
 
-/** Connections to it stay open. */
+/** Connections to this port stay open. */
 const ECHO_PORT = 7_000;
 const COUNT_TURNS = 25;
 const CLONE_NEWNET = 0x40000000;
@@ -34,7 +34,7 @@ async function serve(list: ServeList): Promise<void> {
     setns: { args: [FFIType.i32, FFIType.i32], returns: FFIType.i32 },
   }).symbols;
   const home = openSync("/proc/thread-self/ns/net", "r");
-  /** Sockets stay in the namespace they were made in; `make` must not wait for anything. */
+  /** Runs `make` inside the namespace, where its sockets then stay. `make` must be synchronous. */
   const inNamespace = <T>(name: string, make: () => T): T => {
     const file = openSync(`/run/netns/${name}`, "r");
     if (setns(file, CLONE_NEWNET) !== 0) throw new Error(`setns ${name}`);
@@ -71,7 +71,7 @@ async function serve(list: ServeList): Promise<void> {
           socket: { data: (socket, bytes) => void socket.write(bytes) },
         });
       }
-      // One socket per address: the answer must come from the address asked.
+      // Use one socket per address, so that the reply comes from the address that was queried.
       for (const hostname of addresses) {
         opening.push(
           Bun.udpSocket({
@@ -153,7 +153,7 @@ async function agent(path: string): Promise<void> {
     client.notify({ type: "assignments", isComplete: true, put: setup.items, removed: [] });
   }
   await Bun.stdin.text();
-  // The first round may not be through yet.
+  // The first round may not have finished yet.
   let faces = 0;
   for (let turn = 0; turn < COUNT_TURNS && faces === 0; turn += 1) {
     if (turn > 0) await Bun.sleep(200);

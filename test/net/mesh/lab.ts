@@ -1,7 +1,7 @@
 /**
- * Hosts without Docker: three host namespaces on a fabric, a router, a client behind it; containers
- * are namespaces with a veth in a hand-made bridge. Everything lives in namespaces made here, named
- * after this process; nothing in the root namespace is touched.
+ * A network lab without Docker: three host namespaces on a shared network, a router, and a client behind the router.
+ * Containers are namespaces with a veth on a bridge. The namespaces are named after this process, and the root
+ * namespace is never changed.
  */
 import {
   existsSync,
@@ -39,10 +39,10 @@ import type { ServeList } from "./lab-tool.ts";
 const TOOL = join(import.meta.dir, "lab-tool.ts");
 const PREFIX = `sk${process.pid}`;
 export const NODES = [1, 2, 3] as const;
-/** A container that no overlay network knows, on node 1's own `docker0`. */
+/** A container on node 1's `docker0` that is on no overlay network. */
 export const FOREIGN = "foreign1";
 
-/** Why the lab cannot run here, or undefined. */
+/** Returns the reason why the lab cannot run on this machine, or undefined. */
 export function labObstacle(options: LabUpOptions): string | undefined {
   if (process.getuid?.() !== 0) return "not root";
   for (const tool of [
@@ -66,34 +66,36 @@ export type Lab = {
   dir: string;
   /** Runs a command in a namespace: `h1`, `cli`, `rtr`, or a task's name. */
   inside(namespace: string, argv: string[], stdin?: string): Promise<CommandResult>;
-  /** First line that a TCP server answers, or what went wrong. */
+  /** Returns the first line that a TCP server sends, or a description of the failure. */
   tcp(from: string, address: string, port: number): Promise<string>;
   udp(from: string, address: string, port: number): Promise<string>;
-  /** As `tcp`, from each of these addresses of its. */
+  /** Like `tcp`, once from each source address. */
   tcpFrom(from: string, sources: string[], address: string, port: number): Promise<string[]>;
-  /** A connection that stays open: each `echo` says whether a line came back; the last one ends it. */
+  /**
+   * Opens a long-lived connection. Each `echo` reports whether a line came back, and the last closes the connection.
+   */
   stream(from: string, address: string, port: number, echoes: number): { echo(): Promise<string> };
-  /** Names of those that answered, with how often, such as `web1:2 web2:2`. */
+  /** Repeats a probe and returns how often each task responded, such as `web1:2 web2:2`. */
   spread(count: number, probe: () => Promise<string>): Promise<string>;
   startNode(node: number, items?: boolean): Promise<Mesh>;
-  /** The worker thread of `net/mesh/worker.ts` in a process on this node; `end` gives its output. */
+  /** Runs `net/mesh/worker.ts` in a process on this node. `end` stops it and returns its output. */
   startAgent(node: number): Promise<{ lines: string[]; end(): Promise<string[]> }>;
   collide(targets: string[]): Promise<string>;
   down(): Promise<void>;
 };
 
-/** Of a ping, which is told in whole seconds. */
+/** Returns ping's timeout option, which takes whole seconds. */
 export const pingPatience = () => `-W${Math.ceil(promised(1_000) / 1_000)}`;
 
 export const namespaceOf = (name: string) => `${PREFIX}${name}`;
 const pathOf = (name: string) => `/run/netns/${namespaceOf(name)}`;
 
-/** How long a probe waits for its answer, on a machine of today. */
+/** The probe timeout on a machine of normal speed. */
 const PROBE_MS = 1_500;
 
 export type LabUpOptions = {
   backend: BackendName;
-  /** Which `iptables` the hosts have. @default the machine's own choice */
+  /** The iptables variant on the hosts. @default the machine's default */
   variant?: "legacy" | "nft";
   onEncryption?(node: number, encryption: NodeEncryption): void;
 };
@@ -106,7 +108,7 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
     return result.stdout;
   };
   const dir = mkdtempSync(join(tmpdir(), "shoal-mesh-"));
-  /** First in the path of every command: `iptables` of the chosen variant. */
+  /** Prepended to PATH, so that `iptables` is the chosen variant. */
   const binDir = join(dir, "bin");
   const prefixOf = (name: string) => [
     "nsenter",
@@ -200,7 +202,8 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
       lines.push("link set docker0 up", `link set v0${FOREIGN} master docker0 up`);
     }
     await batch(name, lines);
-    // As on a hardened host with Docker: strict source check, FORWARD closed but for what leaves bridges.
+    // Imitate a hardened Docker host: strict reverse-path filtering, and FORWARD closed except for traffic from
+    // bridges.
     await inside(name, [
       "sysctl",
       "-qw",
@@ -302,7 +305,7 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
     stream: (from, address, port, echoes) => {
       streamCount += 1;
       const name = join(dir, `stream${streamCount}`);
-      // It waits for a file before each line, and leaves a file with what came back.
+      // The script waits for a trigger file before each line, and writes the reply to another file.
       const script = `
         exec 3<>/dev/tcp/${address}/${port}
         for turn in $(seq ${echoes}); do
@@ -343,7 +346,7 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
         namespacePath: pathOf(`h${node}`),
         balance: "increment",
         onEncryption: (encryption) => options.onEncryption?.(node, encryption),
-        // Tests ask for checks themselves.
+        // Tests trigger drift checks explicitly.
         checkPeriodMs: 600_000,
       });
       meshes.set(node, mesh);
@@ -398,7 +401,7 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
   return lab;
 }
 
-/** Legs in libnetwork's order: the first one carries the default route. */
+/** Returns a task's networks in libnetwork's order. The first has the default route. */
 function legsOf(task: LabTask): [string, string][] {
   return Object.entries(task.legs).sort(([a], [b]) => {
     const internal = Number(labNetwork(a).spec.Internal) - Number(labNetwork(b).spec.Internal);
@@ -406,7 +409,7 @@ function legsOf(task: LabTask): [string, string][] {
   });
 }
 
-/** Polls until `probe` gives the wanted text; gives the last text when it hangs. */
+/** Polls until `probe` returns the expected text. On timeout, returns the last text. */
 export async function eventually(wanted: string, probe: () => Promise<string>): Promise<string> {
   let last = "";
   const isThere = async () => (last = await probe()) === wanted;

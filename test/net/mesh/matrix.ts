@@ -1,8 +1,6 @@
 /**
- * The acceptance matrix of the data path in real kernels, as far as it needs no Docker. Three
- * meshes in one process program three host namespaces; see lab.ts. Numbers in brackets are the rows
- * of the matrix in the design. Every back-end passes the same rows; where the kernel lets one do less
- * (IPVS), the row says what is true there.
+ * Acceptance tests of the data path on the real kernel, without Docker. Three meshes in one process program three host
+ * namespaces (see lab.ts). Every backend runs the same tests, and IPVS's differences are noted where they apply.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { compareIpv4 } from "../../../core/ipv4.ts";
@@ -35,7 +33,7 @@ const WEB_VIP = "10.101.0.2";
 const FAR_VIP = "10.101.0.3";
 const EVEN = "web1:2 web2:2 web3:2";
 
-/** Answers "far3 <client>" until a client says that this was the last. */
+/** A server that responds with "far3 <client>" until a client tells it to exit. */
 const SCTP_SERVER = `
 import socket
 listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 132)
@@ -58,7 +56,7 @@ print(connection.recv(100).decode())
 `;
 import { promised } from "../../fixtures/pace.ts";
 
-/** All probes at once; each must give its wanted text. */
+/** Awaits all probes and asserts that each returns its expected text. */
 async function expectAll(cases: [string, Promise<string>, string | RegExp][]): Promise<void> {
   const seen = await Promise.all(cases.map(async ([name, probe]) => [name, await probe] as const));
   const wrong = seen.flatMap(([name, text], place) => {
@@ -70,13 +68,13 @@ async function expectAll(cases: [string, Promise<string>, string | RegExp][]): P
 }
 
 export type MatrixOptions = LabUpOptions & {
-  /** Why the rows cannot run here. */
+  /** The reason why the tests cannot run on this machine. */
   obstacle?: string | undefined;
-  /** The kernel has sockets of SCTP; Python has them, Bun has not. */
+  /** The kernel supports SCTP. The test uses Python because Bun has no SCTP sockets. */
   hasSctp?: boolean;
 };
 
-/** The rows of one back-end, in a lab of their own. */
+/** Defines the tests for one backend, with its own lab. */
 export function describeMatrix(options: MatrixOptions): void {
   const { backend, variant } = options;
   const isNft = backend === "nftables";
@@ -102,7 +100,7 @@ export function describeMatrix(options: MatrixOptions): void {
     return result.code === 0 ? "answered" : "no answer";
   };
 
-  /** One service with other words, on all nodes; without a change as it was. */
+  /** Updates a service on all nodes. Without `change`, restores the original. */
   const tellService = async (name: string, change: Partial<ServiceEntry> = {}) => {
     const body = { ...labService(name), ...change };
     const put = [{ key: `service/${body.serviceId}`, kind: "service" as const, body }];
@@ -110,7 +108,7 @@ export function describeMatrix(options: MatrixOptions): void {
       mesh.assignments({ isComplete: false, put, removed: [] });
     for (const mesh of lab.meshes.values()) await mesh.settled();
   };
-  /** To all nodes, as if one had joined at another time. */
+  /** Changes a node's index in the tables of all nodes. */
   const tellIndex = async (node: number, index: number) => {
     for (const [at, mesh] of lab.meshes) {
       const put = labItems(at).flatMap((item) =>
@@ -145,21 +143,21 @@ export function describeMatrix(options: MatrixOptions): void {
       await lab?.down();
     });
 
-    test("a node programs everything without an error", () => {
+    test("a node programs everything without errors", () => {
       expect(lab.outputs).toEqual([]);
       for (const mesh of lab.meshes.values()) {
         expect(mesh.status()).toEqual({ backend, repairs: {} });
       }
     });
 
-    test("a check right after finds nothing to mend", async () => {
+    test("an immediate check finds no drift", async () => {
       for (const mesh of lab.meshes.values()) {
         await mesh.check();
         expect(mesh.status()).toEqual({ backend, repairs: {} });
       }
     });
 
-    test("containers reach each other on one and on two hosts [1]", () =>
+    test("containers reach each other on one and on two hosts", () =>
       expectAll([
         ["same host", lab.tcp("cA1", "10.101.0.21", 80), "web1 10.101.0.11"],
         ["cross host", lab.tcp("cA1", "10.101.0.23", 80), "web3 10.101.0.11"],
@@ -170,14 +168,14 @@ export function describeMatrix(options: MatrixOptions): void {
         ["host to remote task", lab.tcp("h1", "10.101.0.33", 80), /^far3 /],
       ]));
 
-    test("networks are isolated, and sources cannot be forged [2, 3, 4]", async () => {
+    test("networks are isolated, and sources cannot be forged", async () => {
       await lab.inside("rtr", ["ip", "route", "add", "10.101.0.21/32", "via", UNDERLAY(1)]);
       await lab.inside("cA1", ["ip", "addr", "add", "10.102.0.99/32", "dev", "eth0"]);
       const silent = "no answer";
       await expectAll([
         ["A to B same host", lab.tcp("cA1", "10.102.0.11", 80), silent],
         ["A to B cross host", lab.tcp("cA1", "10.102.0.33", 80), silent],
-        // With IPVS it is an address of the host, on which nobody listens for other networks.
+        // With IPVS the virtual IP is a local address of the host, which refuses the connection.
         ["A to B service address", lab.tcp("cA1", "10.102.0.3", 80), isIpvs ? "refused" : silent],
         ["A to C, route known", lab.tcp("cA1", "10.103.0.33", 80), silent],
         ["A to C, other port", lab.tcp("cA1", "10.103.0.33", 9000), silent],
@@ -188,7 +186,7 @@ export function describeMatrix(options: MatrixOptions): void {
       await lab.inside("cA1", ["ip", "addr", "del", "10.102.0.99/32", "dev", "eth0"]);
     });
 
-    test("a service address spreads over its tasks and keeps the client's address [5, 6, 8, 9]", async () => {
+    test("a virtual IP balances over its tasks and preserves the client's address", async () => {
       expect(await lab.spread(6, () => lab.tcp("cA1", WEB_VIP, 80))).toBe(EVEN);
       await expectAll([
         ["keeps client", lab.tcp("cA1", WEB_VIP, 80), /^web\d 10\.101\.0\.11$/],
@@ -201,7 +199,7 @@ export function describeMatrix(options: MatrixOptions): void {
       ]);
     });
 
-    test("a host reaches a service address, whether or not a task is on it", () =>
+    test("a host reaches a virtual IP whether or not it runs a task", () =>
       expectAll([
         ["task on this host", lab.tcp("h3", FAR_VIP, 80), /^far3 /],
         ["task elsewhere", lab.tcp("h1", FAR_VIP, 80), "far3 10.255.255.1"],
@@ -209,15 +207,15 @@ export function describeMatrix(options: MatrixOptions): void {
         ["no task", lab.tcp("h1", "10.101.0.4", 80), "refused"],
       ]));
 
-    test("a service without ready tasks refuses at once [8]", async () => {
+    test("a service without ready tasks refuses connections at once", async () => {
       const startMs = performance.now();
       expect(await lab.tcp("cA1", "10.101.0.4", 80)).toBe("refused");
-      // A lost first SYN would take a second (and a process takes longer in User-Mode Linux).
+      // A lost first SYN would add a second. The IPVS limit is higher because it runs in slow User-Mode Linux.
       expect(performance.now() - startMs).toBeLessThan(promised(isIpvs ? 3_500 : 700));
     });
 
     if (options.hasSctp) {
-      test("SCTP passes service addresses and published ports, with the client's address [10]", async () => {
+      test("SCTP works through virtual IPs and published ports and preserves the client's address", async () => {
         const python = (from: string, seconds: number, ...argv: string[]) =>
           lab.inside(from, ["timeout", String(seconds), "/usr/bin/python3", "-c", ...argv]);
         const serving = python("far3", 90, SCTP_SERVER);
@@ -236,12 +234,12 @@ export function describeMatrix(options: MatrixOptions): void {
       });
     }
 
-    test("a task reaches its own service [7]", async () => {
+    test("a task reaches its own service", async () => {
       expect(await lab.spread(6, () => lab.tcp("web1", WEB_VIP, 80))).toBe(EVEN);
       expect(await lab.tcp("far3", FAR_VIP, 80)).toMatch(/^far3 /);
     });
 
-    test("a published port keeps the client's address at every node [10, 11]", async () => {
+    test("a published port preserves the client's address on every node", async () => {
       await expectAll([
         ["node without task", lab.tcp("cli", UNDERLAY(1), 8081), `far3 ${CLIENT}`],
         ["another one", lab.tcp("cli", UNDERLAY(2), 8081), `far3 ${CLIENT}`],
@@ -253,7 +251,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.spread(6, () => lab.tcp("cli", UNDERLAY(1), 8080))).toBe(EVEN);
     });
 
-    test("a published port answers hosts, containers and its own tasks [12, 16b]", () =>
+    test("a published port is reachable from hosts, containers and its own tasks", () =>
       expectAll([
         ["another node keeps its address", lab.tcp("h2", UNDERLAY(1), 8081), "far3 192.168.77.2"],
         ["the task's own node", lab.tcp("h3", UNDERLAY(1), 8081), /^far3 /],
@@ -269,7 +267,7 @@ export function describeMatrix(options: MatrixOptions): void {
         ["the same, task on this node", lab.tcp(FOREIGN, UNDERLAY(1), 8080), /^web\d /],
       ]));
 
-    test("internal and ingress-only tasks [14, 15], egress [16]", () =>
+    test("internal networks, ingress-only tasks and outbound traffic", () =>
       expectAll([
         ["internal service", lab.tcp("int1", "10.104.0.2", 80), /^int[12] 10\.104\.0\.1/],
         ["internal egress", lab.tcp("int1", CLIENT, 80), "no answer"],
@@ -282,19 +280,16 @@ export function describeMatrix(options: MatrixOptions): void {
         ["egress", lab.tcp("cA1", CLIENT, 80), "outside 192.168.77.1"],
       ]));
 
-    // IPVS gives two of them the same answers; zones cannot help where it is both gate and target.
+    // IPVS confuses two of the flows: conntrack zones do not help on the node that is both ingress and target.
     const whyNot = isIpvs ? " (skipped: IPVS knows no zones)" : "";
-    test.skipIf(isIpvs)(
-      `one client port towards three nodes gives three flows [17]${whyNot}`,
-      async () => {
-        const targets = NODES.map(UNDERLAY);
-        expect(await lab.collide(targets)).toBe(
-          targets.map((target) => `${target}: far3 ${CLIENT}\n`).join(""),
-        );
-      },
-    );
+    test.skipIf(isIpvs)(`one client port to three nodes creates three flows${whyNot}`, async () => {
+      const targets = NODES.map(UNDERLAY);
+      expect(await lab.collide(targets)).toBe(
+        targets.map((target) => `${target}: far3 ${CLIENT}\n`).join(""),
+      );
+    });
 
-    test("a task that is not ready gets no new connection but is still routed [19]", async () => {
+    test("a task that is not ready gets no new connections but is still routed", async () => {
       const web2 = LAB_TASKS.find((task) => task.name === "web2");
       if (!web2) throw new Error("no web2");
       const key = `endpoint/${taskId("web2")}`;
@@ -317,7 +312,7 @@ export function describeMatrix(options: MatrixOptions): void {
       }
     });
 
-    test("a connection goes on while its task drains and new ones are refused, and ends with the task [19, 20]", async () => {
+    test("a connection survives while its task drains, and ends when the task is removed", async () => {
       const far3 = LAB_TASKS.find((task) => task.name === "far3");
       if (!far3) throw new Error("no far3");
       const key = `endpoint/${taskId("far3")}`;
@@ -342,7 +337,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.tcp("cA1", FAR_VIP, 80)).toBe("far3 10.101.0.11");
     });
 
-    test("a port with policy snat shows each task the node by which its client came", async () => {
+    test("with policy snat, a task sees the address of the ingress node", async () => {
       await tellService("far", publishedAs("far", "snat"));
       await expectAll([
         ["node without task", lab.tcp("cli", UNDERLAY(1), 8081), "far3 10.255.255.1"],
@@ -352,7 +347,7 @@ export function describeMatrix(options: MatrixOptions): void {
         ["another node", lab.tcp("h2", UNDERLAY(1), 8081), "far3 10.255.255.1"],
         ["localhost", lab.tcp("h1", "127.0.0.1", 8081), /^far3 /],
         ["container, own node", lab.tcp("cA1", UNDERLAY(1), 8081), "far3 10.255.255.1"],
-        // Nobody else's.
+        // The virtual IP and other services are unaffected.
         ["its service address", lab.tcp("cA1", FAR_VIP, 80), "far3 10.101.0.11"],
         ["other service", lab.tcp("cli", UNDERLAY(1), 8082), `solo3 ${CLIENT}`],
         ["other service on its node", lab.tcp("cli", UNDERLAY(1), 8080), /^web\d 203\.0\.113\.9$/],
@@ -361,7 +356,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.tcp("cli", UNDERLAY(1), 8081)).toBe(`far3 ${CLIENT}`);
     });
 
-    test("a node beyond the marks shows its own address to tasks elsewhere, all others the client's", async () => {
+    test("only a node with an index above 4,095 masquerades clients of remote tasks", async () => {
       await tellIndex(1, 5_000);
       const rules = await lab.inside("h3", ["ip", "rule"]);
       expect(rules.stdout.match(/^200\d\d:/gm)).toEqual(["20002:"]);
@@ -381,7 +376,7 @@ export function describeMatrix(options: MatrixOptions): void {
         ["service address", lab.tcp("cA1", FAR_VIP, 80), "far3 10.101.0.11"],
         ["service address by its host", lab.tcp("h1", FAR_VIP, 80), `far3 ${own}`],
       ]);
-      // Its own tasks see clients, whichever node they come by.
+      // That node's own tasks still see the client's address, through any ingress node.
       await tellService("web", { balancing: { isLocalFirst: true } });
       expect(await lab.tcp("cli", UNDERLAY(1), 8080)).toBe(`web1 ${CLIENT}`);
       await tellService("web");
@@ -395,7 +390,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.tcp("cli", UNDERLAY(1), 8081)).toBe(`far3 ${CLIENT}`);
     });
 
-    test("a port with policy local answers where a task is, with the client's address, and else refuses at once", async () => {
+    test("with policy local, a port works only on nodes with a task and preserves the client's address", async () => {
       await tellService("web", publishedAs("web", "local"));
       await tellService("far", publishedAs("far", "local"));
       for (const node of NODES) {
@@ -423,7 +418,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.tcp("cli", UNDERLAY(1), 8081)).toBe(`far3 ${CLIENT}`);
     });
 
-    test("a service that prefers local tasks has them before all others", async () => {
+    test("a service that prefers local tasks uses them while they are ready", async () => {
       await tellService("web", { balancing: { isLocalFirst: true } });
       expect(await lab.spread(4, () => lab.tcp("cA1", WEB_VIP, 80))).toBe("web1:4");
       expect(await lab.spread(4, () => lab.tcp("cli", UNDERLAY(2), 8080))).toBe("web2:4");
@@ -434,7 +429,7 @@ export function describeMatrix(options: MatrixOptions): void {
       await tellService("web");
     });
 
-    test("with affinity a client's address keeps its task while the tasks are the same", async () => {
+    test("with affinity, a client keeps its task while the tasks are unchanged", async () => {
       const others = Array.from({ length: 12 }, (_, place) => `203.0.113.${30 + place}`);
       for (const address of others) {
         await lab.inside("cli", ["ip", "addr", "add", `${address}/24`, "dev", "eth0"]);
@@ -443,10 +438,10 @@ export function describeMatrix(options: MatrixOptions): void {
       const choices = (node: number) => lab.tcpFrom("cli", others, UNDERLAY(node), 8080);
       const first = await choices(1);
       expect(first.map((answer) => answer.replace(/^web\d /, ""))).toEqual(others);
-      // Twelve clients over three tasks: all at one is seen once in a hundred thousand choices.
+      // The chance that all twelve clients hash to one of three tasks is below one in 100,000.
       expect(new Set(first.map((answer) => answer.slice(0, 4))).size).toBeGreaterThan(1);
       expect(await choices(1)).toEqual(first);
-      // The nodes choose alike.
+      // Another node makes the same choices.
       expect(await choices(2)).toEqual(first);
       for (const client of isIpvs ? ["cA1", "h2"] : ["cA1", "cAB2", "web1", "h2"]) {
         const names = await lab.spread(4, () => lab.tcp(client, WEB_VIP, 80));
@@ -466,7 +461,7 @@ export function describeMatrix(options: MatrixOptions): void {
       }
     });
 
-    test("what stays on the host keeps its source", async () => {
+    test("traffic that stays on the host keeps its source address", async () => {
       const flow = async (from: string, source: string) => {
         await lab.inside(from, [
           "busybox",
@@ -510,7 +505,7 @@ export function describeMatrix(options: MatrixOptions): void {
       await expectAll(grew);
       expect(await count("empty", "8083/tcp")).toBe("0");
       const before = Number(await count("web", "8080/tcp"));
-      // Nothing is lost by a change of tasks.
+      // The counts survive task changes.
       await tellReady("web1", false);
       await tellReady("web1", true);
       await expectAll([await grown("web", "8080/tcp", () => lab.tcp("cli", UNDERLAY(1), 8080))]);
@@ -529,9 +524,9 @@ export function describeMatrix(options: MatrixOptions): void {
       const mended = await lab.inside("h1", ["ipvsadm", "-L", "--timeout"]);
       expect(mended.stdout).toContain("432000 120 300");
     };
-    if (isIpvs) test("IPVS's time-outs and settings are ours", ownSettings);
+    if (isIpvs) test("the IPVS timeouts and sysctls are set", ownSettings);
 
-    test("a task that is gone leaves no route, no element and no flow [20, 35]", async () => {
+    test("a removed task leaves no route, set element or flow", async () => {
       const far3 = LAB_TASKS.find((task) => task.name === "far3");
       const mesh = lab.meshes.get(1);
       if (!far3 || !mesh) throw new Error("no far3");
@@ -560,7 +555,7 @@ export function describeMatrix(options: MatrixOptions): void {
       ]);
     });
 
-    test("what others flush or add is mended by the next check and counted [22, 35]", async () => {
+    test("the next check repairs and counts external changes", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");
       const bridge = bridgeName(networkId("netA"));
@@ -579,7 +574,7 @@ export function describeMatrix(options: MatrixOptions): void {
         "ip neigh del 192.168.77.3 dev shmesh",
         "bridge fdb del 02:53:c0:a8:4d:03 dev shmesh dst 192.168.77.3 self",
         `sysctl -qw net.ipv4.conf.${bridge}.proxy_arp=0`,
-        // The host's own affair: our bridges have a setting of theirs.
+        // The host-wide sysctl is not repaired, because shoal's bridges have their own flags.
         "sysctl -qw net.bridge.bridge-nf-call-iptables=0",
         `ip link set dev ${bridge} type bridge nf_call_iptables 0`,
       ]) {
@@ -597,7 +592,8 @@ export function describeMatrix(options: MatrixOptions): void {
         forwarding: 1,
         sysctl: 2,
       });
-      // Its chains, and a jump per built-in chain of the table and in DOCKER-USER.
+      // For iptables: one repair for the chains, and one for each jump from the table's built-in chains and
+      // DOCKER-USER.
       if (isNft) expect(repairs["nft-table"]).toBe(1);
       else expect(repairs["iptables-chains"]).toBe(5);
       if (isIpvs) expect(repairs["ipvs"]).toBeGreaterThan(10);
@@ -607,21 +603,21 @@ export function describeMatrix(options: MatrixOptions): void {
         ["service address", lab.tcp("cA1", FAR_VIP, 80), "far3 10.101.0.11"],
       ]);
       if (!isNft) return;
-      // One element, by hand: seen by the digest of the listed table.
+      // A manual change to one set is detected by the digest of the table listing.
       await lab.inside("h1", ["nft", "flush", "set", "ip", "shoal", "gateways"]);
       await mesh.check();
       await mesh.check();
       expect(mesh.status().repairs["nft-table"]).toBe(1);
     });
 
-    test("a deleted mesh device is made again at once, by the link event", async () => {
+    test("a deleted VXLAN device is recreated at once, on the link event", async () => {
       await lab.inside("h1", ["ip", "link", "del", "shmesh"]);
       const probe = () => lab.tcp("cA1", FAR_VIP, 80);
       expect(await eventually("far3 10.101.0.11", probe)).toBe("far3 10.101.0.11");
       expect(await lab.tcp("cli", UNDERLAY(1), 8081)).toBe(`far3 ${CLIENT}`);
     });
 
-    test("INPUT rules are made where INPUT filters, DOCKER-USER comes first again [16b, 24]", async () => {
+    test("accepts are added if INPUT filters, and DOCKER-USER is moved back to the top", async () => {
       const mesh = lab.meshes.get(2);
       await lab.inside("h2", ["iptables", "-P", "INPUT", "DROP"]);
       await lab.inside("h2", ["iptables", "-I", "FORWARD", "-j", "DROP"]);
@@ -639,9 +635,9 @@ export function describeMatrix(options: MatrixOptions): void {
       await lab.inside("h2", ["iptables", "-P", "INPUT", "ACCEPT"]);
     });
 
-    test("what DOCKER-USER leaves to the engine is let in all the same", async () => {
+    test("overlay traffic is accepted even if DOCKER-USER returns early", async () => {
       const mesh = lab.meshes.get(2);
-      // As ufw-docker does for private addresses, before the engine drops what it has not published.
+      // ufw-docker adds such a rule for private addresses. Docker's rules then drop unpublished traffic.
       const early = ["DOCKER-USER", "-s", "10.0.0.0/8", "-j", "RETURN"];
       await lab.inside("h2", ["iptables", "-I", ...early]);
       await lab.inside("h2", ["iptables", "-A", "FORWARD", "-j", "DROP"]);
@@ -657,7 +653,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await probe()).toBe("web3 10.101.0.12");
     });
 
-    test("a new container's port gets its hairpin flag by the link event", async () => {
+    test("a new container's port gets hairpin mode on the link event", async () => {
       const port = "v0web1";
       const flag = async () => {
         const shown = await lab.inside("h1", ["bridge", "-d", "link", "show", "dev", port]);
@@ -667,7 +663,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await eventually("on", flag)).toBe("on");
     });
 
-    test("another back-end takes over while clients ask, and hands back", async () => {
+    test("switching to another backend and back loses no connections", async () => {
       const mesh = lab.meshes.get(1);
       if (!mesh) throw new Error("no mesh");
       const other = backend === "iptables" ? "nftables" : "iptables";
@@ -703,7 +699,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(state.asked).toBeGreaterThan(1);
     });
 
-    test("a restarted agent takes over from the table on disk, without a gap, and serves DNS [21, 23]", async () => {
+    test("a restarted agent resumes from the saved table without a gap and serves DNS", async () => {
       await lab.meshes.get(1)?.stop();
       expect(await lab.tcp("cli", UNDERLAY(1), 8081)).toBe(`far3 ${CLIENT}`);
       const agent = await lab.startAgent(1);
@@ -733,7 +729,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await lab.tcp("cA1", FAR_VIP, 80)).toBe("far3 10.101.0.11");
     });
 
-    test("wipe removes everything that shoal made", async () => {
+    test("wipe removes all of shoal's objects", async () => {
       const mesh = lab.meshes.get(2);
       await mesh?.wipe();
       const shown = async (...argv: string[]) => (await lab.inside("h2", argv)).stdout;
@@ -744,7 +740,7 @@ export function describeMatrix(options: MatrixOptions): void {
       expect(await shown("ip", "route", "show", "table", "all", "proto", "117")).toBe("");
       expect(await shown("ip", "rule")).not.toContain("fwmark");
       expect(await shown("iptables", "-S")).not.toContain("0x10000000");
-      // The device's end is an event: it must not be made again.
+      // Deleting the device causes a link event, which must not recreate it.
       await mesh?.settled();
       await mesh?.check();
       expect(await shown("ip", "link", "show", "dev", "shmesh")).toBe("");

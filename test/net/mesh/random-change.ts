@@ -1,6 +1,6 @@
 /**
- * A table that changes at random, as no cluster would: tasks and services come, go and move, take each
- * other's addresses and ports, networks lose IPv6 or become encrypted, options change.
+ * An endpoint table with random changes, more extreme than in a real cluster: tasks and services appear, move and take
+ * each other's addresses and ports, networks lose IPv6 or become encrypted, and options change.
  */
 import { address6Of } from "../../../core/allocator/address6.ts";
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
@@ -17,13 +17,13 @@ export type ChangingTable = {
   table: MeshTable;
   present: ReadonlySet<string>;
   options: PlanOptions;
-  /** Changes a few services and tasks; now and then something that concerns all. */
+  /** Changes a few services and tasks, and occasionally an input that forces a full plan. */
   change(): void;
 };
 
 const NETWORKS = ["netA", "netB", "netC", "netI", "ingress"];
 
-/** The lab's cluster as node 1 sees it, and what becomes of it. */
+/** Starts from node 1's lab table. */
 export function changingTable(seed: number): ChangingTable {
   const random = seededRandom(seed);
   const below = (count: number) => Math.floor(random() * count);
@@ -36,9 +36,9 @@ export function changingTable(seed: number): ChangingTable {
   applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
   const networks = new Map(table.networks);
   const peers = new Map(table.peers);
-  /** How often somebody asks for what another has. */
+  /** The probability of choosing an address or port that is already taken. */
   const clash = [0, 0.05, 0.4][seed % 3] ?? 0;
-  /** Addresses that nobody had yet; after as many, old ones are given again. */
+  /** The next unused host number. Addresses are reused once the range is exhausted. */
   let fresh = 40;
   const takenHosts = () =>
     [...table.endpoints.values()]
@@ -184,7 +184,7 @@ export function changingTable(seed: number): ChangingTable {
       } else if (what < 0.17) {
         state.present = new Set(NETWORKS.filter(() => random() < 0.5).map(networkId));
       } else if (what < 0.2) {
-        // As after a lost session: everything as it should be, in other objects.
+        // Simulate a full resync after a reconnect, which replaces every object.
         applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
       }
     },

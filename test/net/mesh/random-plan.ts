@@ -1,10 +1,10 @@
-/** Filter plans out of a seed: the lab's cluster with random services, tasks and networks in it. */
+/** Generates filter plans from a seed: the lab cluster with random services, tasks and networks. */
 import { PUBLISH_POLICIES } from "../../../core/objects/balancing.ts";
 import { type FilterPlan, planMesh, type PlanOptions } from "../../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { LAB_TASKS, labEndpoint, type LabTask, labTable, networkId, NODE_ID } from "./lab-state.ts";
 
-/** A small generator of numbers in [0, 1). Source: mulberry32, public domain. */
+/** Returns a seeded generator of numbers in [0, 1). Source: mulberry32, public domain. */
 export function seededRandom(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
@@ -15,7 +15,7 @@ export function seededRandom(seed: number): () => number {
   };
 }
 
-/** A table of node 1; those of one `shape` have much in common, as before and after a change. */
+/** Returns a random table for node 1. Tables with the same `shape` are similar, as before and after a change. */
 export function randomTable(
   shape: number,
   change: number,
@@ -23,7 +23,7 @@ export function randomTable(
   const table = labTable(1);
   const stable = seededRandom(shape);
   const random = seededRandom(shape * 1_000 + change);
-  /** Of what services ask for beside; the rest is as without. */
+  /** A separate generator for balancing options, so that they do not disturb the other random choices. */
   const taste = seededRandom(shape * 1_000 + change + 500);
   const serviceCount = Math.floor(stable() * 60);
   for (let service = 0; service < serviceCount; service += 1) {
@@ -82,7 +82,7 @@ export function randomTable(
   return { table, options: { underlayMtu: 1500, balance, hasBrNetfilter: true } };
 }
 
-/** The plan of such a table. */
+/** Returns the filter plan of `randomTable`. */
 export function randomPlan(shape: number, change: number): FilterPlan {
   const { table, options } = randomTable(shape, change);
   const plan = planMesh(table, new Set(), options);

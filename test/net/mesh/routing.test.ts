@@ -9,7 +9,7 @@ import { labTable } from "./lab-state.ts";
 const OPTIONS = { underlayMtu: 1500, balance: "random", hasBrNetfilter: true } as const;
 const OPEN = "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n";
 
-/** A host on which nothing is yet, and what it was asked; `answers` by the command's beginning. */
+/** Returns an empty fake host that records commands. `answers` maps command prefixes to output. */
 function recordingHost(answers: Record<string, string> = {}) {
   const asked: { line: string; stdin: string | undefined }[] = [];
   const run = async (argv: string[], stdin?: string): Promise<CommandResult> => {
@@ -23,7 +23,7 @@ function recordingHost(answers: Record<string, string> = {}) {
 }
 const isSix = ({ line }: { line: string }) => line.includes("-6") || line.includes("ip6tables");
 
-test("while no network has IPv6 no command of it is run", async () => {
+test("runs no IPv6 command while no network has IPv6", async () => {
   const { run, asked } = recordingHost();
   const routing = kernelRouting(run);
   const plan = planMesh(labTable(1), new Set(), OPTIONS);
@@ -37,7 +37,7 @@ test("while no network has IPv6 no command of it is run", async () => {
   expect(asked.filter(({ line }) => line.includes("ipv6"))).toEqual([]);
 });
 
-test("IPv6 is made after the device is allowed it, and before the filter refers to it", async () => {
+test("configures IPv6 after enabling it on the device and before applying the filter", async () => {
   const { run, asked } = recordingHost();
   const routing = kernelRouting(run);
   const table = emptyTable();
@@ -57,7 +57,7 @@ test("IPv6 is made after the device is allowed it, and before the filter refers 
   expect(place("ip -6 -force")).toBeLessThan(place("filter"));
 });
 
-test("what an earlier run left of IPv6 is seen without being asked for", async () => {
+test("detects IPv6 state from an earlier run even if IPv6 is not planned", async () => {
   const shmesh = {
     ifname: "shmesh",
     ifindex: 4,
@@ -69,7 +69,7 @@ test("what an earlier run left of IPv6 is seen without being asked for", async (
   expect([...(six?.addresses.keys() ?? [])]).toEqual(["fd73:686f:616c::aff:ff01/128 dev shmesh"]);
 });
 
-test("ip6tables is asked only where IPv6 is, and once more at its end", async () => {
+test("runs ip6tables only while IPv6 is planned, and once more to clean up", async () => {
   const { run, asked } = recordingHost({
     "ip6tables -w -S": "-P INPUT DROP\n-P FORWARD ACCEPT\n",
   });
@@ -86,7 +86,7 @@ test("ip6tables is asked only where IPv6 is, and once more at its end", async ()
   expect(asked.filter(isSix)).toEqual([]);
 });
 
-test("a new container's port is no drift, one that has lost its flag is", async () => {
+test("a new bridge port is not drift, but a port that lost hairpin mode is", async () => {
   const port = (ifindex: number, hairpin: boolean) => ({
     ifname: `veth${ifindex}`,
     ifindex,
@@ -105,11 +105,11 @@ test("a new container's port is no drift, one that has lost its flag is", async 
   expect(asked.at(-1)?.stdin).toBe("link set dev veth1 hairpin on\n");
   expect(await mend(port(1, true), port(2, false))).toBe(0);
   expect(await mend(port(1, false), port(2, true))).toBe(1);
-  // Made anew, under the same name.
+  // A recreated port has the same name but a new index.
   expect(await mend({ ...port(3, false), ifname: "veth1" })).toBe(0);
 });
 
-test("our bridges are filtered by a setting of their own, and nobody else's are", async () => {
+test("enables netfilter per bridge, on shoal's bridges only", async () => {
   const bridge = (ifname: string, nf_call_iptables: number) => ({
     ifname,
     ifindex: 7,

@@ -93,7 +93,7 @@ for (const variant of ["nft", "legacy"] as const) {
       expect(await rulesOf("INPUT")).toEqual(accepts);
     });
 
-    test("routing rules of others in the mesh's range of priorities are not taken for ours", async () => {
+    test("other software's routing rules in shoal's priority range are left alone", async () => {
       await must("ip rule add pref 20002 fwmark 0x100/0xff00 lookup 100");
       await must("ip rule add pref 21000 fwmark 0x5 lookup 100");
       await must("ip rule add pref 25000 iif lo lookup 100");

@@ -10,7 +10,7 @@ import { waitFor } from "../../../scripts/lab/command.ts";
 import { labService, labTable, UNDERLAY } from "./lab-state.ts";
 
 const HOST = UNDERLAY(1);
-/** The host's own address, as the kernel's tools tell it. */
+/** The host's interface, with only the fields that are read. */
 const INTERFACES = [{ name: "eth0", addresses: [{ address: HOST }] }] as unknown as Interface[];
 const OPTIONS = { underlayMtu: 1500, balance: "random", hasBrNetfilter: true } as const;
 
@@ -20,7 +20,7 @@ function planOf(table: MeshTable) {
   return plan;
 }
 
-/** A flow from a client to a port of this host that a task answers. */
+/** Returns a flow from a client to a port on this host, forwarded to a task. */
 const flow = (protocol: "tcp" | "udp", askedPort: number, task: string): Flow => ({
   family: "ipv4",
   replySource: addressDigits("ipv4", task),
@@ -55,14 +55,14 @@ const fail = (message: string) => {
   throw new Error(message);
 };
 
-test("clients of a port that is another service's now, or nobody's, do not stay with the last one", async () => {
+test("deletes flows through a port that is unpublished or moved to another service", async () => {
   const table = labTable(1);
   const [here, there] = ["10.101.0.21", "10.103.0.33"];
   const { fake, forgotten } = fakeFlows([
     flow("udp", 9_000, here),
     flow("tcp", 8_080, here),
     flow("tcp", 8_082, there),
-    // Of a container that is no task.
+    // A flow to a standalone container.
     flow("tcp", 8_082, "172.17.0.5"),
   ]);
   const stale = forgetStaleFlows(fake, fail);
@@ -77,11 +77,11 @@ test("clients of a port that is another service's now, or nobody's, do not stay 
     table.services.set(`service/${service.serviceId}`, { ...service, ports: [] });
   }
   await serve();
-  // A connection whose task is still reached ends with the task; to the other one there is no way any more.
+  // TCP flows are kept if their task is still reachable, and deleted otherwise.
   expect(forgotten.toSorted()).toEqual(["tcp 8082 of 10.103.0.33", "udp 9000 of 10.101.0.21"]);
 });
 
-test("UDP that began while others had taken the rules away is translated once they are back", async () => {
+test("deletes UDP flows that started while the NAT rules were missing", async () => {
   const { fake, asked } = fakeFlows([]);
   const stale = forgetStaleFlows(fake, fail);
   const plan = planOf(labTable(1));

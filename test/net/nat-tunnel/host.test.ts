@@ -3,24 +3,21 @@ import { join } from "node:path";
 
 const canTry = process.getuid?.() === 0 && Bun.which("unshare") !== null;
 
-test.skipIf(!canTry)(
-  "a port that was taken and a device that was removed are had again",
-  async () => {
-    const script = join(import.meta.dir, "lab-host.ts");
-    const child = Bun.spawn(["unshare", "--net", process.execPath, script], {
-      stdio: ["ignore", "pipe", "inherit"],
-    });
-    expect(JSON.parse(await new Response(child.stdout).text())).toEqual([
-      expect.stringContaining(
-        "Failed to listen on UDP 4792 for the NAT tunnel: check whether another process uses the port",
-      ),
-      "to itself",
-      "whole: true",
-      "whole: false",
-      "woken: false",
-      "whole: true",
-      "whole: true",
-      "to another",
-    ]);
-  },
-);
+test.skipIf(!canTry)("recovers from a port that is in use and from a deleted device", async () => {
+  const script = join(import.meta.dir, "lab-host.ts");
+  const child = Bun.spawn(["unshare", "--net", process.execPath, script], {
+    stdio: ["ignore", "pipe", "inherit"],
+  });
+  expect(JSON.parse(await new Response(child.stdout).text())).toEqual([
+    expect.stringContaining(
+      "Failed to listen on UDP 4792 for the NAT tunnel: check whether another process uses the port",
+    ),
+    "to itself",
+    "whole: true",
+    "whole: false",
+    "woken: false",
+    "whole: true",
+    "whole: true",
+    "to another",
+  ]);
+});

@@ -1,4 +1,6 @@
-/** In a network namespace of its own (host.test.ts): the device and the port are taken, lost and had again. */
+/**
+ * Run by host.test.ts in its own network namespace. It opens the tun device and the port, loses them and reopens them.
+ */
 import { commandRunner } from "../../../net/mesh/backends/backend.ts";
 import { passageAddress } from "../../../net/mesh/plan/names.ts";
 import { openPassage, placeOf } from "../../../net/nat-tunnel/host.ts";
@@ -14,7 +16,7 @@ const open = (index = 1) =>
     port: PORT,
     mtu: 1_500,
     fromHost: (packet) => {
-      // The kernel itself looks for routers in IPv6.
+      // Ignore the IPv6 router solicitations that the kernel sends.
       if (packet[0] === 0x45) heard.push(packet.subarray(28).toString());
     },
     fromNet: (data) => heard.push(data.toString()),
@@ -35,18 +37,18 @@ seen.push(heard.join(), `whole: ${host.isWhole()}`);
 
 await run(["ip", "link", "del", "viashoal"]);
 host.wait(0);
-// Nothing wakes it any more: it waits as long as it is asked to.
+// The deleted device must not wake the poll any more.
 seen.push(`whole: ${host.isWhole()}`, `woken: ${host.wait(50)}`);
 host.close();
 const next = await open();
 seen.push(`whole: ${next.isWhole()}`);
 next.close();
 
-// As the last node that there can be: its packets to the first one beyond the marks come by the device.
+// Test the highest node index, sending to index 4,096. Both use the second placeholder subnet.
 heard.length = 0;
 await run(["ip", "link", "del", "viashoal"]);
 const last = await open(65_535);
-// What is sent before the kernel has noted the new device's carrier is lost.
+// Retry, because packets are lost until the kernel notices the new device's carrier.
 for (let turns = 0; turns < 100 && heard.length === 0; turns++) {
   last.send(Buffer.from("to another"), placeOf(passageAddress(4_096), 4_789));
   last.wait(100);

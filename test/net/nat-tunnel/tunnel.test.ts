@@ -1,4 +1,4 @@
-/** Nodes on a network in which a translation stands before some: what it has not seen go out does not come in. */
+/** Tests the NAT tunnel on a simulated network with public nodes and nodes behind NAT. */
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomInt } from "node:crypto";
 import { createPassage, type Passage } from "../../../net/nat-tunnel/tunnel.ts";
@@ -20,9 +20,9 @@ const INDEX = { out: 1, in: 2, far: 3, alt: 4 } as const;
 type Name = keyof typeof INDEX;
 
 let nowMs = 0;
-/** There is one number for all. */
+/** Makes all sessions use the same number. */
 let isCrowded = false;
-/** By place: who is there. */
+/** The node at each UDP address. */
 let there: Map<string, Pick<Passage, "fromNet" | "open">>;
 let sent: { data: Buffer; from: Buffer; to: Buffer }[];
 let arrived: string[];
@@ -64,7 +64,7 @@ function start(name: Name, at: Buffer, identity: string = name) {
     ...passage,
     follow,
     trust: (known: TlsIdentity) => passage.follow({ nodeId: name, peers }, known),
-    /** The translation gives it another address and port. */
+    /** Simulates the NAT assigning the node a new address and port. */
     moveTo: (next: Buffer) => {
       there.delete(own.toString("hex"));
       own = next;
@@ -77,10 +77,10 @@ function start(name: Name, at: Buffer, identity: string = name) {
   };
 }
 
-/** Until nothing is under way. */
+/** Delivers packets until none is in flight. */
 function run() {
   const seen: typeof sent = [];
-  // The buffer of the socket is one for all packets.
+  // Reuse one address buffer for all packets, as the real socket does.
   const from = Buffer.alloc(6);
   for (let next = sent.shift(); next && seen.length < 1_000; next = sent.shift()) {
     seen.push(next);
@@ -97,7 +97,7 @@ const pass = (seconds: number, ...all: Pick<Passage, "tick">[]) => {
   }
 };
 
-test("both speak once the inner node has dialed, also from another place", () => {
+test("traffic flows both ways after the node behind NAT dials, and after its address changes", () => {
   const outer = start("out", OUT);
   outer.say("in", "lost");
   const inner = start("in", place(7));
@@ -113,7 +113,7 @@ test("both speak once the inner node has dialed, also from another place", () =>
   expect(arrived.at(-1)).toBe("in has from 1: again");
 });
 
-test("an agent that begins anew is found again, on either side", () => {
+test("reconnects after either agent restarts", () => {
   start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -129,7 +129,7 @@ test("an agent that begins anew is found again, on either side", () => {
   expect(arrived.slice(1)).toEqual(["in has from 1: there", "out has from 2: too"]);
 });
 
-test("a way that is cut is tried until it is there", () => {
+test("retries until a broken path is restored", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -141,7 +141,7 @@ test("a way that is cut is tried until it is there", () => {
   expect([outer.open(), inner.open()]).toEqual([[2], [1]]);
 });
 
-test("what fits the mesh fits the passage: a packet has 22 bytes more", () => {
+test("adds 22 bytes to a packet, so the overlay MTU still fits", () => {
   start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -149,7 +149,7 @@ test("what fits the mesh fits the passage: a packet has 22 bytes more", () => {
   expect(sent.map(({ data }) => data.length)).toEqual([1_472]);
 });
 
-test("nodes behind different translations speak over one that both have dialed", () => {
+test("relays between nodes behind different NATs", () => {
   start("out", OUT);
   const [inner, far] = [start("in", place(7)), start("far", place(9))];
   run();
@@ -158,7 +158,7 @@ test("nodes behind different translations speak over one that both have dialed",
   expect(arrived).toEqual(["far has from 2: ship", "in has from 3: shore"]);
 });
 
-test("of those that forward, one is taken that reaches the other", () => {
+test("selects a relay that reaches the other node", () => {
   const [out, alt] = [start("out", OUT), start("alt", ALT)];
   const [inner, far] = [start("in", place(7)), start("far", place(9))];
   run();
@@ -169,7 +169,7 @@ test("of those that forward, one is taken that reaches the other", () => {
     whole.follow();
     broken.follow("far");
     pass(20, out, alt, inner, far);
-    // Both begin, and each finds the way within two turns.
+    // Both nodes send, and each finds the working relay within two timeouts.
     for (let n = 0; n < 3; n++) {
       inner.say("far", "?");
       far.say("in", "!");
@@ -185,7 +185,7 @@ test("of those that forward, one is taken that reaches the other", () => {
   }
 });
 
-test("nodes that share a number, as there are too few, are told apart", () => {
+test("distinguishes nodes that share a session number", () => {
   isCrowded = true;
   const outer = start("out", OUT);
   const inner = start("in", place(7));
@@ -204,7 +204,7 @@ test("nodes that share a number, as there are too few, are told apart", () => {
     "in has from 1: four",
     "far has from 1: five",
   ]);
-  // Another one's number is not taken for that of an agent that has begun anew.
+  // After a restart, a lost session must be detected even if another node now uses its number.
   arrived = [];
   nowMs += 1_000;
   const next = start("out", OUT);
@@ -215,7 +215,7 @@ test("nodes that share a number, as there are too few, are told apart", () => {
   expect(arrived).toEqual(["in has from 1: here", "far has from 1: there"]);
 });
 
-test("what is repeated, changed or a stranger's is not taken", () => {
+test("rejects replayed, modified and foreign packets", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   const said = run();
@@ -228,7 +228,7 @@ test("what is repeated, changed or a stranger's is not taken", () => {
   const changed = Buffer.from(packet.data);
   changed[10] = (changed[10] ?? 0) ^ 1;
   outer.fromNet(changed, thief);
-  // What was overheard leads nowhere, wherever it is said from.
+  // Replay the captured messages from both the attacker's and the original address.
   for (const { data, to } of said) if (to.equals(OUT)) outer.fromNet(data, thief);
   for (const { data, to } of said) if (to.equals(OUT)) outer.fromNet(data, place(7));
   run();
@@ -239,7 +239,7 @@ test("what is repeated, changed or a stranger's is not taken", () => {
   expect(there.get(thief.toString("hex"))?.open()).toEqual([]);
 });
 
-test("strangers get no more bytes than they send, and keep nobody out", () => {
+test("unauthenticated senders cannot amplify traffic or lock out peers", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   const hello = run().find(({ data }) => data.includes('"hello"'));
@@ -264,7 +264,7 @@ test("strangers get no more bytes than they send, and keep nobody out", () => {
   expect(outer.open()).toEqual([2]);
 });
 
-test("a packet that comes late does not lead back to where its node was", () => {
+test("a reordered packet does not restore a node's old address", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -281,7 +281,7 @@ test("a packet that comes late does not lead back to where its node was", () => 
   ]);
 });
 
-test("a node that was removed is neither heard nor spoken to", () => {
+test("exchanges no packets with a removed node", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -294,7 +294,7 @@ test("a node that was removed is neither heard nor spoken to", () => {
   expect([outer.open(), inner.open()]).toEqual([[], []]);
 });
 
-test("keys are changed, and end when a node's certificate is believed no more", () => {
+test("rotates keys, and drops a node whose certificate is no longer trusted", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
   run();
@@ -306,7 +306,7 @@ test("keys are changed, and end when a node's certificate is believed no more", 
     return arrived.splice(0).length;
   };
   expect(talk(90)).toBe(90);
-  // The cluster has other roots now, which the inner node has no certificate of.
+  // Switch to a root CA that did not sign the dialing node's certificate.
   const other = tls.get("stranger");
   if (!other) throw new Error("No other cluster");
   outer.trust(other);

@@ -12,7 +12,7 @@ describe("readDerElement()", () => {
     }
   });
 
-  test("gives an element within bounds or a refusal for any bytes", () => {
+  test("returns an element within bounds or throws, for any input", () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 40 }), (bytes) => {
         try {

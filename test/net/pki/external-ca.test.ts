@@ -50,7 +50,7 @@ afterEach(async () => {
   await Promise.all(servers.splice(0).map((server) => server.stop(true)));
 });
 
-/** A CA that answers so; gives its URL. */
+/** Starts a fake CA with this handler and returns its URL. */
 function serve(
   answer: (body: { certificate_request: string }) => Response | Promise<Response>,
   tls = serverTls,
@@ -59,7 +59,7 @@ function serve(
     port: 0,
     hostname: "127.0.0.1",
     tls: { cert: tls.certificatePem, key: tls.keyPem },
-    // What the client sends is checked where it matters.
+    // The tests that depend on the body check its shape.
     fetch: async (request) => answer((await request.json()) as { certificate_request: string }),
   });
   servers.push(server);
@@ -84,7 +84,7 @@ const whyOf = async (urls: string[], set = {}) => {
   return failure.message;
 };
 
-test("the certificate that the CA signs is taken; the request names node, role and cluster", async () => {
+test("sends the node, role and cluster, and returns the signed certificate", async () => {
   let asked: unknown;
   const url = serve(async (body) => {
     asked = body;
@@ -99,12 +99,12 @@ test("the certificate that the CA signs is taken; the request names node, role a
   });
 });
 
-test("addresses are tried in turn until one signs", async () => {
+test("tries the URLs in order until one signs", async () => {
   const refusing = serve(() => Response.json({ success: false, errors: [{ message: "no" }] }));
   expect(await ask(["https://127.0.0.1:1/sign", refusing, good()])).toContain("BEGIN CERTIFICATE");
 });
 
-describe("what is not the certificate asked for is refused:", () => {
+describe("rejects a certificate that does not match the request:", () => {
   test.each([
     ["another root's", () => sign(foreign, csrPem), "not signed by the root"],
     [
@@ -126,7 +126,7 @@ describe("what is not the certificate asked for is refused:", () => {
   });
 });
 
-describe("an answer that is none:", () => {
+describe("rejects an invalid response:", () => {
   test.each([
     ["no JSON", () => new Response("<html>"), "not in CFSSL format: <html>"],
     ["another JSON", () => Response.json({ certificate: "x" }), "not in CFSSL format"],
@@ -147,7 +147,7 @@ describe("an answer that is none:", () => {
     expect(await whyOf([serve(answer)])).toContain(why);
   });
 
-  test("an endless one is cut off", async () => {
+  test("an endless body", async () => {
     const url = serve(
       () =>
         new Response(
@@ -163,7 +163,7 @@ describe("an answer that is none:", () => {
   });
 });
 
-test("a server that does not answer costs the attempt's time, all of them the call's", async () => {
+test("enforces the timeouts per URL and per call", async () => {
   const { promise, resolve } = Promise.withResolvers<void>();
   const slow = serve(() => promise.then(() => new Response()));
   const startMs = performance.now();
@@ -177,7 +177,7 @@ test("a server that does not answer costs the attempt's time, all of them the ca
   expect(performance.now() - startMs).toBeLessThan(promised(1_500));
 });
 
-test("a server of another root, or of another host, is sent nothing", async () => {
+test("sends nothing to a server with the wrong root or host name", async () => {
   let isAsked = false;
   const answer = () => {
     isAsked = true;
@@ -188,7 +188,7 @@ test("a server of another root, or of another host, is sent nothing", async () =
   expect(isAsked).toBe(false);
 });
 
-test("a bad request is the caller's fault", async () => {
+test("rejects an invalid CSR with invalid-argument", async () => {
   const request = { csrPem: "x", nodeId: "n1", role: "worker", clusterId: "c1" } as const;
   expect((await failureOf(ask([good()], { request }))).code).toBe("invalid-argument");
 });

@@ -52,7 +52,7 @@ function derOf(pem: string): Buffer {
 }
 
 describe("createRootCa()", () => {
-  test("gives a self-signed CA of 20 years named swarm-ca", () => {
+  test("creates a self-signed CA named swarm-ca, valid for 20 years", () => {
     const root = parseCertificate(ca.certificatePem);
     expect(root.subject).toBe("CN=swarm-ca");
     expect(root.ca).toBe(true);
@@ -63,11 +63,11 @@ describe("createRootCa()", () => {
 });
 
 describe("readRootCa()", () => {
-  test("takes a root with its key, as they are", () => {
+  test("returns a valid root and key unchanged", () => {
     expect(readRootCa({ ...ca, nowMs: Date.now() })).toEqual(ca);
   });
 
-  test("says what is wrong with one", async () => {
+  test("explains why a root is rejected", async () => {
     const other = await createRootCa();
     const node = await issue();
     const late = Date.now() + 19.5 * 365 * DAY_MS;
@@ -84,7 +84,7 @@ describe("readRootCa()", () => {
   });
 });
 
-/** A root whose key has another identifier than ours have, as those of Go 1.25 and later. */
+/** Creates a root whose key identifier is computed differently from shoal's, as Go 1.25 and later do. */
 async function foreignRoot(
   identifier: string | undefined,
   others: x509.Extension[] = [],
@@ -113,9 +113,9 @@ async function foreignRoot(
   });
 }
 
-describe("a root of the user's own", () => {
+describe("a user-supplied root", () => {
   test.each(["00112233445566778899aabbccddeeff00112233", "0102", undefined])(
-    "makes certificates that nodes believe, with key identifier %p",
+    "issues certificates that nodes trust, with key identifier %p",
     async (identifier) => {
       const root = await foreignRoot(identifier);
       const { certificatePem } = await issue({ ca: root });
@@ -127,7 +127,7 @@ describe("a root of the user's own", () => {
     },
   );
 
-  test("is refused when its certificates would not be believed", async () => {
+  test("is rejected if nodes would not trust its certificates", async () => {
     const forCode = new x509.ExtendedKeyUsageExtension([x509.ExtendedKeyUsage.codeSigning]);
     const root = await foreignRoot("0102", [forCode]);
     const failure = await failureOf(proveRoot(root));
@@ -136,7 +136,7 @@ describe("a root of the user's own", () => {
   });
 });
 
-test("checkNewCertificate() refuses what others would not believe", async () => {
+test("checkNewCertificate() rejects a wrong root or key", async () => {
   const other = await createRootCa();
   const given = await issue();
   const caCertificatePem = other.certificatePem + ca.certificatePem;
@@ -190,13 +190,13 @@ describe("issueCertificate()", () => {
     expect(serials.size).toBe(nodeIds.length);
   });
 
-  test("marks workers as such", async () => {
+  test("sets the worker role", async () => {
     const { certificatePem } = await issue({ role: "worker" });
     expect(parseCertificate(certificatePem).subject).toContain("OU=swarm-worker");
     expect(readCertificate(certificatePem).role).toBe("worker");
   });
 
-  test("names the node id and the given names", async () => {
+  test("includes the node ID and the given names as SANs", async () => {
     const { certificatePem } = await issue({ sans: ["10.0.0.1", "host.example"] });
     const names = parseCertificate(certificatePem).subjectAltName;
     expect(names).toBe("DNS:node1, IP Address:10.0.0.1, DNS:host.example");
@@ -208,14 +208,14 @@ describe("issueCertificate()", () => {
     expect(readCertificate(certificatePem).notAfterMs).toBe(rootEndsMs);
   });
 
-  test("refuses a life of less than an hour", async () => {
+  test("rejects a lifetime of less than an hour", async () => {
     expect((await failureOf(issue({ lifetimeMs: HOUR_MS - 1 }))).message).toContain("3599999 ms");
   });
 
   test("refuses a request whose signature does not match", async () => {
     const { csrPem } = await createKeyAndCsr();
     const other = await createKeyAndCsr();
-    // The other request's key under this request's signature.
+    // Combine the other request's key with this request's signature.
     const tampered = derOf(other.csrPem);
     const mine = derOf(csrPem);
     mine.copy(tampered, tampered.length - 32, mine.length - 32);
@@ -223,7 +223,7 @@ describe("issueCertificate()", () => {
     expect((await failureOf(issue({ csrPem: text }))).message).toContain("certificate request");
   });
 
-  test("refuses garbage, an oversized text and a key of another curve", async () => {
+  test("rejects garbage, an oversized request and a key on another curve", async () => {
     expect((await failureOf(issue({ csrPem: "hello" }))).message).toContain(
       "not a valid PKCS #10 request",
     );
@@ -246,7 +246,7 @@ describe("issueCertificate()", () => {
       "/CN=evil",
       "-keyout",
       join(dir, "key"),
-      // Newer ones print their progress to standard output, too.
+      // Write to a file, because newer OpenSSL versions print progress to standard output.
       "-out",
       csrPath,
     ]);
@@ -317,7 +317,7 @@ describe("issueCertificate()", () => {
 });
 
 describe("isIssuedBy()", () => {
-  test("accepts the own CA within the certificate's life only", async () => {
+  test("accepts the cluster's CA only within the validity period", async () => {
     const { certificatePem } = await issue();
     const certificate = parseCertificate(certificatePem);
     const root = parseCertificate(ca.certificatePem);
@@ -339,7 +339,7 @@ describe("isIssuedBy()", () => {
 });
 
 describe("readCertificate()", () => {
-  test("refuses what is no node's certificate", () => {
+  test("rejects anything but a node certificate", () => {
     expect(() => readCertificate(ca.certificatePem)).toThrow(
       '"CN=swarm-ca" is not a node certificate',
     );
@@ -351,7 +351,7 @@ describe("readCertificate()", () => {
 });
 
 describe("tlsInfo()", () => {
-  test("names, of two trusted roots, the one that signed the certificate", async () => {
+  test("selects the trusted root that signed the certificate", async () => {
     const other = await createRootCa();
     const both = ca.certificatePem + other.certificatePem;
     const { certificatePem } = await issue({ ca: other });

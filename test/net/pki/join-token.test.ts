@@ -38,18 +38,18 @@ describe("makeJoinToken()", () => {
 });
 
 describe("caDigest()", () => {
-  test("is SHA-256 of the PEM's bytes, as SwarmKit's", () => {
+  test("is the SHA-256 of the PEM bytes, as in SwarmKit", () => {
     const hex = createHash("sha256").update(pem).digest("hex");
     expect(caDigest(pem)).toBe(BigInt(`0x${hex}`).toString(36).padStart(50, "0"));
   });
 
-  test("does not depend on the line ends of the text", () => {
+  test("does not depend on line endings", () => {
     expect(caDigest(pem.replaceAll("\n", "\r\n").trim())).toBe(caDigest(pem));
   });
 });
 
 describe("parseJoinToken()", () => {
-  test("says what is wrong", () => {
+  test("explains why a token is invalid", () => {
     const token = makeJoinToken(pem, seededRandom(3));
     const cases: [string, string][] = [
       ["", 'does not start with "SWMTKN-"'],
@@ -67,7 +67,7 @@ describe("parseJoinToken()", () => {
     }
   });
 
-  test("refuses any text with invalid-argument or gives two whole parts", () => {
+  test("throws invalid-argument or returns two complete parts, for any input", () => {
     fc.assert(
       fc.property(fc.string({ maxLength: 120 }), (text) => {
         try {
@@ -83,7 +83,7 @@ describe("parseJoinToken()", () => {
 });
 
 describe("tokenSecretsEqual()", () => {
-  test("tells equal from unequal secrets of any length", () => {
+  test("compares secrets of any length", () => {
     expect(tokenSecretsEqual("abc", "abc")).toBe(true);
     expect(tokenSecretsEqual("abc", "abd")).toBe(false);
     expect(tokenSecretsEqual("abc", "ab")).toBe(false);

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { decodeCertificates, encodePem } from "../../../net/pki/pem.ts";
 
 describe("encodePem()", () => {
-  test("writes lines of 64 and ends in a newline", () => {
+  test("writes 64-character lines and a final newline", () => {
     const text = encodePem("CERTIFICATE", new Uint8Array(100));
     const lines = text.split("\n");
     expect(lines[1]).toHaveLength(64);

@@ -5,7 +5,7 @@ import { readOwnRequest } from "../../../net/pki/read-request.ts";
 
 const requestOf = (der: Uint8Array) => encodePem("CERTIFICATE REQUEST", der);
 
-test("reads the key of a node's request, and of none that differs from it anywhere", async () => {
+test("reads the key from a node's request and rejects any modified request", async () => {
   const { csrPem } = await createKeyAndCsr();
   const der = Buffer.from(csrPem.replaceAll(/-----[^-]+-----|\s/g, ""), "base64");
   const key = readOwnRequest(csrPem);

@@ -28,7 +28,7 @@ beforeEach(() => {
 afterEach(() => rmSync(dir, { recursive: true, force: true }));
 
 describe("savePki()", () => {
-  test("is read back by loadPki(), also after a second one", () => {
+  test("is read back by loadPki(), also after a second save", () => {
     expect(loadPki(dir)).toBeUndefined();
     savePki(dir, first);
     expect(loadPki(dir)).toEqual(first);
@@ -36,7 +36,7 @@ describe("savePki()", () => {
     expect(loadPki(dir)).toEqual(second);
   });
 
-  test("keeps the key from others and leaves no other file", () => {
+  test("restricts the key's permissions and leaves no temporary file", () => {
     savePki(dir, first);
     const paths = pkiPaths(dir);
     expect(statSync(paths.key).mode & 0o777).toBe(0o600);
@@ -57,7 +57,7 @@ describe("loadPki()", () => {
     expect(loadPki(dir)).toEqual(first);
   });
 
-  test("gives the new pair after a crash after it, and finishes the move", () => {
+  test("completes the update after a crash that follows the certificate's rename", () => {
     savePki(dir, first);
     const paths = pkiPaths(dir);
     writeFileSync(paths.keyNext, second.keyPem);
@@ -68,7 +68,7 @@ describe("loadPki()", () => {
     expect(existsSync(paths.keyNext)).toBe(false);
   });
 
-  test("refuses files that do not belong together, naming the file", () => {
+  test("rejects mismatched files and names the file", () => {
     savePki(dir, first);
     writeFileSync(pkiPaths(dir).key, second.keyPem);
     expect(() => loadPki(dir)).toThrow("node.key is missing or does not belong");
@@ -81,7 +81,7 @@ describe("loadPki()", () => {
 });
 
 describe("removePki()", () => {
-  test("leaves nothing and may be repeated", () => {
+  test("removes all files and is idempotent", () => {
     savePki(dir, first);
     removePki(dir);
     removePki(dir);

@@ -1,11 +1,13 @@
-/** Commands that read and change the kernel, against programs that stand in for them. */
+/** Tests the command runner against shell scripts that imitate the networking tools. */
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { commandReaders, commandRunner } from "../../../../net/mesh/backends/backend.ts";
 
-/** As `ip` does: half a list, the kernel's words, and success. `times` until the whole list comes. */
+/**
+ * Imitates an interrupted `ip` dump: partial output, a warning and exit code 0. The dump succeeds after `times` runs.
+ */
 const lister = (countPath: string, times: number) => [
   "sh",
   "-c",
@@ -17,8 +19,8 @@ const lister = (countPath: string, times: number) => [
 
 test.each([
   ["is read again", 2, "a\nb\n"],
-  ["without an end is taken as it is", 1_000, "a\n"],
-])("a list that changed while it was read %s", async (_what, times, wanted) => {
+  ["is used as is after the last attempt", 1_000, "a\n"],
+])("an interrupted dump %s", async (_what, times, wanted) => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-command-"));
   try {
     const { read } = commandReaders(commandRunner());
@@ -28,7 +30,7 @@ test.each([
   }
 });
 
-test("what cannot be started, and what fails, is told by its words", async () => {
+test("a missing command has exit code 127, and a failure reports its error output", async () => {
   const { read } = commandReaders(commandRunner());
   expect((await commandRunner()(["no-such-tool"])).code).toBe(127);
   expect(read(["sh", "-c", "echo no device >&2; exit 2"])).rejects.toThrow("no device");

@@ -5,7 +5,7 @@ import { connectionCounts, facesOfChains } from "../../../../net/mesh/backends/i
 import { parseNftCounters } from "../../../../net/mesh/backends/nftables.ts";
 import { randomPlan, seededRandom } from "../random-plan.ts";
 
-/** A kernel whose counters are set by hand, and a clock. */
+/** Returns fake kernel counters and a fake clock. */
 function fakeKernel() {
   const state = {
     nowMs: 0,
@@ -39,7 +39,7 @@ function fakeKernel() {
 }
 
 describe("connectionTotals", () => {
-  test("a counter that begins anew goes on from what was seen", async () => {
+  test("the total continues after a counter reset", async () => {
     const { state, read } = fakeKernel();
     for (const [counter, total] of [
       [5, 5],
@@ -54,14 +54,14 @@ describe("connectionTotals", () => {
     }
   });
 
-  test("whatever the kernel's objects do, totals never fall and count what was read", async () => {
+  test("totals stay exact across random counter resets", async () => {
     const random = seededRandom(1);
     const { state, read } = fakeKernel();
     let wanted = 0;
     let counter = 0;
     for (let turn = 0; turn < 500; turn += 1) {
       const grown = Math.floor(random() * 4);
-      // Ends before it counts again: then nothing is lost, if what is new shows that it is.
+      // Reset only if the new value will be lower, since otherwise the reset cannot be detected.
       if (random() < 0.2 && counter > grown) counter = 0;
       counter += grown;
       wanted += grown;
@@ -70,12 +70,12 @@ describe("connectionTotals", () => {
     }
   });
 
-  test("a service that is gone is forgotten", async () => {
+  test("forgets a removed service", async () => {
     const { state, read } = fakeKernel();
     state.counters.set("web", 5);
     await read();
     state.counters.delete("web");
-    // Not at once: while the kernel is changed, nothing may be seen of it for a moment.
+    // A short absence, as during an update, keeps the total.
     expect(await read()).toEqual({});
     state.counters.set("web", 1);
     expect(await read()).toEqual({ web: 6 });
@@ -85,7 +85,7 @@ describe("connectionTotals", () => {
     expect(await read()).toEqual({ web: 1 });
   });
 
-  test("many that ask at once, or within a second, share a reading", async () => {
+  test("concurrent calls and calls within a second share one read", async () => {
     const { state, totals, read } = fakeKernel();
     state.counters.set("web", 1);
     await Promise.all([read(), totals.read(), totals.read()]);
@@ -98,7 +98,7 @@ describe("connectionTotals", () => {
     expect(state.reads).toBe(2);
   });
 
-  test("a reading that takes long serves for longer", async () => {
+  test("a slow read is cached for longer", async () => {
     const { state, totals } = fakeKernel();
     state.costMs = 500;
     await totals.read();
@@ -110,7 +110,7 @@ describe("connectionTotals", () => {
     expect(state.reads).toBe(2);
   });
 
-  test("a reading that failed is tried again by the next who asks", async () => {
+  test("a failed read is not cached", async () => {
     const { state, totals } = fakeKernel();
     state.counters.set("web", 1);
     state.isBroken = true;
@@ -120,8 +120,8 @@ describe("connectionTotals", () => {
   });
 });
 
-describe("counters of the kernel", () => {
-  test("nft's listing gives addresses and ports; what is unknown is left out", () => {
+describe("kernel counters", () => {
+  test("parses nft counters by address and port, and skips unknown elements", () => {
     const list = (elem: unknown[]) =>
       JSON.stringify({ nftables: [{ metainfo: {} }, { set: { name: "viphits", elem } }] });
     const counted = (val: unknown, packets: number) => ({
@@ -143,7 +143,7 @@ describe("counters of the kernel", () => {
     expect(parseNftCounters('{"nftables":[{"set":{"name":"viphits"}}]}').size).toBe(0);
   });
 
-  test("iptables-save gives them by chain, and the plan says whose the chains are", () => {
+  test("parses iptables-save counters by chain and maps them to services", () => {
     const plan = {
       ...randomPlan(1, 0),
       virtualIps: [

@@ -38,13 +38,13 @@ function fakePair() {
   const four = fakeFamily("4", log);
   const six = fakeFamily("6", log);
   const pair = familyPair(four.family, six.family);
-  /** What was done since the last question. */
+  /** Returns and clears the log of calls. */
   const done = () => log.splice(0).join(", ");
   return { four: four.state, six: six.state, pair, done };
 }
 
 describe("familyPair", () => {
-  test("without a plan for IPv6 there is one look at it, and then nothing", async () => {
+  test("checks once for IPv6 leftovers if IPv6 is not planned", async () => {
     const { pair, done } = fakePair();
     await pair.apply(PLAN);
     await pair.apply(PLAN);
@@ -52,7 +52,7 @@ describe("familyPair", () => {
     expect(done()).toBe("4 apply, 6 look, 4 apply, 4 mend");
   });
 
-  test("what an earlier run left of IPv6 goes, and goes with the last plan for it", async () => {
+  test("removes IPv6 rules from an earlier run, and when IPv6 is no longer planned", async () => {
     const { pair, six, done } = fakePair();
     six.isThere = true;
     await pair.apply(PLAN);
@@ -64,7 +64,7 @@ describe("familyPair", () => {
     expect(done()).toBe("4 apply, 6 apply, 4 mend, 6 mend, 4 apply, 6 wipe, 4 mend");
   });
 
-  test("a kernel that refuses IPv6 has IPv4, says why, and is asked again", async () => {
+  test("an IPv6 failure is reported and retried without affecting IPv4", async () => {
     const { pair, six, done } = fakePair();
     six.isRefused = true;
     await pair.apply(PLAN, PLAN6);
@@ -78,13 +78,13 @@ describe("familyPair", () => {
     expect(pair.problem()).toBeUndefined();
   });
 
-  test("what IPv4 is refused is the caller's to know", async () => {
+  test("an IPv4 failure is thrown", async () => {
     const { pair, four } = fakePair();
     four.isRefused = true;
     expect(await pair.apply(PLAN, PLAN6).catch(String)).toContain("no nat");
   });
 
-  test("a wipe takes both", async () => {
+  test("wipe removes both families", async () => {
     const { pair, done } = fakePair();
     await pair.apply(PLAN, PLAN6);
     done();

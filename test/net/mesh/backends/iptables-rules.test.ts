@@ -53,7 +53,7 @@ function plan6Of(node: number): FilterPlan {
 
 type Kernel = Map<string, Map<string, string[]>>;
 
-/** What iptables-restore --noflush does with the text; throws where the tool would refuse. */
+/** Simulates `iptables-restore --noflush`. Throws if the real command would fail. */
 function restore(kernel: Kernel, text: string): void {
   let chains = new Map<string, string[]>();
   let draft = new Map<string, string[]>();
@@ -94,7 +94,7 @@ const targetOf = (rule: string) => {
 const kernelOf = (rules: IptablesRules): Kernel =>
   new Map(IPTABLES_TABLES.map((table) => [table, rules.chains[table]]));
 
-/** What the kernel does with the matches of affinity; the hash is another one. */
+/** Simulates the kernel's affinity matches, with a different hash function. */
 function matchesClient(rule: string, client: number): boolean {
   const clusters = rule.matchAll(
     /--cluster-total-nodes (\d+) --cluster-local-nodemask (\S+) --cluster-hash-seed (\S+)/g,
@@ -115,7 +115,7 @@ describe("iptables rules", () => {
     ["ipvs", 1],
     ["nat", "1 in IPv6"],
     ["ipvs", "1 in IPv6"],
-  ] as const)("of back-end %s on node %s are as in the golden file", (balancer, node) => {
+  ] as const)("of backend %s on node %s match the golden file", (balancer, node) => {
     const plan = typeof node === "number" ? planOf(node) : plan6Of(1);
     const rules = renderIptables(plan, {
       balancer,
@@ -134,7 +134,7 @@ describe("iptables rules", () => {
     expect(text).toBe(readFileSync(path, "utf8"));
   });
 
-  test("what names an address of the passage is taken from its device alone", () => {
+  test("accept NAT tunnel addresses only from the tun device", () => {
     const plan = planOf(1);
     const [peer] = plan.peers;
     if (!peer) throw new Error("The plan has no peer");
@@ -151,7 +151,7 @@ describe("iptables rules", () => {
     ["nat", "SH-"],
     ["ipvs", "SI-"],
   ] as const)(
-    "back-end %s marks no client of a peer beyond the marks, which hides them itself",
+    "backend %s does not mark clients of a peer with an index above 4,095, which masquerades them",
     (balancer, own) => {
       const chainsOf = (node: number) =>
         renderIptables(planOf(node, beyondMarks(labTable(node), 2)), { ...FEATURES, balancer })
@@ -171,7 +171,7 @@ describe("iptables rules", () => {
     },
   );
 
-  test("names fit the kernel's 28 characters, whatever the addresses and ports", () => {
+  test("chain names fit in 28 characters for any address and port", () => {
     for (const seed of SEEDS) {
       const rules = renderIptables(randomPlan(seed, 0), FEATURES);
       for (const table of IPTABLES_TABLES) {
@@ -181,7 +181,7 @@ describe("iptables rules", () => {
   });
 
   test.each(["nat", "ipvs"] as const)(
-    "the change from any plan to any other gives what writing it anew gives (%s)",
+    "an incremental change gives the same chains as a full rewrite (%s)",
     (balancer) => {
       const features = { balancer, hasZones: true, hasCluster: true, hasU32: true };
       for (const seed of SEEDS) {
@@ -197,7 +197,7 @@ describe("iptables rules", () => {
     },
   );
 
-  test("of a thousand IPv6 addresses names fit, no two chains have one name, and each address is found", () => {
+  test("1,000 IPv6 addresses get unique chain names that fit, and each address is reachable", () => {
     const base = plan6Of(1);
     const address = (place: number) =>
       `fd00:${101 + (place % 3)}::${(2 + Math.floor(place / 3)).toString(16)}`;
@@ -235,7 +235,7 @@ describe("iptables rules", () => {
     ["two, without the kernel's match", 2, false],
     ["seventy, without the kernel's match", 70, false],
   ] as const)(
-    "affinity to %s gives each client one target, and each target clients",
+    "affinity to %s maps each client to one target and uses every target",
     (_title, count, hasCluster) => {
       const targets = Array.from({ length: count }, (_, place) => `10.101.1.${place + 1}`);
       const plan = planOf(1);
@@ -253,12 +253,12 @@ describe("iptables rules", () => {
         hits.set(target, (hits.get(target) ?? 0) + 1);
       }
       expect([...hits.keys()].sort()).toEqual([...targets].sort());
-      // Nobody has twice as much as the fewest have, but for the seeds of a hash.
+      // The expected ratio is below 2. The margin allows for hash variance.
       expect(Math.max(...hits.values())).toBeLessThan(3 * Math.min(...hits.values()));
     },
   );
 
-  test("chains of an earlier run are replaced, and what is not wanted goes", () => {
+  test("chains from an earlier run are rewritten or deleted", () => {
     const before = renderIptables(randomPlan(3, 0), FEATURES);
     const after = renderIptables(randomPlan(4, 0), FEATURES);
     const kernel: Kernel = new Map();
@@ -272,11 +272,11 @@ describe("iptables rules", () => {
     expect(kernel).toEqual(kernelOf(after));
   });
 
-  test("where the same addresses have tasks, the spreading chains alone make the change", () => {
+  test("only the load-balancing chains change if the same addresses have tasks", () => {
     let count = 0;
     for (const seed of SEEDS) {
       const before = randomPlan(seed, 0);
-      // The same plan with other tasks behind what has tasks.
+      // The same plan with different, non-empty target lists.
       const shift = <Item extends { targets: string[] }>(item: Item) => ({
         ...item,
         targets: item.targets.slice(0, 1 + (seed % 2)),
@@ -302,7 +302,7 @@ describe("iptables rules", () => {
     expect(count).toBeGreaterThan(20);
   });
 
-  test("a change of one task names the chains of its service only", () => {
+  test("changing one task rewrites only its service's chains", () => {
     const plan = planOf(1);
     const virtualIps = plan.virtualIps.map((vip) =>
       vip.address === "10.101.0.2" ? { ...vip, targets: vip.targets.slice(1) } : vip,
@@ -315,7 +315,7 @@ describe("iptables rules", () => {
   });
 });
 
-describe("jumps to our chains", () => {
+describe("jumps to shoal's chains", () => {
   const hook = { table: "nat", chain: "PREROUTING", rule: "-j SH-PRE" } as const;
   const user = { table: "filter", chain: "DOCKER-USER", rule: "-j SH-REFUSE" } as const;
   const saved = (table: string, chain: string, ...rules: string[]) =>
@@ -327,11 +327,11 @@ describe("jumps to our chains", () => {
     ].join("\n");
   const text = (...lines: string[]) => ["*nat", ...lines, "COMMIT", ""].join("\n");
 
-  test("one that is first is left alone", () => {
+  test("a jump that is already first is left alone", () => {
     expect(hookChangeText([hook], saved("nat", "PREROUTING", "-j SH-PRE", "-j DOCKER"))).toBe("");
   });
 
-  test("a missing one is made, a later or doubled one is moved, by content", () => {
+  test("a missing jump is added, and a misplaced or duplicate jump is moved", () => {
     const change = (...rules: string[]) =>
       hookChangeText([hook], saved("nat", "PREROUTING", ...rules));
     const insert = "-I PREROUTING 1 -j SH-PRE";
@@ -342,14 +342,14 @@ describe("jumps to our chains", () => {
     expect(countHooks(change("-j DOCKER"))).toBe(1);
   });
 
-  test("the engine's chain is made where it is missing, and never emptied", () => {
+  test("DOCKER-USER is created if missing and never flushed", () => {
     expect(hookChangeText([user], saved("filter", "FORWARD"))).toContain("-N DOCKER-USER");
     const found = hookChangeText([user], saved("filter", "DOCKER-USER", "-j RETURN"));
     expect(found).not.toMatch(/(:|-N )DOCKER-USER/);
     expect(found).toContain("-I DOCKER-USER 1 -j SH-REFUSE");
   });
 
-  test("all of ours are found for removal, nobody else's", () => {
+  test("removal deletes only the jumps with the given prefix", () => {
     const all = ["-j SH-PRE", "-j SI-PRE", "-j DOCKER"];
     expect(hookRemovalText(saved("nat", "PREROUTING", ...all), "SH-")).toBe(
       text("-D PREROUTING -j SH-PRE"),

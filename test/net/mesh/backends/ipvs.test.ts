@@ -18,7 +18,7 @@ type Held = IpvsScheduling & { mark: number; targets: Map<string, number> };
 type State = Map<number, Held>;
 const SCHEDULING = { scheduler: "rr", flags: 0, timeoutS: 0 };
 
-/** What the kernel does with the commands; throws where it would refuse. */
+/** Simulates IPVS commands. Throws if the kernel would reject one. */
 function execute(state: State, commands: readonly IpvsCommand[]): void {
   for (const command of commands) {
     const service = state.get(command.mark);
@@ -51,7 +51,7 @@ const sorted = (services: ReadonlyMap<number, IpvsService>) =>
   plain(services).sort((a, b) => Number(a[0]) - Number(b[0]));
 
 describe("IPVS services", () => {
-  test("the change from any plan to any other, on what the first gave, gives the second", () => {
+  test("applying the difference between two plans yields the second plan", () => {
     for (const seed of SEEDS) {
       const before = renderIpvs(randomPlan(seed, 0));
       const after = renderIpvs(randomPlan(seed, 1));
@@ -64,7 +64,7 @@ describe("IPVS services", () => {
     }
   });
 
-  test("a task that is not ready stays with weight 0, so that its connections go on", () => {
+  test("a task that is not ready keeps its connections with weight 0", () => {
     const plan = randomPlan(1, 0);
     const virtualIp = {
       serviceId: "service-web",
@@ -84,14 +84,14 @@ describe("IPVS services", () => {
     );
   });
 
-  test("marks of addresses and ports differ, and have the bits by which the filter knows them", () => {
+  test("virtual IPs and ports get distinct marks with the IPVS bits set", () => {
     expect(ipvsAddressMark("10.101.0.2")).toBe(0x4a65_0002);
     expect(ipvsPortMark({ protocol: "tcp", publishedPort: 8080 })).toBe(0x6006_1f90);
     expect(ipvsPortMark({ protocol: "sctp", publishedPort: 65_535 })).toBe(0x6084_ffff);
     expect(ipvsAddressMark("192.168.0.1")).not.toBe(ipvsAddressMark("172.16.0.1"));
   });
 
-  test("affinity is a scheduler, and changes in place", () => {
+  test("enabling affinity changes the scheduler in place", () => {
     const plan = randomPlan(1, 0);
     const [first] = plan.ports;
     if (!first) throw new Error("no port");
@@ -104,7 +104,7 @@ describe("IPVS services", () => {
     ]);
   });
 
-  test("a service of IPv6 has its family, all of a client's address, and long addresses", () => {
+  test("an IPv6 service is encoded with its family, a /128 client mask and 16-byte addresses", () => {
     const scheduling = { scheduler: "mh", flags: 8, timeoutS: 0 };
     const command = { family: "ipv6", mark: 0x4a65_0002 } as const;
     const outer = parseAttributes(
@@ -121,7 +121,7 @@ describe("IPVS services", () => {
     expect(target.get(2)?.readUInt16BE(0)).toBe(80);
   });
 
-  test("a command is encoded as the kernel's interface has it", () => {
+  test("encodes a command in the kernel's netlink format", () => {
     const body = encodeIpvsCommand({
       kind: "add-target",
       family: "ipv4",
@@ -139,7 +139,7 @@ describe("IPVS services", () => {
   });
 });
 
-/** A kernel with IPVS and an iptables that takes everything. */
+/** Returns a fake host with IPVS and an iptables that accepts all input. */
 function fakeHost() {
   const state: State = new Map();
   const log: string[] = [];
@@ -180,8 +180,8 @@ function fakeHost() {
   return { state, log, saved, backend: ipvsBackend(run, () => ipvs) };
 }
 
-describe("IPVS back-end", () => {
-  test("programs services before chains, and only what differs after that", async () => {
+describe("IPVS backend", () => {
+  test("programs services before chains, then applies only differences", async () => {
     const { state, log, saved, backend } = fakeHost();
     const plan = randomPlan(7, 0);
     await backend.apply(plan);
@@ -206,7 +206,7 @@ describe("IPVS back-end", () => {
     expect(log).toHaveLength(1);
   });
 
-  test("any sequence of plans leaves what the last one wants", async () => {
+  test("any sequence of plans ends in the state of the last plan", async () => {
     const { state, backend } = fakeHost();
     for (const seed of [1, 2, 3, 2, 5]) {
       for (const change of [0, 1, 2]) {
@@ -217,7 +217,7 @@ describe("IPVS back-end", () => {
     }
   });
 
-  test("a refused change is followed by a comparison with the kernel", async () => {
+  test("resyncs with the kernel after a rejected change", async () => {
     const { state, saved, backend } = fakeHost();
     await backend.apply(randomPlan(1, 0));
     saved.refusals = 1;
@@ -226,7 +226,7 @@ describe("IPVS back-end", () => {
     expect(sorted(state)).toEqual(sorted(renderIpvs(randomPlan(1, 1))));
   });
 
-  test("what others change is mended and counted, others' services are left alone", async () => {
+  test("repairs and counts drift, and leaves other software's services alone", async () => {
     const { state, saved, backend } = fakeHost();
     const plan = randomPlan(2, 0);
     await backend.apply(plan);
@@ -240,7 +240,7 @@ describe("IPVS back-end", () => {
     expect(sorted(state)).toEqual(sorted(renderIpvs(plan)));
   });
 
-  test("a kernel without the hash scheduler remembers clients, and says so", async () => {
+  test("falls back to persistence without the mh scheduler and reports it", async () => {
     const { state, saved, backend } = fakeHost();
     saved.refusedScheduler = "mh";
     const plan = randomPlan(2, 0);
@@ -258,7 +258,7 @@ describe("IPVS back-end", () => {
     expect(await backend.mend()).toMatchObject({ ipvs: 0 });
   });
 
-  test("connections are those of the marks", async () => {
+  test("reads connection counts by firewall mark", async () => {
     const { saved, backend } = fakeHost();
     const plan = randomPlan(2, 0);
     await backend.apply(plan);
@@ -268,7 +268,7 @@ describe("IPVS back-end", () => {
     expect(counts.every(({ connections }) => connections === 7)).toBeTrue();
   });
 
-  test("ports are scheduled anew only where that costs no delay", () => {
+  test("reschedules reused ports only on kernels that do so without delay", () => {
     const reuse = (release: string) =>
       ipvsSysctls(release).find(({ key }) => key.endsWith("conn_reuse_mode"))?.value;
     expect(reuse("4.19.0-21-amd64")).toBe(0);

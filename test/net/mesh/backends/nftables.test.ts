@@ -32,17 +32,17 @@ const drained = () =>
     table.endpoints.set("endpoint/task-web2", labEndpoint(web2, false));
   });
 
-/** An nft that remembers transactions; `listed` is what it prints as the table. */
+/** Returns a fake nft that records transactions. `listed` is its output for `list table`. */
 function fakeNft() {
   const state = {
     transactions: [] as string[],
-    /** Changes by netlink, in the tool's words; an error is what netlink throws. */
+    /** The changes sent over netlink, in nft syntax. If `netlinkAnswer` is an error, netlink throws it. */
     batches: [] as string[],
     netlinkAnswer: false as boolean | Error,
     failures: 0,
-    /** Text that the kernel does not take. */
+    /** Transactions that contain this text are rejected. */
     refused: undefined as string | undefined,
-    /** The table that agents before this one made for both families. */
+    /** The dual-stack table of early versions exists. */
     hasOld: false,
     hasIpv6: false,
     listed: "a",
@@ -74,7 +74,7 @@ function fakeNft() {
         : { ...OK, code: 1, stderr: "Error: Could not process rule: File exists" };
     }
     if (state.isGone) return { ...OK, code: 1 };
-    // A listing that costs time is not done again soon.
+    // A slow listing delays the next full check.
     await Bun.sleep(5);
     return { ...OK, stdout: line.includes("list table") ? state.listed : "" };
   };
@@ -94,8 +94,8 @@ function fakeNft() {
 }
 const isWhole = (text: string | undefined) => text?.startsWith("table ip shoal\ndelete table");
 
-describe("nftables back-end", () => {
-  test("the first apply replaces the table, later ones change it, none does nothing", async () => {
+describe("nftables backend", () => {
+  test("the first apply replaces the table, later ones send differences, and an unchanged plan sends nothing", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
     await backend.apply(drained());
@@ -105,7 +105,7 @@ describe("nftables back-end", () => {
     expect(state.transactions[1]).toStartWith("delete element ip shoal slots ");
   });
 
-  test("a change that the kernel refuses becomes a replacement", async () => {
+  test("replaces the table if a change is rejected", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
     state.failures = 1;
@@ -114,7 +114,7 @@ describe("nftables back-end", () => {
     expect(isWhole(state.transactions[1])).toBeTrue();
   });
 
-  test("a change of elements goes by netlink, both families at once", async () => {
+  test("sends element changes of both families in one netlink batch", async () => {
     const { state, backend } = fakeNft();
     state.netlinkAnswer = true;
     state.hasIpv6 = true;
@@ -125,14 +125,14 @@ describe("nftables back-end", () => {
     expect(state.batches).toHaveLength(1);
     expect(state.batches[0]).toContain("delete element ip shoal slots ");
     expect(state.batches[0]).toContain("delete element ip6 shoal slots ");
-    // Our own: no drift, and the next change begins from it.
+    // The backend's own change is not drift, and becomes the base for the next change.
     expect(await backend.mend()).toEqual({});
     await backend.apply(drained(), { ...drained(), family: "ipv6" });
     expect(state.batches).toHaveLength(1);
     expect(backend.notes()).toEqual([]);
   });
 
-  test("what is more than elements goes by the tool", async () => {
+  test("uses nft for changes other than elements", async () => {
     const { state, backend } = fakeNft();
     state.netlinkAnswer = true;
     await backend.apply(filterOf());
@@ -141,7 +141,7 @@ describe("nftables back-end", () => {
     expect(state.transactions[1]).toStartWith("flush chain ip shoal ");
   });
 
-  test("what netlink refuses goes by the tool, and is told if that can do it", async () => {
+  test("falls back to nft if netlink fails, and reports it if nft succeeds", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
     state.netlinkAnswer = new ClusterError("unavailable", "error 22");
@@ -153,7 +153,7 @@ describe("nftables back-end", () => {
     state.netlinkAnswer = true;
     await backend.apply(filterOf());
     expect(backend.notes()).toEqual([]);
-    // The tool cannot either: the table is not what it was, and netlink is not to blame.
+    // If nft fails too, the table has drifted and netlink is not at fault.
     state.netlinkAnswer = new ClusterError("unavailable", "error 2");
     state.failures = 1;
     await backend.apply(drained());
@@ -161,7 +161,7 @@ describe("nftables back-end", () => {
     expect(backend.notes()).toEqual([]);
   });
 
-  test("a failure is told, and the next apply says everything again", async () => {
+  test("throws on failure and replaces the table on the next apply", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
     state.failures = 2;
@@ -172,7 +172,7 @@ describe("nftables back-end", () => {
     expect(isWhole(state.transactions[1])).toBeTrue();
   });
 
-  test("a table that is gone is replaced, an own change is not drift", async () => {
+  test("replaces a deleted table and does not count its own changes as drift", async () => {
     const { state, backend } = fakeNft();
     expect(await backend.mend()).toEqual({});
     await backend.apply(filterOf());
@@ -187,7 +187,7 @@ describe("nftables back-end", () => {
     expect(await backend.mend()).toEqual({});
   });
 
-  test("while the kernel's count of changes is ours, nothing is read", async () => {
+  test("reads nothing while the ruleset generation is unchanged", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
     await backend.mend();
@@ -199,7 +199,7 @@ describe("nftables back-end", () => {
     expect(state.reads).toBe(1);
   });
 
-  test("the table of an agent before this one goes in the transaction that makes ours", async () => {
+  test("deletes the old dual-stack table in the first transaction", async () => {
     const { state, backend } = fakeNft();
     state.hasOld = true;
     await backend.apply(filterOf());
@@ -210,7 +210,7 @@ describe("nftables back-end", () => {
     expect(state.transactions[1]).not.toContain("inet");
   });
 
-  test("IPv6 comes in the same transaction, and goes with its last network", async () => {
+  test("adds the IPv6 table in the same transaction and removes it with the last IPv6 network", async () => {
     const { state, backend } = fakeNft();
     const plan6 = { ...filterOf(), family: "ipv6" as const };
     await backend.apply(filterOf(), plan6);
@@ -229,7 +229,7 @@ describe("nftables back-end", () => {
     expect(state.reads).toBe(0);
   });
 
-  test("a kernel that refuses IPv6 has IPv4, in elements as before, and is asked again", async () => {
+  test("an IPv6 failure is retried while IPv4 keeps its incremental updates", async () => {
     const { state, backend } = fakeNft();
     const plan6 = { ...filterOf(), family: "ipv6" as const };
     await backend.apply(filterOf());
@@ -247,7 +247,7 @@ describe("nftables back-end", () => {
     state.refused = undefined;
     await backend.mend();
     expect(state.transactions.at(-1)).toContain("table ip6 shoal {");
-    // What a refused change leaves goes as well.
+    // The table is also removed after a rejected change.
     state.hasIpv6 = true;
     state.refused = "ip6";
     await backend.apply(drained(), { ...drained(), family: "ipv6" });
@@ -259,14 +259,14 @@ describe("nftables back-end", () => {
     expect(backend.problem()).toBeUndefined();
   });
 
-  test("the change between any two plans, on the first one's table, gives the second one's", () => {
+  test("applying the difference between two plans yields the second plan's table", () => {
     for (let seed = 0; seed < 100; seed += 1) {
       const before = randomPlan(seed, 0);
       const after = randomPlan(seed, 1);
       const change = nftPlanChange(before, after, 1_000_000);
       const kernel = modelOf(before);
       const wanted = modelOf(after);
-      // Networks or peers differ: the whole table is sent.
+      // Networks or peers differ, so the whole table would be sent.
       if (change === undefined) continue;
       applyNft(kernel, nftChangesText([change]));
       expect(kernel).toEqual(wanted);
@@ -286,7 +286,7 @@ function modelOf(plan: FilterPlan): Model {
   };
 }
 
-/** What nft does with the text; throws where it would refuse. */
+/** Simulates nft commands. Throws if nft would reject one. */
 function applyNft(model: Model, text: string): void {
   for (const line of text.trim().split("\n")) {
     const chain = /^(add|flush|delete) chain ip shoal (\S+)$/.exec(line);

@@ -9,7 +9,7 @@ import { chooseBackend, makeBackend, probeHost } from "../../../../net/mesh/back
 const OK: CommandResult = { code: 0, stdout: "", stderr: "" };
 const MISSING: CommandResult = { code: 127, stdout: "", stderr: "not found" };
 
-/** A host where everything works but what `answer` says. */
+/** Returns a fake host on which commands succeed unless `answer` returns another result. */
 function host(answer: (line: string) => CommandResult | undefined): RunCommand {
   return async (argv) => {
     const line = argv.join(" ");
@@ -27,7 +27,7 @@ const probe = async (run: RunCommand) => {
 };
 
 describe("probeHost", () => {
-  test("a host with everything is fine", async () => {
+  test("accepts a host that meets all requirements", async () => {
     expect(await probe(host(() => undefined))).toEqual({ hasBrNetfilter: true });
   });
 
@@ -38,7 +38,7 @@ describe("probeHost", () => {
     );
   });
 
-  test("missing or old nft, and a kernel that refuses the rules, are named", async () => {
+  test("reports a missing or old nft, and a kernel that rejects the rules", async () => {
     const noNft = host((line) => (line.startsWith("nft") ? MISSING : undefined));
     expect(await probe(noNft).catch(String)).toContain("install package nftables");
     const old = host((line) =>
@@ -51,7 +51,7 @@ describe("probeHost", () => {
     expect(await probe(kernel).catch(String)).toContain("the kernel rejected its rules");
   });
 
-  test("a kernel without VXLAN is refused, one without br_netfilter is not", async () => {
+  test("requires VXLAN but not br_netfilter", async () => {
     const noVxlan = host((line) =>
       line.startsWith("ip link") ? { ...OK, code: 2, stderr: "Unknown device type." } : undefined,
     );
@@ -62,7 +62,7 @@ describe("probeHost", () => {
     expect(await probe(noBridge)).toEqual({ hasBrNetfilter: false });
   });
 
-  test("br_netfilter that was loaded for us filters no bridge of others", async () => {
+  test("loading br_netfilter does not enable filtering on other bridges", async () => {
     const asked: string[] = [];
     const run = host((line) => {
       asked.push(line);
@@ -82,7 +82,7 @@ describe("probeHost", () => {
 });
 
 describe("chooseBackend", () => {
-  test("takes nftables where it works, else iptables", async () => {
+  test("prefers nftables and falls back to iptables", async () => {
     expect(
       (
         await choose(
@@ -98,14 +98,14 @@ describe("chooseBackend", () => {
     expect((await choose("iptables", noNft)).notes()).toEqual([]);
   });
 
-  test("says what each of them lacks when none works", async () => {
+  test("reports each backend's error if none works", async () => {
     const neither = host((line) => (/^(nft|iptables-restore)/.test(line) ? MISSING : undefined));
     const refusal = await choose("auto", neither).catch(String);
     expect(refusal).toContain("install package nftables");
     expect(refusal).toContain("install package iptables");
   });
 
-  test("tries only what is asked for", async () => {
+  test("tries only the requested backend", async () => {
     const noNft = host((line) => (line.startsWith("nft") ? MISSING : undefined));
     expect(await choose("nftables", noNft).catch(String)).toContain("install package nftables");
     expect(
@@ -118,7 +118,7 @@ describe("chooseBackend", () => {
     ).toBe("iptables");
   });
 
-  test("what a kernel lacks is done in another way, and said", async () => {
+  test("works around missing kernel features and reports them", async () => {
     const noCounters: RunCommand = async (argv, stdin) => {
       if (argv[1] === "--version") return { ...OK, stdout: "nftables v0.9.4 (x)" };
       return stdin?.includes("; counter;") ? { ...OK, code: 1, stderr: "Error: syntax" } : OK;
@@ -140,7 +140,7 @@ describe("chooseBackend", () => {
     expect(texts.join("")).toContain(" -s 0.0.0.6/0.0.0.7 -j DNAT ");
   });
 
-  test("a kernel without conntrack zones still carries iptables", async () => {
+  test("iptables works without conntrack zones", async () => {
     const texts: string[] = [];
     const run: RunCommand = async (argv, stdin) => {
       if (argv[0] !== "iptables-restore") return OK;
@@ -148,7 +148,7 @@ describe("chooseBackend", () => {
       return stdin?.includes("--zone-orig") ? { ...OK, code: 2, stderr: "no zones" } : OK;
     };
     expect((await choose("iptables", run)).name).toBe("iptables");
-    // What is tried has names of its own and is removed again.
+    // The probe's chains have their own prefix and are removed again.
     expect(texts[0]).toContain(":SHPROBE-PRE - [0:0]");
     expect(texts[1]).toContain("-X SHPROBE-PRE");
     expect(texts.join("")).not.toContain("SH-");

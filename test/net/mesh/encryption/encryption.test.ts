@@ -1,6 +1,6 @@
 /**
- * Encrypted networks of several nodes over kernels that are maps: what each makes, in which order, by which
- * keys. The real kernel is in test/uml/encryption-rows.ts.
+ * Simulates encrypted networks on several nodes with fake kernels, to check which security associations (SAs) each node
+ * creates, in which order and with which keys. test/uml/encryption-rows.ts uses a real kernel.
  */
 import { describe, expect, test } from "bun:test";
 import { planMeshKeys } from "../../../../core/encryption/mesh-keys.ts";
@@ -26,12 +26,12 @@ const address = (node: number) => `10.0.0.${node}`;
 
 type Sa = { source: string; target: string; spi: string; key: string };
 
-/** IPsec of one kernel; everything else succeeds and does nothing. */
+/** Returns a fake kernel that models IPsec. All other commands succeed without effect. */
 function fakeKernel(node: number, mayClash = false) {
-  /** In the order in which they were made. */
+  /** The SAs in creation order. */
   const states = new Map<string, Sa>();
   const policies = new Map<string, string>();
-  /** All keys by which it has ever been able to send. */
+  /** Every key that this kernel has ever had in an outbound SA. */
   const sent: string[] = [];
   const line = (text: string) => {
     const sa = /src (\S+) dst (\S+) proto esp spi (\S+)/.exec(text);
@@ -40,7 +40,7 @@ function fakeKernel(node: number, mayClash = false) {
     if (text.startsWith("xfrm state add")) {
       const key = / rfc4106\(gcm\(aes\)\) (\S+) 128/.exec(text)?.[1] ?? "";
       if (states.has(name)) {
-        // The tool says "File exists" and goes on: the association has another generation's number.
+        // The SPI collides with another generation's. The real command reports "File exists" and continues.
         if (mayClash) return;
         throw new Error(`${name} is there`);
       }
@@ -56,7 +56,7 @@ function fakeKernel(node: number, mayClash = false) {
   };
   const run = async (argv: string[], stdin?: string): Promise<CommandResult> => {
     const command = argv.join(" ");
-    // The probe.
+    // This command is the support probe.
     if (command === "ip -batch -") return OK;
     if (command === "ip -force -batch -") for (const one of (stdin ?? "").split("\n")) line(one);
     if (command.startsWith("ip xfrm state list")) {
@@ -81,18 +81,21 @@ function fakeKernel(node: number, mayClash = false) {
 type FakeNode = {
   kernel: ReturnType<typeof fakeKernel>;
   encryption: Encryption;
-  /** The newest that it was told. */
+  /** The peers and keys that the node last received from the managers. */
   peers: Peer[];
   keys: MeshKeys | undefined;
 };
 
-/** Where the nodes are among all: with marks, or beyond them, where there are few numbers for associations. */
+/** Index offsets. Nodes with an index above 4,095 have only 16 SPIs each. */
 const PLACES = [
-  ["with marks", 0],
-  ["beyond the marks", MARKED_INDEX_MAX],
+  ["indexes up to 4,095", 0],
+  ["indexes above 4,095", MARKED_INDEX_MAX],
 ] as const;
 
-/** Nodes and their managers; messages arrive when `deliver` is called. `before`: so many nodes are not played. */
+/**
+ * Simulates nodes and managers. A node receives updates only when `deliver` is called. `before` offsets the node
+ * indexes.
+ */
 async function cluster(count: number, holdMs = 0, before = 0) {
   const numbers = Array.from({ length: count }, (_, place) => place + 1);
   const told = new Map<number, NodeEncryption>();
@@ -117,7 +120,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
   const start = async (index: number, kernel = fakeKernel(index, before > 0)) => {
     const known = entries().find((peer) => peer.nodeId === `n${index}`);
     const peers = new Map(known ? [[`peer/n${index}`, known]] : []);
-    // Of the settings only this is read.
+    // Only `nodeId` is read from the settings.
     const table = { peers, settings: { nodeId: `n${index}` } } as unknown as Parameters<
       typeof startEncryption
     >[1];
@@ -136,20 +139,20 @@ async function cluster(count: number, holdMs = 0, before = 0) {
     managers,
     get,
     start,
-    /** The managers' newest reaches one node. */
+    /** Delivers the managers' current state to one node. */
     deliver: (index: number) => {
       const node = get(index);
       node.peers = entries();
       node.keys = managers.keys.length > 0 ? { keys: managers.keys } : undefined;
     },
-    /** One round of a node; what it says reaches the managers. */
+    /** Runs one round on a node and passes its report to the managers. */
     round: async (index: number, isCheck = false) => {
       const node = get(index);
       const self = node.peers.find((peer) => peer.nodeId === `n${index}`);
       if (!self) return;
       const plan = planEncryption({
         networks: [
-          // Of a network only this is read.
+          // Only these fields of the network are read.
           { spec: { Driver: "overlay", Options: { encrypted: "" } } } as unknown as Parameters<
             typeof planEncryption
           >[0]["networks"][number],
@@ -166,7 +169,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
     report: (index: number) => {
       told.set(index, get(index).encryption.told());
     },
-    /** Rounds of all nodes until nothing changes. */
+    /** Runs enough rounds on all nodes to converge. */
     settle: async () => {
       for (let turn = 0; turn < 8; turn += 1) {
         for (const index of numbers) {
@@ -176,7 +179,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
         }
       }
     },
-    /** By which a node sends to another now: the one made last. */
+    /** Returns the SA that one node uses to send to another, which is the newest. */
     sending: (from: number, to: number) =>
       [...get(from).kernel.states.values()].findLast(
         (sa) => sa.source === address(from) && sa.target === address(to),
@@ -185,7 +188,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
       [...get(to).kernel.states.values()].some(
         (one) => one.source === sa.source && one.spi === sa.spi && one.key === sa.key,
       ),
-    /** Pairs that do not reach each other. */
+    /** Returns the pairs of nodes that cannot communicate. */
     broken: () =>
       numbers.flatMap((from) =>
         numbers.flatMap((to) => {
@@ -218,14 +221,14 @@ async function cluster(count: number, holdMs = 0, before = 0) {
   return world;
 }
 
-/** Every key by which anybody has ever sent was made once. */
+/** Asserts that no outbound key was ever installed twice. */
 function expectNoReuse(kernels: ReturnType<typeof fakeKernel>[]): void {
   const all = kernels.flatMap(({ sent }) => sent);
   expect(new Set(all).size).toBe(all.length);
 }
 
 describe("nodes of a cluster", () => {
-  test("reach each other once each has told the others", async () => {
+  test("reach each other once they have exchanged generations", async () => {
     const world = await cluster(3);
     world.rotate();
     await world.settle();
@@ -237,7 +240,7 @@ describe("nodes of a cluster", () => {
   });
 
   test.each(PLACES)(
-    "%s: a key takes over in any order of messages without a moment in which a pair does not understand",
+    "%s: key rotation never interrupts traffic, in any order of messages",
     async (_, before) => {
       for (let seed = 1; seed <= 20; seed += 1) {
         const random = seededRandom(seed);
@@ -262,7 +265,7 @@ describe("nodes of a cluster", () => {
           }
         }
         expect(world.managers.keys).toHaveLength(1);
-        // The first key, and three more.
+        // Two peers, each with the first key and three rotations.
         for (const { sent } of kernels) expect(sent.length).toBe(8);
         expectNoReuse(kernels);
       }
@@ -270,7 +273,7 @@ describe("nodes of a cluster", () => {
   );
 
   test.each(PLACES)(
-    "%s: whatever is lost, and in whichever order: no key sends twice, and all reach each other again",
+    "%s: after any loss of state, no key is reused and all nodes reconnect",
     async (_, before) => {
       for (let seed = 1; seed <= 30; seed += 1) {
         const random = seededRandom(seed);
@@ -285,7 +288,7 @@ describe("nodes of a cluster", () => {
           else if (what < 0.6) await world.round(index, random.next() < 0.5);
           else if (what < 0.8) world.report(index);
           else if (what < 0.85) {
-            // Somebody's hand.
+            // Simulate the manual deletion of an SA.
             const names = [...kernel.states.keys()];
             kernel.states.delete(names[Math.floor(random.next() * names.length)] ?? "");
           } else if (what < 0.9) await world.start(index, kernel);
@@ -309,11 +312,11 @@ describe("nodes of a cluster", () => {
     },
   );
 
-  test("a new generation waits for the others to have heard of it, where an older one works", async () => {
+  test("delay a new generation while an older SA still works", async () => {
     const world = await cluster(2, 60_000);
     world.rotate();
     await world.settle();
-    // The first had nothing to wait for.
+    // The first generation is used without delay.
     expect(world.broken()).toEqual([]);
     const before = world.sending(1, 2);
     await world.start(1, world.get(1).kernel);
@@ -326,7 +329,7 @@ describe("nodes of a cluster", () => {
     expect(world.get(1).encryption.againInMs()).toBeGreaterThan(50_000);
   });
 
-  test("nothing of it stays without an encrypted network, and after wiping", async () => {
+  test("remove all encryption state with the last encrypted network, and on wipe", async () => {
     const world = await cluster(2);
     world.rotate();
     await world.settle();
@@ -339,7 +342,7 @@ describe("nodes of a cluster", () => {
     expect([two.kernel.states.size, two.kernel.policies.size]).toEqual([0, 0]);
   });
 
-  test("an agent without the managers' keys leaves associations as they are", async () => {
+  test("keep existing SAs while the keys are unknown", async () => {
     const world = await cluster(2);
     world.rotate();
     await world.settle();
@@ -366,7 +369,7 @@ test.each([
     "Cannot open netlink socket: Protocol wrong",
     "kernel lacks IPsec: load modules xfrm_user and esp4",
   ],
-])("a kernel that says '%s' is told with what it lacks", async (stderr, lack) => {
+])("the kernel error '%s' is explained with the missing feature", async (stderr, lack) => {
   const run = async (argv: string[]): Promise<CommandResult> =>
     argv.includes("-batch") ? { code: 2, stdout: "", stderr: `${stderr}\nCommand failed -:1` } : OK;
   const table = { peers: new Map(), settings: undefined } as unknown as Parameters<
@@ -376,7 +379,7 @@ test.each([
   expect(encryption.told().lack).toBe(lack);
 });
 
-describe("what the tool prints", () => {
+describe("parsing and comparing ip xfrm output", () => {
   const POLICIES = `src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport 4790 
 	dir out action block priority 1171 ptype main 
 src 192.168.77.1/32 dst 192.168.77.3/32 proto udp dport 4790 
@@ -403,7 +406,7 @@ src 1.2.3.4 dst 5.6.7.8
 	proto esp spi 0xc0ffee01 reqid 1 mode tunnel
 `;
 
-  test("policies come back as they are made, other people's do not", () => {
+  test("parses shoal's policies and ignores other policies", () => {
     const between = { source: "192.168.77.1", target: "192.168.77.3" };
     const ours = [
       { direction: "out", port: 4_790 },
@@ -414,7 +417,7 @@ src 1.2.3.4 dst 5.6.7.8
     );
   });
 
-  test("a policy of another port, or one that does not ask for encryption, is not taken for ours as made", () => {
+  test("a policy with another port or without encryption does not match the plan", () => {
     const policy = {
       direction: "out",
       port: 4_790,
@@ -426,7 +429,7 @@ src 1.2.3.4 dst 5.6.7.8
     expect(moved.get(policyKey(policy))).not.toBe(policyLine(policy));
   });
 
-  test("associations come back with their keys, what waits for a key does not", () => {
+  test("parses SAs with their keys and skips pending key requests", () => {
     expect([...parseAssociations(STATES).values()]).toEqual([
       {
         source: "192.168.77.1",
@@ -437,10 +440,10 @@ src 1.2.3.4 dst 5.6.7.8
     ]);
   });
 
-  /** Of a node without peers, and what its kernel has. */
+  /** Returns the plan of a node without peers. */
   const planned = () => {
     const plan = planEncryption({
-      // Of a network only this is read.
+      // Only these fields of the network are read.
       networks: [{ spec: { Driver: "overlay", Options: { encrypted: "" } } } as never],
       self: {
         nodeId: "a",
@@ -467,7 +470,7 @@ src 1.2.3.4 dst 5.6.7.8
     associations: parseAssociations(states),
   });
 
-  test("a kernel in lockdown, which shows no key, has what was made: nothing is made again", () => {
+  test("does not recreate SAs on a kernel in lockdown mode, which hides keys", () => {
     const between = { source: "192.168.77.1", target: "192.168.77.3", spi: 0x100001 };
     const inbound = [{ ...between, key: `0x${"ab".repeat(36)}` }];
     const keyed = { keyIds: [], outbound: [], inbound, allowed: [] };
@@ -480,14 +483,14 @@ src 1.2.3.4 dst 5.6.7.8
     expect(stepsWith("cd".repeat(36))).toHaveLength(2);
   });
 
-  test("a missing policy is made before the device, and what is not wanted goes after it", () => {
+  test("adds missing policies before the device and removes unwanted policies last", () => {
     const steps = diffEncryption(planned(), stateOf(POLICIES, STATES));
     expect(steps.ip.slice(0, 3)).toEqual([
       "xfrm policy update src 0.0.0.0/0 dst 0.0.0.0/0 proto udp dport 4790 dir in action block priority 1171",
       "link del shmeshe",
       expect.stringContaining("link add shmeshe mtu 1416"),
     ]);
-    // The keys are not known: associations stay.
+    // The keys are unknown, so the SAs are left alone.
     expect(steps.ipLast).toEqual([
       "xfrm policy delete src 192.168.77.1/32 dst 192.168.77.3/32 proto udp dport 4790 dir out",
     ]);

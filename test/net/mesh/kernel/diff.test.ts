@@ -38,7 +38,7 @@ function planOf(node: number, prepare?: (table: ReturnType<typeof labTable>) => 
 }
 
 describe("diffRouting", () => {
-  test("what is as wanted needs no step", () => {
+  test("an unchanged state needs no commands", () => {
     const plan = planOf(1);
     const steps = diffRouting(plan, wantedRouting(plan));
     expect(steps).toEqual({
@@ -52,7 +52,7 @@ describe("diffRouting", () => {
     });
   });
 
-  test("a step from plan to plan is the same without what both begin and end with", () => {
+  test("reducing two plans to their differences gives the same commands", () => {
     fc.assert(
       fc.property(
         fc.integer({ min: 0, max: 40 }),
@@ -79,7 +79,7 @@ describe("diffRouting", () => {
     );
   });
 
-  test("a task that moves has its route replaced, one that goes has it removed last", () => {
+  test("replaces the route of a moved task, and removes the route of a deleted task last", () => {
     const before = wantedRouting(planOf(1));
     const after = planOf(1, (table) => {
       table.endpoints.delete("endpoint/task-web3");
@@ -96,7 +96,7 @@ describe("diffRouting", () => {
     expect(steps.counts).toEqual({ route: 2 });
   });
 
-  test("a node that leaves has its objects removed", () => {
+  test("removes the objects of a node that leaves", () => {
     const before = wantedRouting(planOf(1));
     const steps = diffRouting(
       planOf(1, (table) => table.peers.delete("peer/node3")),
@@ -110,7 +110,7 @@ describe("diffRouting", () => {
     expect(steps.bridgeLast).toEqual(["fdb del 02:53:c0:a8:4d:03 dev shmesh self"]);
   });
 
-  test("a device of another identity is made again, with all that went with it", () => {
+  test("recreates the device and its objects if its immutable settings differ", () => {
     const plan = planOf(1);
     const found = { ...wantedRouting(plan), link: "02:53:c0:a8:4d:01 4096 192.168.77.9 4789" };
     const steps = diffRouting(plan, found);
@@ -120,7 +120,7 @@ describe("diffRouting", () => {
     expect(steps.counts).toEqual({ link: 1 });
   });
 
-  test("another underlay MTU changes the device in place", () => {
+  test("changes the MTU without recreating the device", () => {
     const plan = planOf(1);
     const steps = diffRouting(plan, { ...wantedRouting(plan), mtu: 1400 });
     expect(steps.ip).toEqual(["link set shmesh mtu 1450"]);
@@ -140,13 +140,13 @@ describe("IPv6", () => {
     return plan;
   };
 
-  test("without a network that has it there is no command of it", () => {
+  test("produces no IPv6 commands without an IPv6 network", () => {
     const steps = diffRouting(planOf(1), { ...wantedRouting(planOf(1)), link: undefined });
     expect([...steps.ip6, ...steps.ip6Last]).toEqual([]);
     expect(wantedRouting(planOf(1)).six).toBeUndefined();
   });
 
-  test("addresses come before the routes over them, proxies with them", () => {
+  test("adds addresses before routes, and adds proxy entries", () => {
     const steps = diffRouting(withSix(1), wantedRouting(planOf(1)));
     expect(steps.ip).toEqual([]);
     expect(steps.ip6[0]).toBe("addr replace fd73:686f:616c::aff:ff01/128 dev shmesh nodad");
@@ -164,11 +164,11 @@ describe("IPv6", () => {
     const bridge = bridgeName("id-netA");
     expect(steps.ip6).toContain(`neigh replace proxy fd00:101::17 dev ${bridge}`);
     expect(steps.ip6).toContain(`neigh replace proxy fd00:101::2 dev ${bridge}`);
-    // A container of this node answers for itself.
+    // A local container needs no proxy entry.
     expect(steps.ip6).not.toContain(`neigh replace proxy fd00:101::15 dev ${bridge}`);
   });
 
-  test("what is as wanted needs no step, and all goes with the last network", () => {
+  test("needs no commands if unchanged, and removes everything with the last IPv6 network", () => {
     const plan = withSix(1);
     const steps = diffRouting(plan, wantedRouting(plan));
     expect(steps.counts).toEqual({});
@@ -181,7 +181,7 @@ describe("IPv6", () => {
     expect(end.ip6Last).toContain("route del default table 117010003 proto 117");
   });
 
-  test("a new device gets all of it again, and bridges keep what they answer for", () => {
+  test("restores routes on a recreated device and keeps the bridges' proxy entries", () => {
     const plan = withSix(1);
     const steps = diffRouting(plan, { ...wantedRouting(plan), link: undefined });
     expect(steps.counts).toEqual({ link: 1 });
@@ -189,7 +189,7 @@ describe("IPv6", () => {
     expect(steps.ip6.some((line) => line.includes("proxy"))).toBeFalse();
   });
 
-  test("what the tools print comes back as planned", () => {
+  test("parsed command output matches the planned form", () => {
     const routes = parseRoutes6(
       '[{"dst":"default","gateway":"fd73::2","dev":"shmesh","table":"117010002","metric":1024,"flags":["onlink"],"pref":"medium"},' +
         '{"dst":"fd00:1::99","dev":"shmesh","metric":1024,"flags":[],"pref":"medium"},' +
@@ -208,7 +208,7 @@ describe("IPv6", () => {
     expect([...proxies.keys()]).toEqual(["fd00:1::99 dev sh01234567"]);
   });
 
-  test("a setting with an origin is written only there", () => {
+  test("a sysctl with `from` is written only if it has that value", () => {
     const wanted = [{ key: "accept_ra", value: 2, from: 1 }];
     const changes = (text: string) => diffSysctls(wanted, parseSysctls(text));
     expect(changes("accept_ra = 1\n")).toHaveLength(1);
@@ -217,7 +217,7 @@ describe("IPv6", () => {
   });
 });
 
-test("settings are written when they differ, minima only when lower, unknown ones never", () => {
+test("writes sysctls that differ, raises minimums and skips unknown keys", () => {
   const wanted = [
     { key: "a", value: 2 },
     { key: "b", value: 1, device: "sh01234567" },
@@ -229,8 +229,8 @@ test("settings are written when they differ, minima only when lower, unknown one
   expect(diffSysctls(wanted, found).map((change) => change.line)).toEqual(["a=2", "c=100"]);
 });
 
-describe("what the tools print", () => {
-  test("routes, rules, neighbours and forwarding entries come back as planned", () => {
+describe("parsing command output", () => {
+  test("routes, rules, neighbours and forwarding entries match the planned form", () => {
     expect(
       parseRoutes(
         '[{"dst":"default","gateway":"192.168.77.2","dev":"shmesh","table":"117010002","flags":["onlink"]},' +
@@ -255,7 +255,7 @@ describe("what the tools print", () => {
     const rules = parseRules(
       '[{"priority":0,"src":"all","table":"local"},{"priority":19999,"src":"all","fwmark":"0","fwmask":"0xfff0000","goto":32766},' +
         '{"priority":20002,"src":"all","fwmark":"0x20000","fwmask":"0xfff0000","table":"117010002"},' +
-        // Others'.
+        // Rules of other software.
         '{"priority":20500,"src":"172.31.5.11","table":"10001"},{"priority":20501,"src":"all","oif":"eth1","table":"7"},' +
         '{"not":null,"priority":20502,"src":"all","fwmark":"0xca6c","table":"51820"},{"priority":20503,"src":"all","table":"7"}]',
     );
@@ -278,7 +278,7 @@ describe("what the tools print", () => {
     expect(parseRoutes("").size).toBe(0);
   });
 
-  test("interfaces give the mesh device and the ports without the flag", () => {
+  test("finds the VXLAN device and the ports without hairpin mode", () => {
     const found = parseInterfaces(
       JSON.stringify([
         {

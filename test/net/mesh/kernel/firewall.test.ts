@@ -10,7 +10,7 @@ import {
   WHEREABOUTS_RULE,
 } from "../../../../net/mesh/kernel/firewall.ts";
 
-/** Last in DOCKER-USER. */
+/** Shoal's rules at the end of DOCKER-USER. */
 const OURS = [
   "-o sh+ -m mark ! --mark 0x0 -m conntrack --ctstate DNAT -j ACCEPT",
   "-m mark --mark 0x10000000/0x10000000 -j ACCEPT",
@@ -28,7 +28,7 @@ describe("planRaw", () => {
   const drop = "-A PREROUTING -d 10.0.1.5/32 ! -i sh1 -j DROP";
   const commands = (...lines: string[]) => planRaw(text(...lines)).map((words) => words.join(" "));
 
-  test("lets tunnels in before an engine drops for a container, and behind other rules", () => {
+  test("inserts the accept before Docker's first drop and after other rules", () => {
     expect(commands(policy)).toEqual([`-A PREROUTING ${ours}`]);
     expect(commands(policy, "-A PREROUTING -j SH-PRE", drop)).toEqual([`-I PREROUTING 2 ${ours}`]);
     expect(commands(policy, drop, `-A PREROUTING ${ours}`)).toEqual([
@@ -37,7 +37,7 @@ describe("planRaw", () => {
     ]);
   });
 
-  test("changes nothing once it stands there, and goes whole", () => {
+  test("leaves a correctly placed accept alone, and removes it on request", () => {
     const lines = [policy, `-A PREROUTING ${ours}`, drop];
     expect(commands(...lines)).toEqual([]);
     expect(planRawRemoval(text(...lines))).toEqual([["-D", "PREROUTING", ...ours.split(" ")]]);
@@ -53,7 +53,7 @@ describe("planFirewall", () => {
     ]);
   });
 
-  test("what is let in for a time only is taken out after it", () => {
+  test("removes conditional accepts that are no longer needed", () => {
     const closed = ["-P INPUT DROP", "-P FORWARD ACCEPT", "-N DOCKER-USER"];
     const rules = [WHEREABOUTS_RULE, passageRule(4_789)];
     const filter = text(...closed, ...rules.map((rule) => `-A INPUT ${rule}`));
@@ -65,7 +65,7 @@ describe("planFirewall", () => {
     expect(of([])).toEqual(rules.map((rule) => `-D INPUT ${rule}`));
   });
 
-  test("the rules stand after the administrator's and before the closing RETURN", () => {
+  test("places the rules after the administrator's and before the final RETURN", () => {
     const before = text(
       "-P INPUT ACCEPT",
       "-P FORWARD DROP",
@@ -80,7 +80,7 @@ describe("planFirewall", () => {
     expect(plan(after)).toEqual([]);
   });
 
-  test("rules that others have moved up or doubled, or that an earlier version made, are placed again", () => {
+  test("repositions rules that were moved, duplicated or written by an earlier version", () => {
     const host = ["-P INPUT ACCEPT", "-P FORWARD DROP", "-N DOCKER-USER"];
     const drop = "-A DOCKER-USER -s 203.0.113.9/32 -j DROP";
     const planOf = (...rules: string[]) =>
@@ -90,7 +90,7 @@ describe("planFirewall", () => {
     expect(planOf(drop, ...THERE.slice(1))).toEqual([...THERE, ...removed(OURS.slice(1))]);
   });
 
-  test("the jump comes back to the first place after a restart of dockerd", () => {
+  test("moves the jump back to the top after dockerd restarts", () => {
     const output = text(
       "-P INPUT ACCEPT",
       "-P FORWARD DROP",
@@ -103,7 +103,7 @@ describe("planFirewall", () => {
     expect(plan(output)).toEqual(["-D FORWARD -j DOCKER-USER", "-I FORWARD 1 -j DOCKER-USER"]);
   });
 
-  test("where DOCKER-USER ends early for some, the accepts stand behind it too", () => {
+  test("repeats the accepts in FORWARD if DOCKER-USER has an early RETURN", () => {
     const host = ["-P INPUT ACCEPT", "-P FORWARD DROP", "-N DOCKER-USER"];
     const jump = "-A FORWARD -j DOCKER-USER";
     const engines = "-A FORWARD -j DOCKER-FORWARD";
@@ -116,7 +116,7 @@ describe("planFirewall", () => {
     ]);
     const done = text(...host, jump, ...behind, engines, early, ...THERE);
     expect(plan(done)).toEqual([]);
-    // The tool has gone.
+    // The early RETURN has been removed.
     expect(plan(text(...host, jump, ...behind, engines, ...THERE))).toEqual([
       "-D FORWARD -j DOCKER-USER",
       ...OURS.map((rule) => `-D FORWARD ${rule}`),
@@ -148,14 +148,14 @@ describe("planFirewall", () => {
     expect(plan(text("-P INPUT DROP", "-P FORWARD DROP", `-A ${old}`))).toContain(`-D ${old}`);
   });
 
-  test("removal takes our rules and nothing else", () => {
+  test("removal deletes only shoal's rules", () => {
     const output = text(
       "-P INPUT DROP",
       "-P FORWARD DROP",
       "-N DOCKER-USER",
       "-A INPUT -p udp -m udp --dport 4789 -m comment --comment shoal -j ACCEPT",
       "-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT",
-      // The engine and we have put one in at the same time.
+      // Docker and shoal each inserted a jump at the same time.
       "-A FORWARD -j DOCKER-USER",
       "-A FORWARD -j DOCKER-USER",
       ...THERE,
@@ -172,12 +172,12 @@ describe("ip6tables", () => {
   const lines = (commands: string[][]) => commands.map((command) => command.join(" "));
   const OPEN = "-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n";
 
-  test("where nothing filters nothing is made", () => {
+  test("adds no rules if nothing is filtered", () => {
     expect(planFirewall6(OPEN)).toEqual([]);
     expect(planFirewall6Removal(OPEN)).toEqual([]);
   });
 
-  test("where forwarding filters, what we permitted is accepted, as in IPv4", () => {
+  test("accepts permitted packets if FORWARD filters, as in IPv4", () => {
     const closed = OPEN.replace("FORWARD ACCEPT", "FORWARD DROP");
     expect(lines(planFirewall6(closed))).toEqual([
       "-N DOCKER-USER",
@@ -189,7 +189,7 @@ describe("ip6tables", () => {
     expect(lines(planFirewall6Removal(done))).toEqual(removed());
   });
 
-  test("where input filters, containers find their gateway", () => {
+  test("accepts ICMPv6 from the bridges if INPUT filters", () => {
     const closed = OPEN.replace("INPUT ACCEPT", "INPUT DROP");
     expect(lines(planFirewall6(closed))).toEqual(["-I INPUT 1 -i sh+ -p ipv6-icmp -j ACCEPT"]);
     const done = `${closed}-A INPUT -i sh+ -p ipv6-icmp -j ACCEPT\n`;

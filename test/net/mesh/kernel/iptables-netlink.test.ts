@@ -14,7 +14,7 @@ import {
 const text = (value: string) => Buffer.from(`${value}\0`);
 const NEW_RULE = (10 << 8) | 6;
 
-/** A rule of iptables in nf_tables, with its counter, and a goto where there is one. */
+/** Encodes an iptables-nft rule with a counter and an optional goto. */
 function rule(packets: number, target?: string): Buffer {
   const count = Buffer.alloc(8);
   count.writeBigUInt64BE(BigInt(packets));
@@ -30,7 +30,7 @@ function rule(packets: number, target?: string): Buffer {
   ]);
 }
 
-/** A kernel with these chains in the table nat. */
+/** Returns a fake netlink socket with these chains in the nat table. */
 function fakeSocket(chains: Record<string, Buffer[]>): NetlinkSocket {
   let answer = Buffer.alloc(0);
   return {
@@ -60,7 +60,7 @@ function fakeSocket(chains: Record<string, Buffer[]>): NetlinkSocket {
 const isLeaf = (chain: string) => chain.startsWith("SH-V-");
 
 describe("readChainCounts", () => {
-  test("walks the trees, and sums what leads to each leaf", async () => {
+  test("walks the trees and sums the counters per leaf", async () => {
     const socket = fakeSocket({
       "SH-VIPS": [rule(9, "SH-VIP.a.16"), rule(3, "SH-V-1")],
       "SH-VIP.a.16": [rule(7, "SH-V-2"), rule(1, "SH-V-1"), rule(5)],
@@ -72,7 +72,7 @@ describe("readChainCounts", () => {
     ]);
   });
 
-  test("more chains than are asked for at once are all walked", async () => {
+  test("walks more chains than fit in one batch", async () => {
     const chains: Record<string, Buffer[]> = { root: [] };
     for (let place = 0; place < 200; place += 1) {
       chains["root"]?.push(rule(1, `branch${place}`));
@@ -83,12 +83,12 @@ describe("readChainCounts", () => {
     expect(counts?.get("SH-V-199")).toBe(199);
   });
 
-  test("a kernel without such chains gives nothing, so that the tool is asked", async () => {
+  test("returns undefined if the chains do not exist", async () => {
     expect(await readChainCounts(fakeSocket({}), "ipv4", ["SH-VIPS"], isLeaf)).toBeUndefined();
   });
 });
 
-test("attributes of one type are all listed, in their order", () => {
+test("attributeList keeps repeated attributes in order", () => {
   const bytes = Buffer.concat([attribute(1, text("a")), attribute(1, text("bc"))]);
   expect(attributeList(bytes).map(({ value }) => value.toString())).toEqual(["a\0", "bc\0"]);
 });

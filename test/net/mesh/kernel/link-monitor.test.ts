@@ -5,14 +5,14 @@ import { waitFor } from "../../../../scripts/lab/command.ts";
 
 const MODULE = join(import.meta.dir, "../../../../net/mesh/kernel/link-monitor.ts");
 
-/** Command lines of the processes that have this variable. */
+/** Returns the command lines of the processes that have this environment variable. */
 function marked(mark: string): string[] {
   return readdirSync("/proc").flatMap((pid) => {
     try {
       if (!readFileSync(`/proc/${pid}/environ`, "utf8").includes(mark)) return [];
       return [readFileSync(`/proc/${pid}/cmdline`, "utf8").replaceAll("\0", " ").trim()];
     } catch {
-      // No process, one of somebody else, or it has just ended.
+      // The entry is not a process, belongs to another user, or has just exited.
       return [];
     }
   });

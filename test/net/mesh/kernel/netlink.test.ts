@@ -31,7 +31,7 @@ describe("netlink messages", () => {
     ).toBe(0x4a65_0002);
   });
 
-  test("messages of one datagram are taken apart", () => {
+  test("splits a datagram into messages", () => {
     const refusal = Buffer.alloc(20);
     refusal.writeInt32LE(-17, 0);
     const datagram = Buffer.concat([
@@ -44,7 +44,7 @@ describe("netlink messages", () => {
     expect(second).toMatchObject({ type: 3, sequence: 8 });
   });
 
-  test("what is cut off anywhere is left out and never throws", () => {
+  test("ignores truncated data without throwing", () => {
     const whole = netlinkMessage({ type: 1, flags: 0, sequence: 1, body: u32Attribute(5, 9) });
     for (let length = 0; length < whole.length; length += 1) {
       expect(parseMessages(whole.subarray(0, length))).toEqual([]);
@@ -53,10 +53,10 @@ describe("netlink messages", () => {
   });
 });
 
-test("a process that has ended is refused, whatever the kernel says of it, and leaves no file open", () => {
+test("any error opening a namespace is a ClusterError and leaks no descriptor", () => {
   const openFiles = () => readdirSync("/proc/self/fd").length;
   const before = openFiles();
-  // ENOENT, and others in place of those that come only while it ends.
+  // ENOENT, and other errors that stand in for those of an exiting process.
   for (const path of ["/proc/4194305/ns/net", "/proc/self/stat/ns/net", `/${"n".repeat(300)}`]) {
     expect(() => openNetlink(0, path)).toThrow(ClusterError);
   }

@@ -1,4 +1,4 @@
-/** nf_tables by netlink: the messages themselves, and what a real kernel makes of them. */
+/** Tests the nftables netlink messages, both their encoding and their effect on a real kernel. */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { ClusterError } from "../../../../core/errors.ts";
 import { commandRunner, type RunCommand } from "../../../../net/mesh/backends/backend.ts";
@@ -27,7 +27,7 @@ const slots = (count: number): NftElementChange => ({
   ),
 });
 
-describe("messages of element changes", () => {
+describe("encoding element changes", () => {
   const shapes = {
     mac2zone: { key: ["mac"], value: ["zone"] },
     mac2node: { key: ["mac"], value: ["mark"] },
@@ -37,7 +37,7 @@ describe("messages of element changes", () => {
     vips: { key: ["address"], value: ["verdict"] },
     porthits: { key: ["protocol", "port"], hasCounter: true },
   } as const;
-  // What nft 1.0.6 sends for the same element.
+  // The expected bytes are those that nft 1.0.6 sends for the same element.
   test.each([
     [
       "mac2zone",
@@ -76,7 +76,7 @@ describe("messages of element changes", () => {
       "2c0001800c000180 08000100 0a000001 1c000280 18000280 08000100 fffffffc 0a000200 7669705f31000000",
     ],
     ["porthits", "tcp . 80", undefined, "1400018010000180 0c000100 06000000 00500000"],
-  ] as const)("an element of %s is as the tool sends it", (set, key, value, digits) => {
+  ] as const)("encodes an element of %s as nft does", (set, key, value, digits) => {
     const shape = shapes[set];
     const change = { kind: "add", family: "ipv4", set, shape, elements: [[key, value]] } as const;
     const [message] = encodeNftChange(change);
@@ -86,7 +86,7 @@ describe("messages of element changes", () => {
     expect(message).toMatchObject({ type: (10 << 8) | 12, flags: 0x405 });
   });
 
-  test("an address of IPv6 has 16 bytes, and the message its family", () => {
+  test("encodes an IPv6 address in 16 bytes and sets the message's family", () => {
     const shape = { key: ["address"] } as const;
     const elements = [["fd00::1", undefined]] as const;
     const [message] = encodeNftChange({
@@ -102,7 +102,7 @@ describe("messages of element changes", () => {
     expect(nftDeclaration("ipv6", shape)).toBe("type ipv6_addr");
   });
 
-  test("many elements are several messages, each short enough for the length of an attribute", () => {
+  test("splits many elements into messages that fit the attribute length limit", () => {
     const messages = encodeNftChange(slots(2_000));
     expect(messages.length).toBeGreaterThan(1);
     for (const { body } of messages) expect(body.length).toBeLessThan(40_000);
@@ -111,7 +111,7 @@ describe("messages of element changes", () => {
   });
 });
 
-/** A kernel that answers each batch by `answer`: error numbers by place in it; the rest are acknowledged. */
+/** Returns a fake kernel. `answer` gives the errno for each position in a batch, or "none" for no response. */
 function fakeKernel(answer: (place: number) => number | "none") {
   const sent: number[][] = [];
   const queue: { sequence: number; error: number }[] = [];
@@ -150,20 +150,20 @@ const refusalOf = (nft: Nft, changes: readonly NftElementChange[]) => {
 };
 
 describe("a batch", () => {
-  test("has a begin and an end around its messages, and is done when all are acknowledged", () => {
+  test("wraps its messages in begin and end markers and waits for all acknowledgements", () => {
     const { sent, nft } = fakeKernel(() => 0);
     expect(nft.change([slots(1), { ...slots(1), kind: "delete" }])).toBeTrue();
     expect(sent).toEqual([[0x10, 2572, 2574, 0x11]]);
   });
 
-  test("that is refused tells the first error and what it was for", () => {
+  test("reports the first error and the message that caused it", () => {
     const { nft } = fakeKernel((place) => (place >= 2 ? 2 : 0));
     expect(refusalOf(nft, [slots(1), { ...slots(1), kind: "delete", set: "vips" }])).toBe(
       "Failed to update nftables over netlink: delete element of vips returned errno 2",
     );
   });
 
-  test("that is refused as a whole waits for no other answer, nor takes them for the next batch's", () => {
+  test("that is rejected as a whole fails at once, and its late responses are ignored", () => {
     let isRefused = true;
     const { nft } = fakeKernel((place) => (isRefused && place === 0 ? 1 : 0));
     expect(refusalOf(nft, [slots(1), slots(1)])).toContain("the batch returned errno 1");
@@ -171,14 +171,14 @@ describe("a batch", () => {
     expect(nft.change([slots(1)])).toBeTrue();
   });
 
-  test("of too many bytes or messages is not sent", () => {
+  test("is not sent if it has too many bytes or messages", () => {
     const { sent, nft } = fakeKernel(() => 0);
     expect(nft.change([slots(5_000)])).toBeFalse();
     expect(nft.change(Array.from({ length: 129 }, () => slots(1)))).toBeFalse();
     expect(sent).toEqual([]);
   });
 
-  test("whose answers are lost is the last one: nobody waits twice", () => {
+  test("whose responses are lost disables netlink", () => {
     const { sent, nft, isOpen } = fakeKernel(() => "none");
     expect(refusalOf(nft, [slots(1)])).toContain("none within");
     expect(isOpen()).toBeFalse();
@@ -187,7 +187,7 @@ describe("a batch", () => {
     expect(sent).toHaveLength(1);
   });
 
-  test("in a namespace that is not there is refused, and no changes are counted", () => {
+  test("fails in a namespace that does not exist", () => {
     const nft = openNft("/run/netns/shoal-none");
     expect(nft.readGeneration()).toBeUndefined();
     expect(() => nft.change([slots(1)])).toThrow();
@@ -203,7 +203,7 @@ const isPossible =
   Bun.which("nft") !== null &&
   Bun.spawnSync(["unshare", "-n", "nft", "add table ip shoal"], { stderr: "ignore" }).success;
 
-/** Plans of both families at one moment of a life; those of IPv6 have the same numbers in longer addresses. */
+/** Returns the IPv4 and IPv6 plans at one step of a random history. The IPv6 plan mirrors the IPv4 addresses. */
 function plansAt(
   shape: number,
   moment: number,
@@ -213,7 +213,7 @@ function plansAt(
   const made = planMesh(table, new Set(), { ...options, balance: "random" });
   if (!made) throw new Error("The table makes no plan");
   const random = seededRandom(shape * 1_000 + moment);
-  // For a moment more targets than there are standing chains for.
+  // At one step, use more targets than the default block of chains covers.
   const grow = <Item extends { targets: string[] }>(item: Item): Item =>
     moment === 3 && random() < 0.1
       ? {
@@ -226,7 +226,7 @@ function plansAt(
       : item;
   const plan = {
     ...made.filter,
-    // What has interval sets stays for some time.
+    // Keep the networks constant at most steps, because changing an interval set replaces the table.
     ...(home && moment !== 6 ? { networks: home.networks, subnets: home.subnets } : {}),
     virtualIps: made.filter.virtualIps.map(grow),
     ports: made.filter.ports.map(grow),
@@ -242,7 +242,7 @@ function plansAt(
   return { plan, plan6: { ...(JSON.parse(text) as FilterPlan), family: "ipv6" } };
 }
 
-/** Tables as sorted lists: the order in which parts were made is of no meaning. */
+/** Splits a ruleset listing into sorted parts, so that creation order does not affect comparisons. */
 function parts(listing: string): string[] {
   return listing
     .split(/\n(?=\t?[\w}])/)
@@ -258,7 +258,7 @@ function parts(listing: string): string[] {
     .sort();
 }
 
-describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
+describe.skipIf(!isPossible)("netlink updates on a real kernel", () => {
   beforeAll(async () => {
     for (const name of NAMESPACES) await root(["ip", "netns", "add", name]);
   });
@@ -274,13 +274,13 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
   };
   const listing = async (name: string) =>
     parts(await must(inside(name), ["nft", "-s", "list", "ruleset"]));
-  /** What the tool makes of these plans. */
+  /** Returns the ruleset that nft creates from these plans. */
   const wanted = async (plans: FilterPlan[]) => {
     const text = plans.map((plan) => nftTableText(renderNftTable(plan))).join("");
     await must(inside(WHOLE), ["nft", "-f", "-"], `flush ruleset\n${text}`);
     return listing(WHOLE);
   };
-  /** A back-end in a fresh namespace's place, with what it did by the tool and by netlink. */
+  /** Starts a backend on an empty ruleset and records its nft commands and netlink batches. */
   const start = async () => {
     await must(inside(CHANGED), ["nft", "flush", "ruleset"]);
     const done = { texts: [] as string[], batches: 0 };
@@ -301,7 +301,7 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
   };
 
   test.each([5, 7, 23])(
-    "has after each change what the tool makes of the plan, seed %d",
+    "each change yields the same ruleset as loading the plan with nft, seed %d",
     async (seed) => {
       const { done, backend } = await start();
       const home = plansAt(seed, 0).plan;
@@ -310,7 +310,7 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
         await backend.apply(plan, plan6);
         expect(await listing(CHANGED)).toEqual(await wanted([plan, plan6]));
       }
-      // The others are of a network or a chain more or less.
+      // The remaining steps add or remove a network or a chain, which needs nft.
       expect(done.batches).toBeGreaterThanOrEqual(5);
       expect(backend.notes()).toEqual([]);
     },
@@ -321,10 +321,10 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
     ["the other family's table", "delete table ip6 shoal"],
     ["what is to be deleted", "flush map ip shoal slots"],
     ["a chain's elements", "flush map ip6 shoal vips"],
-  ])("and that has lost %s by another's hand is right again", async (_, command) => {
+  ])("recovers after another program removes %s", async (_, command) => {
     const { done, backend } = await start();
     const before = plansAt(7, 0);
-    // Tasks of all services leave: elements only.
+    // Remove one task from each service, which changes only elements.
     const less = (plan: FilterPlan): FilterPlan => ({
       ...plan,
       virtualIps: plan.virtualIps.map((vip) => ({ ...vip, targets: vip.targets.slice(1) })),
@@ -336,14 +336,14 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
     await backend.apply(after.plan, after.plan6);
     expect(await listing(CHANGED)).toEqual(await wanted([after.plan, after.plan6]));
     expect(done.batches).toBeLessThanOrEqual(1);
-    // The next change is elements again.
+    // The next change uses netlink again.
     const batches = done.batches;
     await backend.apply(before.plan, after.plan6);
     expect(done.batches).toBe(batches + 1);
     expect(await listing(CHANGED)).toEqual(await wanted([before.plan, after.plan6]));
   });
 
-  test("takes a large change in several messages at once, and a larger one from the tool", async () => {
+  test("sends a large change as one batch of messages, and a larger change with nft", async () => {
     const { done, backend } = await start();
     const { plan } = plansAt(7, 0);
     const hosts = (count: number) =>
@@ -366,7 +366,7 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
     expect(await listing(CHANGED)).toEqual(await wanted([larger]));
   });
 
-  test("counts a batch as one change of ours, and another's beside it is drift", async () => {
+  test("does not count its own batch as drift, but detects another program's change", async () => {
     const { done, nft, backend } = await start();
     const before = plansAt(7, 0);
     const after = plansAt(7, 0);
@@ -383,7 +383,7 @@ describe.skipIf(!isPossible)("a kernel that is told changes by netlink", () => {
     expect(await listing(CHANGED)).toEqual(await wanted([after.plan, after.plan6]));
   });
 
-  test("refuses a batch whole when one element of it is refused", async () => {
+  test("rejects the whole batch if one element is rejected", async () => {
     const { nft, backend } = await start();
     const { plan } = plansAt(7, 0);
     await backend.apply(plan);

@@ -9,7 +9,7 @@ import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/en
 import { labItems6 } from "../ipv6-lab.ts";
 import { beyondMarks, LAB_TASKS, labEndpoint, labTable, taskId } from "../lab-state.ts";
 
-/** UPDATE_GOLDEN=1 writes the files anew; look at the difference before you commit it. */
+/** UPDATE_GOLDEN=1 rewrites the golden files. Review the diff before committing. */
 const isUpdate = process.env["UPDATE_GOLDEN"] === "1";
 const NONE = { link: undefined, mtu: 0 } as const;
 
@@ -37,11 +37,11 @@ function nftChangeText(before: NftTable, after: NftTable): string | undefined {
 const empty = () => new Map<string, string>();
 
 describe("rendered text", () => {
-  test.each([1, 3])("nft table of node %d is as in the golden file", (node) => {
+  test.each([1, 3])("the nft table of node %d matches the golden file", (node) => {
     expectGolden(`node${node}.nft`, nftTableText(renderNftTable(planOf(labTable(node)).filter)));
   });
 
-  test("what names an address of the passage is taken from its device alone", () => {
+  test("NAT tunnel addresses are accepted only from the tun device", () => {
     const table = labTable(1);
     const rule = 'ip saddr { 169.254.32.0/20, 240.83.0.0/16 } iifname != "viashoal" drop';
     expect(nftTableText(renderNftTable(planOf(table).filter))).not.toContain(rule);
@@ -49,7 +49,7 @@ describe("rendered text", () => {
     expect(nftTableText(renderNftTable(planOf(table).filter))).toContain(rule);
   });
 
-  test("peers beyond the marks are in no map by which clients are marked, and hide clients themselves", () => {
+  test("a node with an index above 4,095 is in no mark map and masquerades its clients", () => {
     const textOf = (node: number) =>
       nftTableText(renderNftTable(planOf(beyondMarks(labTable(node), 2)).filter));
     const peer = textOf(1);
@@ -63,37 +63,40 @@ describe("rendered text", () => {
     expect(textOf(2)).toContain(`chain pub_post {\n    ${rule}`);
   });
 
-  test("nft table of IPv6 on node 1 is as in the golden file", () => {
+  test("the IPv6 nft table of node 1 matches the golden file", () => {
     const table = emptyTable();
     applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
     const { filter6 } = planOf(table);
     if (!filter6) throw new Error("no IPv6");
     const text = nftTableText(renderNftTable(filter6));
     expectGolden("node1.nft6", text);
-    // Nothing of the other family, but for the tunnel's peers by their MAC addresses.
+    // The table must contain no IPv4 addresses or syntax.
     expect(text).not.toMatch(/\d+\.\d+\.\d+\.\d+|\bip (s|d)addr|ipv4/);
   });
 
-  test.each([1, 3])("ip, bridge and sysctl lines of node %d are as in the golden file", (node) => {
-    const plan = planOf(labTable(node));
-    const steps = diffRouting(plan, {
-      ...NONE,
-      addresses: empty(),
-      neighbours: empty(),
-      forwarding: empty(),
-      routes: empty(),
-      rules: empty(),
-    });
-    const sysctls = plan.sysctls.map(({ key, value }) => `${key}=${value}`);
-    expectGolden(
-      `node${node}.ip`,
-      [...steps.ip, ...steps.bridge, ...sysctls, ...steps.ipLast, ...steps.bridgeLast, ""].join(
-        "\n",
-      ),
-    );
-  });
+  test.each([1, 3])(
+    "the ip, bridge and sysctl commands of node %d match the golden file",
+    (node) => {
+      const plan = planOf(labTable(node));
+      const steps = diffRouting(plan, {
+        ...NONE,
+        addresses: empty(),
+        neighbours: empty(),
+        forwarding: empty(),
+        routes: empty(),
+        rules: empty(),
+      });
+      const sysctls = plan.sysctls.map(({ key, value }) => `${key}=${value}`);
+      expectGolden(
+        `node${node}.ip`,
+        [...steps.ip, ...steps.bridge, ...sysctls, ...steps.ipLast, ...steps.bridgeLast, ""].join(
+          "\n",
+        ),
+      );
+    },
+  );
 
-  test("a task that leaves the balance changes its chains only", () => {
+  test("a task that is no longer ready changes only its service's entries", () => {
     const table = labTable(1);
     const before = renderNftTable(planOf(table).filter);
     const web2 = LAB_TASKS.find((task) => task.name === "web2");
@@ -103,7 +106,7 @@ describe("rendered text", () => {
     expectGolden("drain", change ?? "whole table");
   });
 
-  test("a service without ready tasks moves from the map to the dead", () => {
+  test("a service without ready tasks moves to the set of rejected addresses", () => {
     const table = labTable(1);
     const before = renderNftTable(planOf(table).filter);
     table.endpoints.delete(`endpoint/${taskId("far3")}`);
@@ -111,7 +114,7 @@ describe("rendered text", () => {
     expectGolden("gone", change ?? "whole table");
   });
 
-  test("no change gives no command, another hooked chain or network the whole table", () => {
+  test("an unchanged plan needs no command, and a changed base chain or network needs the whole table", () => {
     const table = labTable(1);
     const before = renderNftTable(planOf(table).filter);
     expect(nftChangeText(before, renderNftTable(planOf(labTable(1)).filter))).toBe("");

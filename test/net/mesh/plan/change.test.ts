@@ -1,4 +1,4 @@
-/** What one task costs each back-end: the number of elements, rules and messages, not their text. */
+/** Tests how many elements, rules and messages each backend needs for a change of one task. */
 import { describe, expect, test } from "bun:test";
 import type { ServiceEntry } from "../../../../core/dispatcher/assignment.ts";
 import { PUBLISH_POLICIES } from "../../../../core/objects/balancing.ts";
@@ -13,11 +13,11 @@ import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts
 import { labItems6 } from "../ipv6-lab.ts";
 
 const FEATURES = { hasZones: true, hasCluster: true, hasU32: true };
-/** Of service web: one in each network of the family, and three published ports. */
+/** The number of virtual IPs and published ports of service web: one address and three ports. */
 const FACES = { ipv4: 4, ipv6: 4 };
 const TASKS = 3;
 
-/** Both families' plans of node 1 with such a service web; `gone`: tasks that are not ready. */
+/** Returns node 1's IPv4 and IPv6 plans with these overrides for service web. Tasks in `gone` are not ready. */
 function plansOf(web: Partial<ServiceEntry>, gone: readonly string[] = []) {
   const table = emptyTable();
   const put = labItems6(1).map((item) => {
@@ -56,8 +56,8 @@ const ways: [string, Partial<ServiceEntry>][] = PUBLISH_POLICIES.flatMap((publis
   ),
 );
 
-describe("a task that leaves and comes back", () => {
-  test.each(ways)("costs little: %s", (_title, web) => {
+describe("removing and restoring a task", () => {
+  test.each(ways)("needs few commands: %s", (_title, web) => {
     const whole = plansOf(web);
     const without = plansOf(web, ["web2"]);
     const marks = ipvsMarks(whole.ipv4);
@@ -67,7 +67,7 @@ describe("a task that leaves and comes back", () => {
         [without[family], whole[family]],
       ] as const) {
         const nft = nftPlanChange(before, after, 1_000);
-        // Elements only, so that no process is needed; those of this service only.
+        // Only this service's elements change, so no nft process is needed.
         expect([nft?.before, nft?.after]).toEqual([[], []]);
         const elements = nft?.elements.flatMap((one) => one.elements) ?? [];
         expect(elements.length).toBeLessThanOrEqual(FACES[family] * 2 * (TASKS + 1));
@@ -92,7 +92,7 @@ describe("a task that leaves and comes back", () => {
     }
   });
 
-  test("of another node is nothing to a port that only local tasks answer", () => {
+  test("on another node does not affect a port with policy local", () => {
     const { ports } = ways.find(([title]) => title === "local")?.[1] ?? {};
     const web = { ports: ports ?? [], virtualIps: [] };
     const before = plansOf(web).ipv4;
@@ -100,7 +100,7 @@ describe("a task that leaves and comes back", () => {
     expect(nftPlanChange(before, after, 100)).toEqual(NO_NFT_CHANGE);
   });
 
-  test("of many is elements only, until the next block of numbers of targets begins", () => {
+  test("changes only elements until the target count enters another block of chains", () => {
     const plan = plansOf({}).ipv4;
     const withTasks = (count: number): FilterPlan => {
       const targets = Array.from({ length: count }, (_, place) => `10.9.0.${place}`);
@@ -120,13 +120,13 @@ describe("a task that leaves and comes back", () => {
     }
     expect(chainsOf(8, 9)[0]).toBeGreaterThan(0);
     expect(chainsOf(9, 8)[1]).toBeGreaterThan(0);
-    // Others that still have so many keep the chains.
+    // The chains remain while another service still has that many targets.
     const one = { ...withTasks(9), virtualIps: withTasks(9).virtualIps.slice(0, 1) };
     const some = { ...one, virtualIps: withTasks(9).virtualIps.slice(0, 2) };
     expect(nftPlanChange(some, one, 1_000)).toMatchObject({ before: [], after: [] });
   });
 
-  test("a service address of IPv6 has the mark of its IPv4 address", () => {
+  test("an IPv6 virtual IP has the mark of its IPv4 address", () => {
     const plans = plansOf({});
     const marks = ipvsMarks(plans.ipv4);
     const markOf = (plan: FilterPlan) =>

@@ -31,7 +31,7 @@ const KEYS = ["k1", "k2"].map((id, place) => ({
   secret: Buffer.alloc(32, place + 1).toString("base64"),
 }));
 
-/** The lab's table of node 1, with network A encrypted. */
+/** Returns node 1's lab table. Network A is encrypted by default. */
 function table(options: {
   encrypted?: string[];
   says?: Record<number, NodeEncryption>;
@@ -69,16 +69,16 @@ const routeTo = (made: MeshPlan, destination: string) =>
   made.routes.filter((route) => route.destination === destination);
 
 describe("the plan of a node with an encrypted network", () => {
-  test("routes its tasks over the encrypted device, and all others over the other one", () => {
+  test("routes only that network's tasks over the encrypted device", () => {
     const made = plan({});
     expect(routeTo(made, "10.101.0.23/32").map(({ device }) => device)).toEqual(["shmeshe"]);
     expect(routeTo(made, "10.102.0.13/32").map(({ device }) => device)).toEqual([undefined]);
-    // One task with a leg on each.
+    // This task is on both networks.
     expect(routeTo(made, "10.101.0.33/32")[0]?.device).toBe("shmeshe");
     expect(routeTo(made, "10.102.0.33/32")[0]?.device).toBeUndefined();
   });
 
-  test("sends what comes from its bridge back over the encrypted device: to nodes and to outside clients", () => {
+  test("routes replies from its bridge to nodes and external clients over the encrypted device", () => {
     const made = plan({});
     const bridge = bridgeName(networkId("netA"));
     const lines = made.rules.map(ruleLine);
@@ -101,7 +101,7 @@ describe("the plan of a node with an encrypted network", () => {
     ]);
   });
 
-  test("rules of devices come back from the tool as planned", () => {
+  test("parses its per-bridge rules back into the planned form", () => {
     const bridge = bridgeName(networkId("netA"));
     const shown = JSON.stringify([
       { priority: 19_998, src: "all", iif: bridge, table: "117020000" },
@@ -121,7 +121,7 @@ describe("the plan of a node with an encrypted network", () => {
     expect(found.filter((line) => !lines.includes(line))).toEqual([]);
   });
 
-  test("knows a peer by either address, and lets nothing of it by in clear", () => {
+  test("recognizes both MAC addresses of a peer and blocks plaintext traffic", () => {
     const { filter } = plan({});
     expect(filter.encryptedPort).toBe(4_790);
     const bridge = bridgeName(networkId("netA"));
@@ -141,7 +141,7 @@ describe("the plan of a node with an encrypted network", () => {
     ]);
   });
 
-  test("lets nothing for it leave by another way, even where this node cannot encrypt", () => {
+  test("blocks the subnet on other interfaces, even if this node cannot encrypt", () => {
     for (const canEncrypt of [true, false]) {
       const { filter } = plan({}, { canEncrypt });
       const own = canEncrypt ? [bridgeName(networkId("netA"))] : [];
@@ -158,21 +158,21 @@ describe("the plan of a node with an encrypted network", () => {
     }
   });
 
-  test("has nothing of it on a node that cannot encrypt: no route, no target, no bridge", () => {
+  test("has no route, target or bridge for it on a node that cannot encrypt", () => {
     const made = plan({ encrypted: ["netA", "netC"] }, { canEncrypt: false });
     expect(made.encryption).toBeUndefined();
     expect(made.routes.filter(({ destination }) => destination.startsWith("10.101."))).toEqual([]);
     expect(made.filter.networks.map(({ bridge }) => bridge)).not.toContain(
       bridgeName(networkId("netA")),
     );
-    // Published by a task on network C of another node.
+    // This port's task is on network C on another node.
     const port = made.filter.ports.find(({ publishedPort }) => publishedPort === 8_082);
     expect(port?.targets).toEqual([]);
     const web = made.filter.ports.find(({ publishedPort }) => publishedPort === 8_080);
     expect(web?.targets).toEqual([]);
   });
 
-  test("is as ever without one", () => {
+  test("is unchanged if no network is encrypted", () => {
     const without = plan({ encrypted: [] });
     expect(without).toEqual(plan({ encrypted: [] }, { canEncrypt: false }));
     expect(JSON.stringify(without)).not.toContain("shmeshe");
@@ -185,7 +185,7 @@ describe("an encrypted network with IPv6", () => {
   const { ipv6, filter6 } = made;
   const far = six("10.101.0.33");
 
-  test("is planned in IPv4 as one without, and the other networks in IPv6 as without it", () => {
+  test("does not change the IPv4 plan or the IPv6 plans of other networks", () => {
     const four = plan({});
     expect([made.routes, made.rules, made.filter, made.encryption]).toEqual([
       four.routes,
@@ -202,7 +202,7 @@ describe("an encrypted network with IPv6", () => {
     expect(JSON.stringify(clear)).not.toContain("shmeshe");
   });
 
-  test("has its routes over the encrypted device, by next hops of its own", () => {
+  test("is routed over the encrypted device with link-local next hops", () => {
     const lines = [...(wantedRouting(made).six?.routes.values() ?? [])];
     const way = "via fe80::736f:aff:ff03 dev shmeshe onlink";
     const source = "src fd73:686f:616c::aff:ff01";
@@ -214,7 +214,7 @@ describe("an encrypted network with IPv6", () => {
     expect(
       lines.filter((line) => / dev shmesh /.test(line) && line.includes("fd00:101::")),
     ).toEqual(
-      // Service addresses lead nowhere.
+      // Virtual IP routes have no next hop, so they may use the plain device.
       ["fd00:101::2", "fd00:101::3", "fd00:101::4"].map(
         (address) => `${address}/128 dev shmesh table main proto 117`,
       ),
@@ -229,14 +229,14 @@ describe("an encrypted network with IPv6", () => {
     expect(ipv6?.proxies).toContainEqual({ bridge, address: far });
   });
 
-  test("has the rules of IPv4 for what comes from its bridge, and settings for the device", () => {
+  test("has the same policy rules as IPv4, and sysctls for the encrypted device", () => {
     expect(ipv6?.rules).toEqual(made.rules);
     const keys = made.sysctls.map(({ key }) => key);
     expect(keys).toContain("net.ipv6.conf.shmeshe.accept_ra");
     expect(keys).toContain("net.ipv6.conf.shmeshe.forwarding");
   });
 
-  test("comes back from the tools as planned", () => {
+  test("is parsed back into the planned form", () => {
     const wanted = wantedRouting(made).six;
     const shown = [{ dst: far }, { dst: "fd73:686f:616c::aff:ff03", table: "117020000" }].map(
       (one) => ({
@@ -267,19 +267,19 @@ describe("an encrypted network with IPv6", () => {
     expect(wanted?.addresses.has([...found.keys()][0] ?? "")).toBe(true);
   });
 
-  test("leaves nothing of the device in IPv6 when it goes", () => {
+  test("leaves no IPv6 objects on the encrypted device once it is unencrypted", () => {
     const after = plan({ encrypted: [], hasIpv6: true });
     const { ip6, ip6Last } = diffRouting(after, wantedRouting(made));
     expect(ip6Last).toContain("neigh del fe80::736f:aff:ff03 dev shmeshe");
     expect(ip6Last).toContain("addr del fd73:686f:616c::aff:ff01/128 dev shmeshe");
     expect(ip6Last).toContain("route del default table 117020003 proto 117");
-    // Its tasks are reached in clear now.
+    // Its tasks are now routed over the plain device.
     expect(ip6).toContain(
       `route replace ${far}/128 via fd73:686f:616c::aff:ff03 dev shmesh onlink src fd73:686f:616c::aff:ff01 table main proto 117`,
     );
   });
 
-  test("lets nothing of it by in clear, and knows peers by either address", () => {
+  test("blocks plaintext traffic and recognizes both MAC addresses of a peer", () => {
     if (!filter6) throw new Error("no IPv6");
     const nft = renderNftTable(filter6);
     const nodes = nft.sets.find(({ name }) => name === "mac2node")?.elements;
@@ -293,7 +293,7 @@ describe("an encrypted network with IPv6", () => {
     ]);
   });
 
-  test("lets nothing for it leave by another way, even where this node cannot encrypt", () => {
+  test("blocks the subnet on other interfaces, even if this node cannot encrypt", () => {
     for (const canEncrypt of [true, false]) {
       const { filter6: filter, ipv6: six6 } = plan({ hasIpv6: true }, { canEncrypt });
       if (!filter) throw new Error("no IPv6");
@@ -312,14 +312,14 @@ describe("an encrypted network with IPv6", () => {
   });
 });
 
-describe("associations", () => {
+describe("security associations", () => {
   const says = (more: Partial<NodeEncryption> = {}): NodeEncryption => ({
     generations: ["g"],
     keyIds: ["k1"],
     ...more,
   });
 
-  test("a node receives by every key and generation, and sends by the newest key that the other has", () => {
+  test("a node accepts every key and generation, and sends with the peer's newest key", () => {
     const { encryption } = plan({
       keys: KEYS,
       says: { 1: says(), 2: says({ generations: ["g1", "g2"], keyIds: ["k1", "k2"] }), 3: says() },
@@ -333,7 +333,7 @@ describe("associations", () => {
     ]);
   });
 
-  test("a peer that cannot, or has said nothing, is neither sent to nor heard", () => {
+  test("are not planned for a peer that cannot encrypt or has not reported", () => {
     const { encryption } = plan({ keys: KEYS, says: { 1: says(), 2: says({ lack: "no ESP" }) } });
     expect(encryption?.keyed).toEqual({
       keyIds: ["k1", "k2"],
@@ -341,11 +341,11 @@ describe("associations", () => {
       outbound: [],
       allowed: [],
     });
-    // Its packets are dropped, not sent in clear.
+    // The policy remains, so packets to that peer are dropped instead of sent in plaintext.
     expect(encryption?.policies.map(({ between }) => between?.target)).toContain(UNDERLAY(2));
   });
 
-  test("two nodes derive the same for each direction", () => {
+  test("both nodes derive the same association for each direction", () => {
     const all = { 1: says(), 2: says({ generations: ["h"] }), 3: says() };
     const one = plan({ keys: KEYS, says: all });
     const two = (() => {
@@ -356,17 +356,17 @@ describe("associations", () => {
     const sent = one.encryption?.keyed?.outbound.find(({ peerId }) => peerId === "node2");
     expect(sent?.byGeneration).toHaveLength(1);
     expect(two?.encryption?.keyed?.inbound).toContainEqual(
-      // It is there.
+      // The fallback only satisfies the type checker.
       sent?.byGeneration[0]?.association ?? { source: "", target: "", spi: 0, key: "" },
     );
   });
 
-  test("are left alone while the keys are not known", () => {
+  test("are left alone while the keys are unknown", () => {
     expect(plan({ says: { 1: says() } }).encryption?.keyed).toBeUndefined();
   });
 });
 
-test("keys are not in the copy on disk", async () => {
+test("keys are not saved to disk", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-keys-"));
   try {
     await saveTable(dir, table({ keys: KEYS }));

@@ -11,13 +11,13 @@ const parties = (sender: string, index: number, receiver: string, generation: st
 });
 
 describe("deriveEsp()", () => {
-  test("both ends derive the same, an AES-256 key with its salt", () => {
+  test("is deterministic and returns an AES-256 key with a salt", () => {
     const one = deriveEsp(SECRET, parties("a", 1, "b", "g"));
     expect(deriveEsp(SECRET, parties("a", 1, "b", "g"))).toEqual(one);
     expect(one.key).toMatch(/^0x[0-9a-f]{72}$/);
   });
 
-  test("what it gives never changes: nodes of two versions must understand each other", () => {
+  test("returns fixed values, so that different versions interoperate", () => {
     expect(deriveEsp(SECRET, parties("node-a", 1, "node-b", "g1"))).toMatchInlineSnapshot(`
       {
         "key": "0x6e5af139d4c0360cad8c5a2042582714641cbee60269e586e29508b3268695dbd6a54f3e",
@@ -26,7 +26,7 @@ describe("deriveEsp()", () => {
     `);
   });
 
-  test("no two directions, pairs, generations or keys of the cluster have one key", () => {
+  test("returns a different key for each direction, pair, generation and cluster key", () => {
     const keys = new Set<string>();
     const names = ["a", "b", "c", 'a","b'];
     let count = 0;
@@ -43,7 +43,7 @@ describe("deriveEsp()", () => {
     expect(keys.size).toBe(count);
   });
 
-  test("the number names the sender, so that two senders never have one at a receiver", () => {
+  test("includes the sender's index in the SPI, which makes it unique per receiver", () => {
     for (const index of [1, 2, 4_095]) {
       const { spi } = deriveEsp(SECRET, parties("a", index, "b", "g"));
       expect(Math.floor(spi / 2 ** 20)).toBe(index);
@@ -51,7 +51,7 @@ describe("deriveEsp()", () => {
     }
   });
 
-  test("those beyond the marks have numbers of their own for all keys and generations in use", () => {
+  test("gives nodes with an index above 4,095 distinct SPIs for all keys and generations in use", () => {
     const spis = new Set<number>();
     const senders = [4_096, 4_097, 65_535];
     for (const index of senders) {
@@ -60,7 +60,7 @@ describe("deriveEsp()", () => {
       for (const id of ids) {
         for (const generation of ids) {
           const { spi } = deriveEsp({ ...SECRET, id }, parties("a", index, "b", generation));
-          // Not of the reserved ones, and of no node with marks.
+          // The SPI is above the reserved range and below the range of index 1.
           expect(spi).toBeGreaterThan(255);
           expect(spi).toBeLessThan(2 ** 20);
           spis.add(spi);
@@ -72,7 +72,7 @@ describe("deriveEsp()", () => {
 });
 
 describe("encryptedMtu()", () => {
-  test("is the largest packet whose outer one fits", () => {
+  test("is the largest packet that fits after encapsulation", () => {
     expect(encryptedMtu(1_500)).toBe(1_416);
     const outer = (inner: number) => 20 + 8 + 8 + Math.ceil((inner + 30 + 2) / 4) * 4 + 16;
     for (let underlay = 1_280; underlay < 1_300; underlay += 1) {

@@ -4,21 +4,21 @@ import { parseIpv4Block } from "../../../../core/ipv4.ts";
 import { seededRandom } from "../random-plan.ts";
 
 describe("addressDigits", () => {
-  test("are of one length in a family, and sort as the addresses do", () => {
+  test("have a fixed length per family and sort numerically", () => {
     expect(addressDigits("ipv4", "10.1.0.2")).toBe("0a010002");
     expect(addressDigits("ipv6", "fd00:1::2")).toBe("fd000001000000000000000000000002");
     expect(formatDigits("ipv4", "0a01")).toBe("10.1.0.0");
     expect(formatDigits("ipv6", "fd000001")).toBe("fd00:1::");
   });
 
-  test("an address of the other family is no address of a plan", () => {
+  test("rejects an address of the other family", () => {
     expect(() => addressDigits("ipv6", "10.1.0.2")).toThrow();
     expect(() => addressDigits("ipv4", "fd00::2")).toThrow();
   });
 });
 
 describe("mergeBlocks", () => {
-  test("neighbours and what lies within others become the fewest blocks", () => {
+  test("merges adjacent and nested blocks", () => {
     expect(mergeBlocks("ipv4", ["10.0.0.0/24", "10.0.1.0/24"])).toEqual(["10.0.0.0/23"]);
     expect(mergeBlocks("ipv4", ["10.0.1.0/24", "10.0.2.0/24"])).toEqual([
       "10.0.1.0/24",
@@ -33,7 +33,7 @@ describe("mergeBlocks", () => {
     expect(mergeBlocks("ipv4", ["no", "10.0.0.0/33"])).toEqual([]);
   });
 
-  test("exactly the same addresses are covered, each once", () => {
+  test("covers exactly the same addresses without overlap", () => {
     const random = seededRandom(1);
     for (let round = 0; round < 200; round += 1) {
       const blocks = Array.from({ length: 12 }, () => {
@@ -54,7 +54,7 @@ describe("mergeBlocks", () => {
     }
   });
 
-  test("the same holds for IPv6", () => {
+  test("merges IPv6 blocks", () => {
     expect(mergeBlocks("ipv6", ["fd00:0:0:1::/64", "fd00::/64"])).toEqual(["fd00::/63"]);
     expect(mergeBlocks("ipv6", ["fd00::1", "fd00::2", "fd00::3", "no"])).toEqual([
       "fd00::1/128",

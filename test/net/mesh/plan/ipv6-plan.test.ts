@@ -1,4 +1,4 @@
-/** IPv6 in the plan; what both families have alike is in plan.test.ts. */
+/** Tests the IPv6 parts of the plan. Behaviour common to both families is in plan.test.ts. */
 import { describe, expect, test } from "bun:test";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
@@ -18,7 +18,7 @@ function planOf(table: MeshTable, more: Partial<PlanOptions> = {}) {
   if (!plan) throw new Error("The table makes no plan");
   return plan;
 }
-/** The node's items with one of them changed. */
+/** Returns node 1's table with one item changed. */
 function changed(key: string, change: (item: AssignmentItem) => AssignmentItem): MeshTable {
   return tableOf(labItems6(1).map((item) => (item.key === key ? change(item) : item)));
 }
@@ -26,7 +26,7 @@ function changed(key: string, change: (item: AssignmentItem) => AssignmentItem):
 describe("planMesh with IPv6", () => {
   const plan = planOf(tableOf(labItems6(1)));
 
-  test("the plan of IPv4 is the same, and without a network with IPv6 there is no other", () => {
+  test("the IPv4 plan is unaffected, and there is no IPv6 plan without an IPv6 network", () => {
     const plain = planOf(labTable(1));
     expect(plain.filter6).toBeUndefined();
     expect(plain.ipv6).toBeUndefined();
@@ -36,7 +36,7 @@ describe("planMesh with IPv6", () => {
     expect(plain.sysctls.filter(({ key }) => key.includes("ipv6"))).toEqual([]);
   });
 
-  test("the filter has the same shape in the other family, of the networks that have it", () => {
+  test("the IPv6 filter mirrors the IPv4 filter for networks that have IPv6", () => {
     const { filter, filter6 } = plan;
     expect(filter6?.family).toBe("ipv6");
     expect(filter6?.subnets).toEqual([
@@ -54,20 +54,20 @@ describe("planMesh with IPv6", () => {
       address: six("10.101.0.2"),
       targets: [six("10.101.0.21"), six("10.101.0.22"), six("10.101.0.23")],
     });
-    // Sources of a node that is not to see itself as a stranger.
+    // A node's own addresses must be masqueraded towards its own tasks.
     expect(filter6?.selfLoops).toContainEqual({ node: UNDERLAY6(3), task: six("10.101.0.33") });
   });
 
-  test("ports lead to the leg with the way out, and are not there where that has no IPv6", () => {
+  test("ports forward to the network with the default route, and have no IPv6 targets if it lacks IPv6", () => {
     const portsOf = (published: number) =>
       plan.filter6?.ports.filter((port) => port.publishedPort === published);
     expect(portsOf(8081)?.[0]?.targets).toEqual([six("10.101.0.33")]);
-    // Published on the ingress network.
+    // These tasks are published through the ingress network, which has no IPv6.
     expect(portsOf(8084)).toEqual([]);
     expect(portsOf(8085)?.[0]?.targets).toEqual([]);
   });
 
-  test("a network that lost IPv6 to a conflict is planned in IPv4 only", () => {
+  test("a network with a conflicting IPv6 subnet is planned in IPv4 only", () => {
     const table = changed(`network/${networkId("netB")}`, (item) =>
       item.kind === "network"
         ? { ...item, body: { ...item.body, subnet6: "fd00:101::/64" } }
@@ -82,7 +82,7 @@ describe("planMesh with IPv6", () => {
     expect(filter6?.localAddresses).not.toContain(six("10.102.0.11"));
   });
 
-  test("bridges answer for tasks elsewhere and for service addresses, once they are made", () => {
+  test("existing bridges get proxy entries for remote tasks and virtual IPs", () => {
     const bridge = bridgeName(networkId("netA"));
     const answered = plan.ipv6?.proxies.filter((proxy) => proxy.bridge === bridge);
     const addresses = answered?.map((proxy) => proxy.address);
@@ -96,13 +96,13 @@ describe("planMesh with IPv6", () => {
     expect(early.filter6).toEqual(plan.filter6);
   });
 
-  test("a kernel without IPv6 has IPv4, and says so", () => {
+  test("a kernel without IPv6 gets only IPv4, and the reason is reported", () => {
     const { filter6, ipv6, conflicts } = planOf(tableOf(labItems6(1)), { hasIpv6: false });
     expect([filter6, ipv6]).toEqual([undefined, undefined]);
     expect(conflicts).toEqual(["IPv6 on all networks: this kernel does not support IPv6"]);
   });
 
-  test("where the way to other nodes is too narrow for IPv6, there is IPv4, and that is said", () => {
+  test("an MTU too small for IPv6 leaves only IPv4, and the reason is reported", () => {
     const { filter, filter6, ipv6, routes, conflicts } = planOf(tableOf(labItems6(1)), {
       underlayMtu: 1_280,
     });
@@ -113,7 +113,7 @@ describe("planMesh with IPv6", () => {
     ]);
   });
 
-  test("devices whose addresses routers gave go on listening to them", () => {
+  test("interfaces configured by router advertisements keep accepting them", () => {
     const { sysctls } = planOf(tableOf(labItems6(1)), { advertisedDevices: ["eth0.5"] });
     const names = sysctls.map(({ key }) => key);
     const place = names.indexOf("net.ipv6.conf.eth0/5.accept_ra");
@@ -121,7 +121,7 @@ describe("planMesh with IPv6", () => {
     expect(place).toBeLessThan(names.indexOf("net.ipv6.conf.all.forwarding"));
   });
 
-  test("planning with the memory of other plans gives what planning without gives", () => {
+  test("incremental planning equals planning from scratch", () => {
     const memory = createPlanMemory();
     const tables = [
       tableOf(labItems6(1)),

@@ -20,7 +20,7 @@ function runsOf(entries: ReadonlyMap<string, readonly string[]>) {
 }
 
 describe("patchRuns", () => {
-  test("gives the list that is made of the runs after the change, and leaves the one before", () => {
+  test("equals a rebuilt list and leaves the old list unchanged", () => {
     const random = seededRandom(7);
     const below = (count: number) => Math.floor(random() * count);
     const entries = new Map<string, string[]>();
@@ -43,7 +43,7 @@ describe("patchRuns", () => {
     }
   });
 
-  test("gives the same list where no run differs", () => {
+  test("returns the same list object if no run differs", () => {
     const list = runsOf(new Map([["a", ["1", "2"]]]));
     expect(
       patchRuns(
@@ -57,7 +57,7 @@ describe("patchRuns", () => {
   });
 });
 
-test("a sorted list is patched to the sorted list of what is left and what came", () => {
+test("patchSorted removes and inserts items in sorted order", () => {
   const random = seededRandom(8);
   const some = () => [...new Set(Array.from({ length: 8 }, () => Math.floor(random() * 30)))];
   const compare = (a: number, b: number) => a - b;
@@ -67,7 +67,7 @@ test("a sorted list is patched to the sorted list of what is left and what came"
     const wanted = [...new Set([...list.filter((item) => !removed.includes(item)), ...added])];
     const before = [...list];
     const next = patchSorted(list, removed, added, compare);
-    // Who asks for the same to be taken out and put in has it there already.
+    // If `removed` equals `added`, patchSorted assumes that the items are present and changes nothing.
     if (!Bun.deepEquals(removed, added)) expect(next).toEqual(wanted.sort(compare));
     expect(list).toEqual(before);
     list = next;
@@ -75,7 +75,7 @@ test("a sorted list is patched to the sorted list of what is left and what came"
 });
 
 describe("differenceOf", () => {
-  test("names what one of two lists has and the other has not", () => {
+  test("returns the removed and added items", () => {
     const random = seededRandom(9);
     for (let round = 0; round < ROUNDS; round += 1) {
       const all = Array.from({ length: 12 }, (_, place) => ({ place }));
@@ -88,7 +88,7 @@ describe("differenceOf", () => {
     }
   });
 
-  test("takes equal ones at the beginning and the end for the same, where it is told so", () => {
+  test("uses isEqual for the common prefix and suffix", () => {
     const list = (...values: number[]) => values.map((value) => ({ value }));
     const isEqual = (a: { value: number }, b: { value: number }) => a.value === b.value;
     const [gone, come] = differenceOf(list(1, 2, 3, 4), list(1, 5, 3, 4), isEqual);

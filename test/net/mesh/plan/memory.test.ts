@@ -1,4 +1,4 @@
-/** Plans that are patched are the plans that are made anew, and so are the steps between them. */
+/** Tests that patched plans, and the commands between them, equal those planned from scratch. */
 import { describe, expect, test } from "bun:test";
 import { changedRouting, diffRouting, wantedRouting } from "../../../../net/mesh/kernel/diff.ts";
 import {
@@ -25,7 +25,7 @@ const SEEDS = Array.from({ length: 16 }, (_, seed) => seed);
 const CHANGES = 50;
 const COMMANDS_MAX = 1_000_000;
 
-/** The same table, as if its services and tasks had come in another order. */
+/** Returns the table with its services and tasks in reverse order. */
 function reversed(table: MeshTable): MeshTable {
   return {
     ...table,
@@ -35,7 +35,7 @@ function reversed(table: MeshTable): MeshTable {
 }
 
 function expectSame(plan: MeshPlan | undefined, wanted: MeshPlan | undefined): void {
-  // The text says nothing of where it differs; most of the time it does not.
+  // Comparing JSON is fast. The slower assertions run only to show a difference.
   if (JSON.stringify(plan) === JSON.stringify(wanted)) return;
   expect(plan).toEqual(wanted);
   expect(JSON.stringify(plan)).toBe(JSON.stringify(wanted));
@@ -60,8 +60,8 @@ function expectSameSteps(before: FilterPlan, after: FilterPlan): void {
   );
 }
 
-describe("a plan made with the memory of those before", () => {
-  test("is, byte for byte, the one made without, whatever changes in whichever order", () => {
+describe("an incrementally patched plan", () => {
+  test("equals the full plan byte for byte, for any sequence of changes", () => {
     let patched = 0;
     for (const seed of SEEDS) {
       const changing = changingTable(seed);
@@ -76,11 +76,11 @@ describe("a plan made with the memory of those before", () => {
         changing.change();
       }
     }
-    // Else this would say nothing.
+    // The test is only meaningful if most plans were patched.
     expect(patched).toBeGreaterThan((SEEDS.length * CHANGES) / 2);
   });
 
-  test("leaves the one before as it was", () => {
+  test("leaves the previous plan unchanged", () => {
     for (const seed of SEEDS.slice(0, 6)) {
       const changing = changingTable(seed);
       const memory = createPlanMemory();
@@ -94,7 +94,7 @@ describe("a plan made with the memory of those before", () => {
     }
   });
 
-  test("leads to the same steps as the whole of both", () => {
+  test("yields the same commands as comparing full plans", () => {
     for (const seed of SEEDS) {
       const changing = changingTable(1_000 + seed);
       const memory = createPlanMemory();
@@ -124,7 +124,7 @@ describe("a plan made with the memory of those before", () => {
   });
 });
 
-test("changed entries are found in a map that was changed in place, and in any other", () => {
+test("changedEntries works on a map modified in place and on a new map", () => {
   const random = seededRandom(5);
   const map = new Map<string, object>();
   for (let count = 0; count < 300; count += 1) {

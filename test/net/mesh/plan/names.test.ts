@@ -17,7 +17,7 @@ import {
 } from "../../../../net/mesh/plan/names.ts";
 import { labNetwork } from "../lab-state.ts";
 
-test("a bridge name is stable, short and told from other devices", () => {
+test("a bridge name is stable, short and distinct from other devices", () => {
   expect(bridgeName("id-netA")).toBe("sh40a11906");
   expect(bridgeName("3n9hrcdq6wtvt8xn2w4bnmv5y").length).toBeLessThanOrEqual(15);
   expect(isBridgeName(bridgeName("x"))).toBeTrue();
@@ -33,7 +33,7 @@ test("addresses and indexes become MAC addresses and marks", () => {
   expect(chainNamePart('a"; flush ruleset')).toBe("a___flush_ruleset");
 });
 
-test("addresses that are made of indexes are no two nodes', and lead back to theirs", () => {
+test("addresses derived from node indexes are unique and reversible", () => {
   const indexes = [1, 255, 4_095, 4_096, 5_000, 65_535];
   expect(indexes.map(encryptedProbeAddress)).toEqual([
     "169.254.16.1",
@@ -60,7 +60,7 @@ test("the Docker network has the overlay's name, subnet, bridge and label", () =
   expect(body.Labels).toEqual({ "shoal.network.id": "id-netI" });
 });
 
-test("the Docker network of one with IPv6 has both subnets", () => {
+test("the Docker network of an IPv6 overlay has both subnets", () => {
   const network = { ...labNetwork("netA"), subnet6: "fd00:101::/64", gateway6: "fd00:101::1" };
   expect(dockerNetworkBody(labNetwork("netA"), 1450).EnableIPv6).toBeFalse();
   const body = dockerNetworkBody(network, 1450);
@@ -71,7 +71,7 @@ test("the Docker network of one with IPv6 has both subnets", () => {
   ]);
 });
 
-test("link events of our bridges and ports are told from those of others", () => {
+test("parseLinkEvent recognizes only shoal's devices and ports", () => {
   const port = "12: v1@if2: <BROADCAST,UP> mtu 1450 qdisc noqueue master sh40a11906 state UP";
   expect(parseLinkEvent(port)).toEqual({ type: "port" });
   expect(parseLinkEvent("Deleted 4: shmesh: <BROADCAST> mtu 1450")).toEqual({

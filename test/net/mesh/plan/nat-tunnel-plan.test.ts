@@ -18,7 +18,7 @@ const PEERS = [
   peer("open", 1, { behind: "" }),
   peer("till", 2, SHOP),
   peer("scale", 3, SHOP),
-  // With the address that "till" has in the shop.
+  // This node has the same private address as "till", at another site.
   peer("radar", 4, SHIP),
 ];
 
@@ -36,7 +36,7 @@ function seenBy(nodeId: string, peers = PEERS) {
   };
 }
 
-test("without a translation nothing is different", () => {
+test("without NAT, peers are reached directly", () => {
   const open = PEERS.map(({ behind: _behind, ...rest }, at) => ({
     ...rest,
     dataPathAddr: `10.0.0.${at}`,
@@ -48,7 +48,7 @@ test("without a translation nothing is different", () => {
   });
 });
 
-test("who is behind a translation is heard by those in the open, and dials them", () => {
+test("nodes behind NAT dial the public nodes, which listen", () => {
   const { addresses, plan, conflicts } = seenBy("open");
   expect(addresses).toEqual({
     till: "169.254.32.2",
@@ -67,13 +67,13 @@ test("who is behind a translation is heard by those in the open, and dials them"
   expect(inner.conflicts).toBe(1);
 });
 
-test("who is not known to be in the open is reached as before", () => {
+test("a node with unknown NAT status is reached directly", () => {
   const older = PEERS.map((one) => (one.behind === "" ? peer("open", 1) : one));
   expect(seenBy("scale", older).addresses).toEqual({ open: "10.0.0.1", till: "10.0.0.2" });
   expect(seenBy("open", older).plan).toBeUndefined();
 });
 
-test("nobody takes another's place by naming the address that leads there", () => {
+test("a node cannot impersonate another by claiming its placeholder address", () => {
   const thief = peer("thief", 9, { behind: "", dataPathAddr: "169.254.32.2" });
   const { addresses, conflicts } = seenBy("open", [...PEERS, thief]);
   expect(addresses["till"]).toBe("169.254.32.2");
@@ -81,7 +81,7 @@ test("nobody takes another's place by naming the address that leads there", () =
   expect(conflicts).toBe(1);
 });
 
-test("places that the user has named reach each other over the open", () => {
+test("sites with different labels reach each other through a public node", () => {
   const named = PEERS.map((one) =>
     one.behind === "" ? one : { ...one, site: one.behind === SHOP.behind ? "shop" : "ship" },
   );

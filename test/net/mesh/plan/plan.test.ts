@@ -78,7 +78,7 @@ describe("planMesh", () => {
     });
   });
 
-  test("a service that prefers tasks here is balanced over them, elsewhere over all", () => {
+  test("a service that prefers local tasks uses all tasks only if none is local and ready", () => {
     const webOf = (self: number, isReadyHere = true) => {
       const table = labTable(self);
       for (const [key, service] of table.services) {
@@ -103,7 +103,7 @@ describe("planMesh", () => {
     expect(webOf(1, false)).toEqual([others, others]);
   });
 
-  test("a port with policy local has this node's tasks only, one with snat is marked so", () => {
+  test("a port with policy local has only local targets, and a port with policy snat is flagged", () => {
     const portsOf = (self: number) => {
       const table = labTable(self);
       for (const [key, service] of table.services) {
@@ -119,17 +119,17 @@ describe("planMesh", () => {
     expect(portsOf(1).find((port) => port.publishedPort === 8080)).toMatchObject({ isSnat: true });
   });
 
-  test("a published task is routed everywhere, another one only where its network is", () => {
+  test("a published task is routed on all nodes, and other tasks only where their network is", () => {
     const plan = planOf(labTable(2));
     expect(destinations(plan)).toContain("10.103.0.33/32");
     expect(destinations(plan)).not.toContain("10.105.0.99/32");
     const onNode3 = planOf(labTable(3));
-    // cA1 publishes nothing, but node 3 has network A; int1's network only through mix3.
+    // cA1 publishes no port, so it is routed only on nodes that have network A.
     expect(destinations(onNode3)).toContain("10.101.0.11/32");
     expect(destinations(planOf(labTable(1, [])))).not.toContain("10.101.0.11/32");
   });
 
-  test("the ingress network is not open, an internal one is", () => {
+  test("containers reach each other on an internal network but not on the ingress network", () => {
     const networks = planOf(labTable(1)).filter.networks;
     const isOpen = (name: string) =>
       networks.find((each) => each.bridge === bridgeName(networkId(name)))?.isOpen;
@@ -137,7 +137,7 @@ describe("planMesh", () => {
     expect(isOpen("netI")).toBeTrue();
   });
 
-  test("the publish address is on the network that leads the container out: IPv6 first, then by name", () => {
+  test("the publish address is on the network with the default route: IPv6 first, then by name", () => {
     const byId = new Map(
       ["netA", "netB", "netI", "ingress"].map((name) => [networkId(name), labNetwork(name)]),
     );
@@ -152,7 +152,7 @@ describe("planMesh", () => {
     expect(of({ netB: "10.102.0.9", netA: "10.101.0.9" })).toBe("10.102.0.9");
   });
 
-  test("an address that came home has no route to elsewhere", () => {
+  test("an address that moved to this node has no remote route", () => {
     const table = labTable(1);
     table.endpoints.set(
       "endpoint/old",
@@ -161,7 +161,7 @@ describe("planMesh", () => {
     expect(destinations(planOf(table))).not.toContain("10.101.0.21/32");
   });
 
-  test("entries that contradict each other are left out and named", () => {
+  test("conflicting entries are skipped and reported", () => {
     const table = labTable(1);
     const peer = table.peers.get(`peer/${NODE_ID(2)}`);
     if (!peer) throw new Error("no peer");
@@ -180,13 +180,13 @@ describe("planMesh", () => {
       ports: [{ protocol: "tcp", publishedPort: 70_000, targetPort: 80 }],
     });
     const plan = planOf(table);
-    // The node that joined last has the address; its tasks are those that are reached.
+    // The node that joined last gets the address.
     expect(plan.filter.peers.map((each) => each.index)).toEqual([3, 9]);
     expect(plan.conflicts).toHaveLength(8);
     expect(new Set(plan.filter.subnets).size).toBe(plan.filter.subnets.length);
   });
 
-  test("of two nodes with one address the one that joined last counts, whatever index was free", () => {
+  test("of two nodes with one address, the last to join wins regardless of its index", () => {
     const table = labTable(1);
     const peer = table.peers.get(`peer/${NODE_ID(2)}`);
     if (!peer) throw new Error("no peer");
@@ -199,7 +199,7 @@ describe("planMesh", () => {
     expect(planOf(table).filter.peers.map(({ index }) => index)).toEqual([2, 3]);
   });
 
-  test("a peer beyond the marks has a route, and no mark, rule or table", () => {
+  test("a peer with an index above 4,095 has a route but no mark, rule or return table", () => {
     const plan = planOf(beyondMarks(labTable(1), 2));
     expect(plan.filter.peers.map(({ index }) => index)).toEqual([3, 5_002]);
     expect(plan.filter.isBeyondMarks).toBeUndefined();
@@ -212,7 +212,7 @@ describe("planMesh", () => {
     expect(plan.conflicts).toEqual([]);
   });
 
-  test("a node beyond the marks has all of its peers', and knows that it is", () => {
+  test("a node with an index above 4,095 keeps its peers' marks and sets isBeyondMarks", () => {
     const plan = planOf(beyondMarks(labTable(2), 2));
     expect(plan.filter.isBeyondMarks).toBe(true);
     const as = planOf(labTable(2));
@@ -230,7 +230,7 @@ describe("planMesh", () => {
     );
   });
 
-  test("any table gives text with unique keys, live targets and closed references", () => {
+  test("any table renders with unique keys, ready targets and no dangling references", () => {
     fc.assert(
       fc.property(fc.subarray(labItems(1)), fc.array(fc.boolean()), (items, readiness) => {
         const table = tableOf(items);
@@ -272,11 +272,11 @@ function tableOf(items: AssignmentItem[]): MeshTable {
 }
 
 describe("plan memory", () => {
-  test("planning with the memory of any plans before gives what planning without gives", () => {
+  test("incremental planning equals planning from scratch", () => {
     const memory = createPlanMemory();
     for (let round = 0; round < 150; round += 1) {
       const { table, options } = randomTable(Math.floor(round / 10), round);
-      // Most objects stay the same ones from round to round, as in a table that is kept.
+      // Reuse unchanged objects between rounds, as the real table does.
       const kept = keptTable(table);
       const without = planMesh(kept, new Set(), options);
       expect(planMesh(kept, new Set(), options, memory)).toEqual(without);
@@ -300,7 +300,7 @@ describe("plan memory", () => {
 
 const keptObjects = new Map<string, unknown>();
 
-/** The table with the object of an earlier round wherever that says the same. */
+/** Returns the table with each entry replaced by an equal object from an earlier round, if there is one. */
 function keptTable(table: MeshTable): MeshTable {
   const keep = <Entry>(entries: Map<string, Entry>) =>
     new Map(
@@ -308,7 +308,7 @@ function keptTable(table: MeshTable): MeshTable {
         const text = JSON.stringify([key, entry]);
         const known = keptObjects.get(text) ?? entry;
         keptObjects.set(text, known);
-        // Put there under the same text, so of the same kind.
+        // The object was stored under the same JSON, so it has the same type.
         return [key, known as Entry];
       }),
     );
