@@ -39,7 +39,7 @@ export function createDisk(): Disk {
     readSnapshotPiece: (index, piece) => {
       const found = pieces.get(`${index}/${piece}`);
       if (found && crc32(found.data) !== found.checksum)
-        throw new Error("Somebody wrote to the disk");
+        throw new Error("Unexpected write to the disk");
       return found?.data;
     },
     read: () => ({ ...stored, entries: [...stored.entries] }),

@@ -273,7 +273,7 @@ function createPorts(node: SimNode, context: NodeContext): HostPorts {
         if (!restoreSnapshot(node.state, index, data)) {
           events.violation(
             "snapshot",
-            `${node.id} is given other bytes than were taken at ${index}`,
+            `${node.id} restores different bytes than the snapshot taken at ${index}`,
           );
         }
         events.trace(node, `restores ${index}`);

@@ -501,7 +501,7 @@ function letFormerSpeak(sim: Simulation): void {
  */
 function wipeRemoved(sim: Simulation, node: SimNode): void {
   if (removalOf(sim, node) === undefined) return;
-  crashNode(node, sim.context, "to begin anew");
+  crashNode(node, sim.context, "to restart with an empty disk");
   node.disk.wipe();
   Object.assign(node.state, { appliedIndex: 0, hash: 0, checkpoints: [{ index: 0, hash: 0 }] });
   sim.stats.wipes++;
@@ -518,7 +518,11 @@ function onRemoved(sim: Simulation, node: SimNode): void {
       entry?.type === "configuration" && !findMember(decodeConfiguration(entry.data), node.id);
     // The entry may be unknown to the checker if the node skipped it by restoring a snapshot.
     if (entry && !isRemoval) {
-      violate(sim, "membership", `${node.id} is told of a removal at ${index} that never was`);
+      violate(
+        sim,
+        "membership",
+        `${node.id} is notified of a removal at ${index} that never happened`,
+      );
     }
   });
 }

@@ -13,7 +13,10 @@ export function linearizableReads(report: Report) {
     end: (nodeId: string, index: number, atLeast: number): void => {
       count++;
       if (index < atLeast) {
-        report("linearizable-reads", `${nodeId} read at ${index}, ${atLeast} was visible before`);
+        report(
+          "linearizable-reads",
+          `${nodeId} read at ${index}, but ${atLeast} was already visible`,
+        );
       }
       highestAnswered = Math.max(highestAnswered, index);
     },

@@ -102,7 +102,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
 // ---- disk ---------------------------------------------------------------------------------------
 
 function mustHaveJoined({ identity }: SimHost) {
-  assert(identity, "An agent lives on a host that has joined");
+  assert(identity, "An agent can only run on a host that has joined");
   return identity;
 }
 
@@ -300,7 +300,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
       ...options,
       dataDir: "",
       log: SILENT_LOG,
-      onCrash: (name) => crash(new Error(`The ${name} thread ended unasked`)),
+      onCrash: (name) => crash(new Error(`The ${name} thread exited unexpectedly`)),
     },
     {
       consensus: workerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>(
@@ -372,7 +372,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalParts {
     followClock: () => undefined,
     moved: () => undefined,
     askMesh: async (type) => {
-      throw new ClusterError("not-implemented", `There is no mesh here to ask for ${type}`);
+      throw new ClusterError("not-implemented", `The simulator has no mesh to handle ${type}`);
     },
     stop: () => reconciler.stop(),
   };

@@ -123,7 +123,7 @@ export function startConsensusThread(options: {
 
   const settle = (answer: RaftAnswer) => {
     const waiter = waiters.get(answer.requestId);
-    assert(waiter, `Request ${answer.requestId} was answered before`);
+    assert(waiter, `Request ${answer.requestId} was already answered`);
     waiters.delete(answer.requestId);
     if (answer.type === "refused") waiter.reject(refusalOf(answer.refusal));
     else if (answer.type === "committed")
@@ -198,7 +198,7 @@ export function startConsensusThread(options: {
         );
       }
       case "status":
-        assert(host, "A manager asks after init");
+        assert(host, "The consensus thread received a request before init");
         return { type: "status", status: raftStatus(host.raft) };
       case "peer-message":
         push({ type: "peer-frame", from: input.from, frame: input.data });

@@ -80,7 +80,7 @@ export function createRecorder(): Recorder {
     record: (entry, onStep) => {
       if (entry.index <= entries.length) return false;
       if (entry.index !== entries.length + 1) {
-        throw new Error(`Entry ${entry.index} is applied first after ${entries.length}`);
+        throw new Error(`Entry ${entry.index} is first applied after entry ${entries.length}`);
       }
       entries.push(entry);
       if (entry.proposalId !== undefined) {

@@ -27,8 +27,8 @@ export function endLife(
 }
 
 export function startLife(host: SimHost, context: HostContext): void {
-  assert(!host.life, "One life at a time");
-  assert(host.identity, "A host that has not joined has nothing to start");
+  assert(!host.life, "The host's agent is already running");
+  assert(host.identity, "Cannot start an agent on a host that has not joined");
   const process: Process = {
     name: host.name,
     isAlive: true,

@@ -340,7 +340,7 @@ export function createSimNetwork(options: {
         }
         const { minLevel = 0 } = wish;
         if (listener.level < minLevel) {
-          const text = `Cannot use the manager at ${addr}: its level is ${listener.level}, needed is ${minLevel}`;
+          const text = `Cannot use the manager at ${addr}: its level is ${listener.level}, but ${minLevel} is required`;
           refuse(latencyMs() * 3, new ClusterError("unavailable", text));
           return;
         }

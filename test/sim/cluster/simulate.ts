@@ -227,7 +227,7 @@ function run(sim: Simulation, isScripted: boolean): void {
   }
   world.schedule(faults.safetyMs, () => calm(sim, isScripted));
   let stablePolls = 0;
-  let differences: string[] = ["not looked at"];
+  let differences: string[] = ["not checked yet"];
   const poll = () => {
     differences = [
       ...convergenceDifferences(recorder.history, hosts),
@@ -368,7 +368,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
         },
         leads: (isLeader) => {
           if (isLeader) sim.stats.leaders++;
-          trace(host.name, isLeader ? "plans" : "plans no more");
+          trace(host.name, isLeader ? "plans" : "stops planning");
         },
       };
     },
@@ -800,7 +800,7 @@ function stopAndStart(sim: Simulation, host: SimHost, level?: number): void {
       if (level !== undefined) install(sim, host, installed.get(host) ?? level);
       return;
     }
-    endLife(host, sim.context, { isPowerCut: false, why: "in good order" });
+    endLife(host, sim.context, { isPowerCut: false, why: "cleanly" });
     if (level !== undefined) host.level = installed.get(host) ?? level;
     startLater(sim, host);
   };

@@ -47,7 +47,7 @@ export function installVirtualTime(
   let current: Process | undefined;
 
   const enter = (process: Process, run: () => void) => {
-    assert(!current, "One process runs at a time");
+    assert(!current, "Another process is already running");
     if (!process.isAlive) return;
     current = process;
     try {
@@ -74,7 +74,7 @@ export function installVirtualTime(
   const monotonicMs = (process: Process) => world.nowMs * process.clock.rate;
 
   const start = (delayMs: number | undefined, run: () => void): VirtualTimer => {
-    assert(current, "Timers belong to a process");
+    assert(current, "A timer was set outside of any process");
     const timer: VirtualTimer = { isOver: false };
     const { rate } = current.clock;
     post(current, Math.max(delayMs ?? 0, 1) / rate, () => {

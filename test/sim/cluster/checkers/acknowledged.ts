@@ -32,7 +32,7 @@ export function checkAcknowledged(
       const found = first ? `at ${first.index}` : "nowhere";
       report(
         "acknowledged",
-        `write ${proposalId} was acknowledged at ${outcome.index}, is ${found}`,
+        `write ${proposalId} was acknowledged at ${outcome.index}, but is ${found}`,
       );
     }
     if (!condition || !first) continue;
@@ -43,7 +43,7 @@ export function checkAcknowledged(
     if (before?.index !== condition.version) {
       report(
         "acknowledged",
-        `write ${proposalId} at ${first.index} was for version ${condition.version} of ${condition.key}, which had ${before?.index}`,
+        `write ${proposalId} at ${first.index} expected version ${condition.version} of ${condition.key}, which had ${before?.index}`,
       );
     }
   }

@@ -64,10 +64,12 @@ function containerDifferences(history: History, members: readonly SimHost[]): st
         continue;
       }
       if (!isAllowed(task.spec, node) && !mayStay(task, { service, node, nodes })) {
-        differences.push(`${container.name} runs on ${host.name}, which may not have it`);
+        differences.push(`${container.name} runs on ${host.name}, which is not allowed to run it`);
       }
       if (isDead(task) || task.desiredState !== "running") {
-        differences.push(`${container.name} runs although it is wanted ${task.desiredState}`);
+        differences.push(
+          `${container.name} runs although its desired state is ${task.desiredState}`,
+        );
       }
       const key = `${service.spec.Name}/${task.slot > 0 ? task.slot : nodeId}`;
       bySlot.set(key, [...(bySlot.get(key) ?? []), container.name]);
@@ -105,7 +107,7 @@ function containerDifferences(history: History, members: readonly SimHost[]): st
   }
   for (const task of history.tasks.values()) {
     if (!history.services.has(task.serviceId)) {
-      differences.push(`task ${task.id} of no service is ${task.status.state}`);
+      differences.push(`task ${task.id} has no service but is ${task.status.state}`);
     } else if (isPlaced(task) && task.status.state !== "running") {
       differences.push(`task ${task.id} is still ${task.status.state}`);
     }

@@ -19,7 +19,10 @@ export function checkLevel(host: SimHost, changes: readonly Change[], report: Re
     if (change.table !== "config") continue;
     const needed = neededBy(change.object);
     if (needed <= host.level) continue;
-    report("levels", `${host.name} of level ${host.level} has applied what needs level ${needed}`);
+    report(
+      "levels",
+      `${host.name} at level ${host.level} applied an entry that needs level ${needed}`,
+    );
   }
 }
 
@@ -33,7 +36,7 @@ export function levelDifferences(hosts: readonly SimHost[], level: number): stri
     if (!rows || clusterLevel(rows) === level) return [];
     const isGhost = ({ role, description }: NodeObject) => role === "manager" && !description;
     if (rows.nodes().some(isGhost)) return [];
-    return [`${host.name} has the cluster's level ${clusterLevel(rows)}, not ${level}`];
+    return [`${host.name} sees cluster level ${clusterLevel(rows)}, not ${level}`];
   });
 }
 

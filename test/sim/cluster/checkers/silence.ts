@@ -66,8 +66,8 @@ export function silenceRules(options: {
         id !== task.id && slot === slotOf(task) && untilMs >= sinceMs && ranUntilMs(id) >= sinceMs,
     );
     if (isReplaced) return;
-    const what = `task ${task.id} of slot ${slotOf(task)} is ended at ${entry.index}`;
-    report("silence", `${what} although it runs and nothing serves in its place`);
+    const what = `task ${task.id} of slot ${slotOf(task)} is shut down at ${entry.index}`;
+    report("silence", `${what} although it is running and no replacement serves`);
   };
 
   const checkCreation = (task: Task, { history, entry }: Step) => {
@@ -80,7 +80,7 @@ export function silenceRules(options: {
         continue;
       if (history.nodes.get(other.nodeId ?? "")?.spec.Availability === "drain") continue;
       if (other.status.state !== "running" || ranUntilMs(other.id) !== Infinity) continue;
-      const what = `task ${task.id} is made at ${entry.index} in the place of ${other.id}`;
+      const what = `task ${task.id} is created at ${entry.index} to replace ${other.id}`;
       report("silence", `${what}, which runs on a node whose agent restarts`);
     }
   };
@@ -107,7 +107,7 @@ export function silenceRules(options: {
     if (count < 2 || count * 2 <= known.total) return;
     report(
       "silence",
-      `${count} of ${known.total} nodes are given up at once, the last at ${index}`,
+      `${count} of ${known.total} nodes are marked down at once, the last at ${index}`,
     );
   };
 

@@ -74,7 +74,10 @@ export function slotRules(options: {
     const isBack = (other: Task) => other.specVersion !== task.specVersion && wasAway(other);
     const rivals = wanted.filter((other) => !(isStartFirst ? mayStay(other) : isBack(other)));
     if (rivals.length > 0) {
-      report("slots", `${where} although ${rivals.map(({ id }) => id).join(", ")} is wanted too`);
+      report(
+        "slots",
+        `${where} although ${rivals.map(({ id }) => id).join(", ")} is also desired to run`,
+      );
     }
     if (isStartFirst) return;
     if (task.serviceLabels[STATEFUL_LABEL] !== undefined) {
@@ -142,7 +145,7 @@ export function slotRules(options: {
         .filter((id) => id !== task.id)
         .map((id) => history.tasks.get(id))
         .filter((other) => other !== undefined);
-      const where = `task ${task.id} of slot ${key} is let run at ${entry.index}`;
+      const where = `task ${task.id} of slot ${key} is allowed to run at ${entry.index}`;
       checkOthers(task, others, history, where);
       checkDelay(task, others, entry.atMs, where);
     },

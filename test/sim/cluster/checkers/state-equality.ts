@@ -58,7 +58,10 @@ export function stateEquality(report: Report): {
         const told = replica.total;
         fill(replica, rows);
         if (told !== replica.total) {
-          report("state-equality", `${replica.name} changed more than it told by ${rows.index}`);
+          report(
+            "state-equality",
+            `${replica.name} has changes that it did not report by index ${rows.index}`,
+          );
         }
       }
       compare(replica, rows.index);

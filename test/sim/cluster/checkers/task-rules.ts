@@ -51,7 +51,7 @@ export function checkTaskStep(step: Step, report: Report): void {
     if (isPlaced(change.object) && isNodeThere) {
       report(
         "task-rules",
-        `task ${change.id} is forgotten at ${step.entry.index} while it may run`,
+        `task ${change.id} is deleted at ${step.entry.index} while it may be running`,
       );
     }
     return;
