@@ -1,11 +1,11 @@
-/** What an agent loads as it starts: each module takes memory on every host, for as long as the agent runs. */
+/** Checks which modules the agent loads at startup, because each one costs memory on every host. */
 import { expect, test } from "bun:test";
 import { dirname, join, relative } from "node:path";
 
 const ROOT = join(import.meta.dir, "../..");
 const transpiler = new Bun.Transpiler({ loader: "ts" });
 
-/** The module and all that come with it, packages by their names; not what is imported when it is needed. */
+/** Returns the module and its transitive static imports. Packages are listed by name. */
 async function loadedWith(entry: string): Promise<Set<string>> {
   const found = new Set([entry]);
   for (const path of found) {
@@ -20,7 +20,7 @@ async function loadedWith(entry: string): Promise<Set<string>> {
   return found;
 }
 
-test("an agent starts without what only managers need, or those who ask for it", async () => {
+test("an agent starts without loading manager-only and on-demand modules", async () => {
   const loaded = await loadedWith("agent/agent.ts");
   expect(loaded).toContain("agent/node/lifecycle/join.ts");
   const rare = [
@@ -42,7 +42,7 @@ test("an agent starts without what only managers need, or those who ask for it",
   expect(rare.filter((path) => loaded.has(path))).toEqual([]);
 });
 
-test("the thread that answers names loads next to nothing", async () => {
+test("the DNS thread loads no packages", async () => {
   const packages = [...(await loadedWith("agent/dns-worker.ts"))].filter(
     (path) => !/^(?:bun|node):|\.ts$/.test(path),
   );

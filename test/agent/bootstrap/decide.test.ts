@@ -25,7 +25,7 @@ const tokens = { manager: "M", worker: "W" };
 const member = (bootId: string) => says(bootId, { state: "member", tokens });
 
 describe("decideFormation()", () => {
-  test("founds as the first of the list once all others say that they never were in a cluster", () => {
+  test("the first peer initializes once all others report that they were never in a cluster", () => {
     const all = [says("b1"), says("b2"), says("b3")];
     expect(decideFormation(me, all)).toEqual({ type: "found", self: "h1" });
     expect(decideFormation(me, [says("b1")])).toEqual({ type: "found", self: "h1" });
@@ -66,7 +66,7 @@ describe("decideFormation()", () => {
     });
   }
 
-  test("joins whatever is there, the founder too: as a manager in the list, else as a worker", () => {
+  test("joins an existing cluster, even as the first peer: as a manager if listed, otherwise as a worker", () => {
     expect(decideFormation(me, [says("b1"), member("b2"), fails("h3")])).toEqual({
       type: "join",
       addrs: ["h2"],
@@ -84,13 +84,13 @@ describe("decideFormation()", () => {
     expect(decideFormation({ ...me, role: "worker" }, [says("b1")]).type).toBe("wait");
   });
 
-  test("of any hosts in any state, any cut off from any, names leading anywhere, at most one founds, and none beside a cluster", () => {
+  test("at most one host initializes, and never next to an existing cluster, under any partition or name resolution", () => {
     const state = fc.constantFrom("fresh", "member", "left", "dead");
     const world = fc.array(state, { minLength: 1, maxLength: 6 }).chain((states) =>
       fc.tuple(
         fc.constant(states),
         fc.array(fc.boolean(), { minLength: 36, maxLength: 36 }),
-        // Which host each name leads to, for all hosts but the one that has the name.
+        // The host that each name resolves to, as seen by the other hosts.
         fc.array(fc.integer({ min: 0, max: 5 }), { minLength: 6, maxLength: 6 }),
       ),
     );

@@ -13,13 +13,13 @@ const other = formKey("b".repeat(32));
 const ask = { number: "n1", bootId: "b1", peersDigest: "d" };
 const answer = { ...ask, state: "member", tokens: { manager: "M", worker: "W" } } as const;
 
-describe("formation messages", () => {
-  test("come through for who has the secret, whatever space is around it", () => {
+describe("bootstrap messages", () => {
+  test("are decrypted with the same secret, ignoring whitespace around it", () => {
     expect(openAsk(formKey(` ${"a".repeat(32)}\n`), sealAsk(key, ask))).toEqual(ask);
     expect(openAnswer(key, sealAnswer(key, answer), ask)).toEqual(answer);
   });
 
-  test("are refused under another secret, changed, cut, or as what they are not", () => {
+  test("are rejected with another secret, or if modified, truncated or replayed", () => {
     const sealed = sealAsk(key, ask);
     const changed = Uint8Array.from(sealed, (byte, place) => (place === 20 ? byte ^ 1 : byte));
     const refused = "the two hosts have different bootstrap secrets";
@@ -27,26 +27,26 @@ describe("formation messages", () => {
       expect(() => openAsk(key, bad)).toThrow(refused);
     }
     expect(() => openAsk(other, sealed)).toThrow(refused);
-    // A question is no answer, and neither is the answer to an earlier question.
+    // Neither a request nor the response to an earlier request is accepted as the response.
     expect(() => openAnswer(key, sealed, ask)).toThrow(refused);
     expect(() => openAnswer(key, sealAnswer(key, answer), { ...ask, number: "n2" })).toThrow(
       refused,
     );
   });
 
-  test("say nothing of the secret or the tokens in clear", () => {
+  test("contain no plaintext tokens", () => {
     const long = "SWMTKN-1-manager";
     const tokens = { manager: long, worker: "W" };
     expect(Buffer.from(sealAnswer(key, { ...answer, tokens })).includes(long)).toBe(false);
   });
 
-  test("a secret that is none is refused", () => {
+  test("a secret that is too short or too long is rejected", () => {
     expect(() => formKey("short")).toThrow("it has 5 characters");
     expect(() => formKey("x".repeat(2_000))).toThrow("2000 characters");
   });
 });
 
-test("parsePeers() takes a list of hosts, and names what is wrong with another", () => {
+test("parsePeers() accepts a list of hosts and explains invalid lists", () => {
   expect(parsePeers(" h1, h2:2377,192.0.2.3 ")).toEqual(["h1", "h2:2377", "192.0.2.3"]);
   expect(() => parsePeers("")).toThrow("0 peers");
   expect(() => parsePeers("h1,h1")).toThrow("a peer is listed twice");

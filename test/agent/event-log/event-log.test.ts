@@ -58,7 +58,7 @@ const update = (from: Partial<ServiceSpec>, to: Partial<ServiceSpec>): Change =>
   return { index: 9, kind: "update", table: "service", id: service.id, object };
 };
 
-test("it lasts, in the order of time, each thing once, and nobody reads it without the key", async () => {
+test("the log persists, is sorted by time, drops duplicates and is unreadable without the key", async () => {
   open();
   tell(created("second"));
   tell(created("first", 5));
@@ -74,7 +74,7 @@ test("it lasts, in the order of time, each thing once, and nobody reads it witho
   expect(readFileSync(join(dir, "journal"), "utf8")).not.toContain("second");
 });
 
-test("it has a bound, and the newest stay", async () => {
+test("the log is bounded and keeps the newest entries", async () => {
   const small = open(5_000);
   for (let number = 0; number < 200; number++) {
     tell(created(`s${number}`, 200 - number));
@@ -87,7 +87,7 @@ test("it has a bound, and the newest stay", async () => {
   expect(bytes).toBeLessThan(20_000);
 });
 
-test("a service's entry says what of its spec has changed, and no secrets", () => {
+test("a service entry lists the changed spec fields without secrets", () => {
   const teller = createTeller();
   const { TaskTemplate } = aService("web").spec;
   const withImage = (Image: string, Env: string[]) => ({
@@ -148,7 +148,7 @@ test("options of drivers are named without their values, and each entry has its 
   expect(createTeller()(failed)?.stack).toBe("shop");
 });
 
-test("it says whose wish a change was, and nothing of what the managers do by themselves", () => {
+test("entries name the user who made a change, and skip the managers' own updates", () => {
   const teller = createTeller();
   const change = update({}, { Mode: { Replicated: { Replicas: 3 } } });
   expect(teller({ ...change, by: "alice" })).toMatchObject({ by: "alice" });
@@ -165,7 +165,7 @@ test("it says whose wish a change was, and nothing of what the managers do by th
   expect(teller({ ...of, object: cluster })).toBeUndefined();
 });
 
-test("tasks that fail again and again are counted", () => {
+test("repeated task failures are counted", () => {
   const teller = createTeller();
   const fail = (id: string, atMs: number) => {
     const object = { ...aTask(aService("web"), { state: "failed", atMs, err: "exit 1" }), id };
@@ -178,7 +178,7 @@ test("tasks that fail again and again are counted", () => {
   expect(fail("d", 70_000)).toBe("failed: exit 1 (and 2 more since the last entry)");
 });
 
-/** The change by which a task has got its host. */
+/** Builds the change that assigns a moved task to a host. */
 const placed = (number: number, nodeId: string, set: Partial<Task> = {}): Change => {
   const task = aTask(aService("web"), { state: "assigned", slot: number, nodeId });
   const movedFrom = { nodeId: "n3", why: "h3 is down" };
@@ -189,7 +189,7 @@ const textsOf = async (batches: Change[][]) => {
   const here = open();
   for (const batch of batches) {
     here.take(batch);
-    // On the disk, as another manager may have it.
+    // Flush to disk between batches, as another manager might.
     await here.read(ALL);
   }
   const entries = await here.read(ALL);
@@ -198,7 +198,7 @@ const textsOf = async (batches: Change[][]) => {
   return entries.map(({ name, text }) => `${name} ${text}`);
 };
 
-test("a task that moves is told with the reason, and where it went", async () => {
+test("a moved task is logged with the reason and its new host", async () => {
   const back = placed(2, "n3");
   const running = placed(1, "n5", {
     status: { state: "running", atMs: START_MS, message: "started" },
@@ -217,7 +217,7 @@ test("a task that moves is told with the reason, and where it went", async () =>
   expect(await textsOf([[made]])).toEqual([]);
 });
 
-test("a host that dies with 300 tasks of a service is one entry, however managers get the changes", async () => {
+test("300 tasks moved from a dead host produce one entry, however the changes are batched", async () => {
   const changes = Array.from({ length: 300 }, (_, at) => placed(at + 1, `n${4 + (at % 5)}`));
   const all = ["web 300 tasks moved to h4, h5, h6, 2 more: h3 is down"];
   expect(await textsOf([changes])).toEqual(all);
@@ -228,7 +228,7 @@ test("a host that dies with 300 tasks of a service is one entry, however manager
   expect(await textsOf([changes, [later]])).toEqual([...all, "web.301 moved to h4: h3 is down"]);
 });
 
-test("moves one after the other take one line on the disk, and the last number stands", async () => {
+test("consecutive moves produce one line on disk, with the final count", async () => {
   const here = open();
   for (let at = 1; at <= 50; at++) {
     here.take([placed(at, "n4")]);
@@ -240,13 +240,13 @@ test("moves one after the other take one line on the disk, and the last number s
   rmSync(join(dir, "journal"), { force: true });
 });
 
-test("a failure says on which host it was", () => {
+test("a failure entry names the host", () => {
   const object = aTask(aService("web"), { state: "failed", err: "exit 1", nodeId: "n3" });
   const change: Change = { index: 1, kind: "update", table: "task", id: object.id, object };
   expect(createTeller(() => "h3")(change)?.text).toBe("failed on h3: exit 1");
 });
 
-test("nodes, leaders and updates are told in words", () => {
+test("node, leader and update events get readable texts", () => {
   const text = (type: ClusterEvent["type"], attributes: Record<string, string>) =>
     entryOfEvent({ ...created("x"), type, action: "update", attributes })?.text;
   expect(text("node", { name: "h3", "state.old": "ready", "state.new": "down" })).toBe(
@@ -262,7 +262,7 @@ test("nodes, leaders and updates are told in words", () => {
   expect(text("stack", { name: "shop", revision: "4" })).toBe("revision 4");
 });
 
-test("what a node started again by itself is told at its time there, once", () => {
+test("a local restart is logged once, with the node's timestamp", () => {
   const teller = createTeller();
   const told = (count: number, atMs: number) => {
     const status = { state: "running" as const, atMs: 900, message: "started" };

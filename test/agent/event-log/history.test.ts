@@ -1,4 +1,4 @@
-/** What services and nodes were like at a time, by what the journal has of them since. */
+/** Tests the reconstruction of past services and nodes from the event log. */
 import { expect, test } from "bun:test";
 import { createTeller, entryOfEvent } from "../../../agent/event-log/entries.ts";
 import type { Facts, JournalEntry } from "../../../agent/event-log/entry.ts";
@@ -17,14 +17,14 @@ const entry = (atMs: number, text: string, set: Partial<JournalEntry> = {}): Jou
   ...set,
 });
 const web = (image: string, replicas = "3"): Facts => ({ image, replicas });
-/** At a time, with what it is like now. */
+/** Returns the service at a given time. `now` is its current state. */
 const at = (atMs: number, entries: JournalEntry[], now?: Facts) =>
   pastOf("service", atMs, {
     entries,
     now: now ? [{ id: "web", name: "web", facts: now }] : [],
   })[0];
 
-test("it is as the next change found it, and as now when there was none", () => {
+test("the past state comes from the next change, or from the present if there is none", () => {
   const entries = [
     entry(10, "created", { is: web("a") }),
     entry(20, "Image a → b", { was: web("a"), is: web("b") }),
@@ -38,18 +38,18 @@ test("it is as the next change found it, and as now when there was none", () => 
   expect(at(99, [], now)?.was).toEqual(now);
 });
 
-test("what was removed since is there, and what was removed before is not", () => {
+test("an object removed later is listed, and one removed earlier is not", () => {
   const entries = [entry(10, "created", { is: web("a") }), entry(20, "removed", { was: web("a") })];
   expect(at(15, entries)).toEqual({ id: "web", name: "web", was: web("a"), changes: 1 });
   expect(at(25, entries)).toBeUndefined();
-  // Of a journal that begins later than the service.
+  // The log starts after the service was created.
   expect(at(15, entries.slice(1))?.was).toEqual(web("a"));
 });
 
-test("what no entry tells is not guessed", () => {
+test("attributes that no entry records are not guessed", () => {
   const old = [entry(20, "Image a → b")];
   expect(at(10, old, web("b"))?.was).toEqual({});
-  // It went back, to what is not in that entry: the one before says it.
+  // A rollback entry has no `was`, so the previous entry supplies it.
   const back = [
     entry(10, "Image a → b", { was: web("a"), is: web("b") }),
     entry(20, "rolled back to the previous spec", { is: web("a") }),
@@ -57,7 +57,7 @@ test("what no entry tells is not guessed", () => {
   expect(at(15, back, web("a"))?.was).toEqual(web("b"));
 });
 
-test("a task's failure is told for an hour, and is no change of the service's spec", () => {
+test("a task failure is reported for an hour and does not change the service's attributes", () => {
   const failed = entry(1_000, "failed: exit 1", { type: "task", name: "web.2" });
   expect(at(2_000, [failed], web("a"))).toMatchObject({
     was: web("a"),
@@ -70,7 +70,7 @@ test("a task's failure is told for an hour, and is no change of the service's sp
   expect(at(2_000, [failed, visited, moved], web("a"))?.failure?.atMs).toBe(1_000);
 });
 
-test("the entries that managers write know before and after", () => {
+test("entries written by managers include the state before and after", () => {
   const written: JournalEntry[] = [];
   const write = (one: JournalEntry | undefined) => one && written.push(one);
   const events = createClusterEvents(() => 40);

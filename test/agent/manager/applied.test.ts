@@ -1,7 +1,7 @@
 import { expect, jest, test } from "bun:test";
 import { createApplied } from "../../../agent/manager/applied.ts";
 
-test("the state thread is told once that somebody waits, however many writes follow each other", async () => {
+test("the state thread is notified once for a series of awaited writes", async () => {
   jest.useFakeTimers();
   try {
     const told: boolean[] = [];

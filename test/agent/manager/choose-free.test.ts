@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { chooseFree } from "../../../agent/manager/choose-free.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
-/** The numbers from 1 on; those up to `taken` are others' by the time they are proposed. */
+/** Chooses 1, 2, 3 and so on. Numbers up to `taken` conflict when proposed. */
 const numbers = (taken: number) => {
   let asked = 0;
   const choose = async () => {
@@ -16,7 +16,7 @@ const numbers = (taken: number) => {
   return { choose, take, asked: () => asked };
 };
 
-test("what others were quicker to take is chosen anew, as often as others can be there", async () => {
+test("a conflicting allocation is retried, up to the limit", async () => {
   const { choose, take } = numbers(3);
   expect(await chooseFree(choose, take)).toBe("got 4");
   const endless = numbers(Infinity);
@@ -24,7 +24,7 @@ test("what others were quicker to take is chosen anew, as often as others can be
   expect(endless.asked()).toBe(100);
 });
 
-test("where there is nothing to choose, that is said at once", async () => {
+test("an exhausted pool fails immediately", async () => {
   let asked = 0;
   const choose = async () => {
     asked += 1;
@@ -34,7 +34,7 @@ test("where there is nothing to choose, that is said at once", async () => {
   expect(asked).toBe(1);
 });
 
-test("a refusal that has nothing to do with others is the answer", async () => {
+test("an error other than a conflict is not retried", async () => {
   const { choose, asked } = numbers(0);
   const take = async () => {
     throw new ClusterError("not-leader", "nobody leads");

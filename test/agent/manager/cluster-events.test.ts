@@ -61,7 +61,7 @@ describe("events of a service", () => {
     const status = { startedAtMs: 1, message: "" };
     expect(take(ofService("create", service()))).toEqual([{ name: "web" }]);
     expect(take(ofService("update", service({ specVersion: 2 })))).toEqual([{ name: "web" }]);
-    // The allocator's part.
+    // The allocator's follow-up write produces no event.
     expect(take(ofService("update", service({ specVersion: 2 })))).toEqual([]);
     expect(take(ofService("update", service({}, 3)))).toEqual([
       { name: "web", "replicas.old": "2", "replicas.new": "3" },
@@ -80,7 +80,7 @@ describe("events of a service", () => {
     expect(take(ofService("remove", done))).toEqual([{ name: "web" }]);
   });
 
-  test("have the time of the change, a removal that of now", () => {
+  test("carry the time of the change, or the current time for a removal", () => {
     const { events, seen } = listening();
     const updated = service({ specVersion: 2 });
     events.take([ofService("create", service()), ofService("update", updated)]);
@@ -124,7 +124,7 @@ describe("events of a node", () => {
     ]);
   });
 
-  test("tell another leader, but not the first", () => {
+  test("report a change of leader, but not the first leader", () => {
     const { events, seen, take } = listening();
     take(ofNode(worker), ofNode(makeNode("n8", "h8")));
     const status = { term: 1, isLeader: false, commitIndex: 1, appliedIndex: 1, members: [] };
@@ -157,7 +157,7 @@ test("events of a stack have its newest revision", () => {
   ]);
 });
 
-test("past events are kept, the last ones, in order and apart", () => {
+test("the most recent events are kept in order, with distinct timestamps", () => {
   const { events, stop } = listening();
   stop();
   for (let at = 0; at < 3 * PAST_EVENTS_MAX; at += 1) {

@@ -1,4 +1,4 @@
-/** Whose connections end, by what is applied at a manager. */
+/** Tests which connections a manager closes as it applies node changes. */
 import { expect, test } from "bun:test";
 import { watchDepartures } from "../../../agent/manager/departures.ts";
 import type { NodeObject, NodeRole } from "../../../core/objects/node.ts";
@@ -21,7 +21,7 @@ const changes = (...given: [Kind, NodeObject][]): StateOutput => ({
 });
 const change = (kind: Kind, object: NodeObject) => changes([kind, object]);
 
-/** A manager's port with two connections of each node, `a session` and `a`; gives those that were ended. */
+/** Simulates a manager with two connections per node, such as `a session` and `a`, and records those it closes. */
 function watched(...nodes: NodeObject[]) {
   const ended: string[] = [];
   const connections = new Map(
@@ -41,18 +41,18 @@ function watched(...nodes: NodeObject[]) {
   return { ...departures, ended: () => Bun.sleep(5).then(() => ended) };
 }
 
-test("of a node that was removed everything ends, and it is known from then on", async () => {
+test("a removed node loses all connections and is remembered as removed", async () => {
   const { take, wasRemoved, ended } = watched(nodeOf("a", "manager"), nodeOf("b", "worker"));
   take(change("remove", nodeOf("b", "worker")));
   expect(["a", "b"].map(wasRemoved)).toEqual([false, true]);
   expect(await ended()).toEqual(["b session", "b"]);
 });
 
-test("one whose joining is not applied here yet was not removed", () => {
+test("a node whose join is not applied yet does not count as removed", () => {
   expect(watched(nodeOf("a", "manager")).wasRemoved("new")).toBe(false);
 });
 
-test("of a demoted manager only its session goes on, which tells it so", async () => {
+test("a demoted manager keeps only its session", async () => {
   const { take, wasRemoved, ended } = watched(nodeOf("a", "manager"), nodeOf("b", "worker"));
   take(change("update", nodeOf("b", "manager")));
   expect(await ended()).toEqual([]);
@@ -60,20 +60,20 @@ test("of a demoted manager only its session goes on, which tells it so", async (
   expect([wasRemoved("b"), await ended()]).toEqual([false, ["b"]]);
 });
 
-test("one that was demoted and promoted again, all in one batch, keeps what it has", async () => {
+test("a node demoted and promoted in one batch keeps its connections", async () => {
   const { take, ended } = watched(nodeOf("a", "manager"));
   take(changes(["update", nodeOf("a", "worker")], ["update", nodeOf("a", "manager")]));
   expect(await ended()).toEqual([]);
 });
 
-test("a snapshot tells who was removed meanwhile", async () => {
+test("nodes missing from a snapshot count as removed", async () => {
   const { seed, wasRemoved, ended } = watched(nodeOf("a", "manager"), nodeOf("b", "worker"));
   seed([nodeOf("a", "worker"), nodeOf("c", "worker")]);
   expect(await ended()).toEqual(["b session", "b", "a"]);
   expect(["a", "b", "c", "d"].map(wasRemoved)).toEqual([false, true, false, false]);
 });
 
-test("who is in doubt is looked up behind a barrier: the own state may be old", async () => {
+test("a doubtful manager is checked linearizably, because the local state may be stale", async () => {
   const { take, doubt, ended } = watched(nodeOf("a", "manager"));
   take(change("update", nodeOf("b", "worker")));
   doubt("a");

@@ -24,7 +24,7 @@ describe("nextDiskState()", () => {
     ["low", 80, "ok"],
     ["low", 15, "critical"],
     ["ok", 0, "critical"],
-    // The ballast's own 16 MiB do not end it.
+    // Freeing the 16 MiB ballast does not end the critical state.
     ["critical", 47, "critical"],
     ["critical", 48, "low"],
     ["critical", 80, "ok"],
@@ -34,7 +34,7 @@ describe("nextDiskState()", () => {
 });
 
 describe("watchDiskSpace()", () => {
-  test("makes the ballast, gives it up when critical, tells each change once, and makes it again", () => {
+  test("creates the ballast, deletes it when critical, reports each change once and recreates it", () => {
     const ballast = join(dir, "ballast");
     let free = 1_000 * MIB;
     const told: string[] = [];
@@ -57,7 +57,7 @@ describe("watchDiskSpace()", () => {
     watch.stop();
   });
 
-  test("is critical while a writer waits, whatever is measured, and gives the ballast up for it", () => {
+  test("is critical while a writer is blocked, regardless of free space, and deletes the ballast", () => {
     const told: string[] = [];
     const watch = watchDiskSpace({
       dir,
@@ -78,7 +78,7 @@ describe("watchDiskSpace()", () => {
     watch.stop();
   });
 
-  test("says at once when it begins without room, and where", () => {
+  test("reports low space at startup immediately, with the directory", () => {
     const told: string[] = [];
     const watch = watchDiskSpace({
       dir,

@@ -26,7 +26,7 @@ function watch() {
 }
 
 describe("leader watch", () => {
-  test("counts from the start, ends with a leader, and begins anew when it is lost", () => {
+  test("counts from startup, stops when there is a leader and restarts when it is lost", () => {
     const { clock, made } = watch();
     clock.nowMs += 500;
     expect(made.lostMs()).toBe(500);
@@ -42,7 +42,7 @@ describe("leader watch", () => {
     expect(made.lostMs()).toBe(70);
   });
 
-  test("names the managers it does not hear, and how many are needed", () => {
+  test("names the unreachable managers and the quorum size", () => {
     const { clock, made } = watch();
     made.observe(status());
     made.hear("n2");
@@ -59,7 +59,7 @@ describe("leader watch", () => {
     expect(message).toContain("docker swarm init --force-new-cluster");
   });
 
-  test("forgets who is no member, and does not remember strangers", () => {
+  test("tracks only current Raft members", () => {
     const { made } = watch();
     made.hear("stranger");
     made.observe(status());

@@ -39,7 +39,7 @@ test("the leader raises the level once all managers have had it for a while", as
     isLeader = true;
     nowMs = 0;
     await lookAt(0);
-    // One goes back to the version before: the time begins anew.
+    // One manager is rolled back, which restarts the delay.
     setLevel(1);
     await lookAt(RAISE_AFTER_MS / 2);
     setLevel(OWN_LEVEL);

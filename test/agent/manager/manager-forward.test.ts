@@ -1,4 +1,4 @@
-/** What a manager does with a write that it forwards, over threads that the test plays. */
+/** Tests how a manager forwards writes, using fake worker threads. */
 import { expect, test } from "bun:test";
 import { MessageChannel } from "node:worker_threads";
 import { createLogger } from "../../../agent/host/logger.ts";
@@ -19,7 +19,7 @@ import { encodeProposal } from "../../../core/store/proposal.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { promised } from "../../fixtures/pace.ts";
 
-/** A thread that answers at once, by `answer`; `say` is what it tells unasked. */
+/** A fake thread that responds immediately with `answer`. `say` emits unsolicited output. */
 function fakeWorker<I, A, O>(answer: (input: I) => A) {
   let handler: (output: O) => void = () => undefined;
   const client: WorkerClient<I, A, O> = {
@@ -43,7 +43,7 @@ const led = (term: number, leaderId: string): RaftStatus => ({
   members: ["a", "b", "c"].map((nodeId) => ({ nodeId, addr: `${nodeId}:1`, isLearner: false })),
 });
 
-/** Follower `a` of leader `b`; `forward` plays the leaders. */
+/** Starts follower `a` of leader `b`. `forward` simulates the leaders. */
 async function follower(forward: (leaderId: string, term: number) => Promise<void>) {
   const given: (number | undefined)[] = [];
   const consensus = fakeWorker<ConsensusInput, ConsensusAnswer, ConsensusOutput>((input) => {
@@ -83,7 +83,7 @@ async function follower(forward: (leaderId: string, term: number) => Promise<voi
       stateDir: "",
       openReader: () => ({
         read: (read) => {
-          // Only whether there is a cluster yet.
+          // The manager only checks whether a cluster exists yet.
           return read(createMemoryRows());
         },
         close: () => undefined,
@@ -100,7 +100,7 @@ async function follower(forward: (leaderId: string, term: number) => Promise<voi
 
 const PROPOSAL = { id: "p1", atMs: 0, mode: "all", actions: [] } as const;
 
-test("a write at a leader that stands still goes to the next one as soon as that leads", async () => {
+test("a write to a stalled leader is resent as soon as there is a new leader", async () => {
   const asked: string[] = [];
   const { manager, stop, consensus, state } = await follower((leaderId, term) => {
     asked.push(`${leaderId} of term ${term}`);
@@ -115,17 +115,17 @@ test("a write at a leader that stands still goes to the next one as soon as that
   consensus.say({ type: "status-changed", status: led(2, "c") });
   expect(await writing).toEqual({ index: 2 });
   expect(asked).toEqual(["b of term 1", "c of term 2"]);
-  // Not the time limit of the request to the old leader.
+  // The write did not wait for the request to the old leader to time out.
   expect(performance.now() - startedMs).toBeLessThan(promised(2_000));
   await stop();
 });
 
-test("a forwarded write is appended once in the term that it is for, and in no other", async () => {
+test("a forwarded write is appended once, and only in its own term", async () => {
   const { manager, stop, consensus, given } = await follower(() => Promise.resolve());
   consensus.say({ type: "status-changed", status: { ...led(3, "a"), isLeader: true } });
   const data = encodeProposal({ ...PROPOSAL, actions: [] });
   expect(await manager.proposeAsLeader(data, 3)).toBe(9);
-  // It was long under way to an earlier time as leader: refused, and the later one is known as before.
+  // A delayed attempt for an earlier term is rejected, and the later term's record is kept.
   expect(manager.proposeAsLeader(data, 1)).rejects.toThrow("Another term");
   expect(await manager.proposeAsLeader(data, 3)).toBe(9);
   expect(await manager.proposeAsLeader(data)).toBe(9);
@@ -148,7 +148,7 @@ test("a write at a manager whose disk is full is refused at once, naming the dis
   await stop();
 });
 
-test("a write that is under way when its manager stops is told so at once", async () => {
+test("a write in flight fails immediately when its manager stops", async () => {
   const { manager, stop } = await follower(() => Promise.resolve());
   const writing = manager.proposeRaw({ ...PROPOSAL, actions: [] }).catch((e: unknown) => e);
   await Bun.sleep(0);

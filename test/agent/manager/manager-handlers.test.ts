@@ -1,4 +1,4 @@
-/** Whom a manager hears whose state is behind that of the leader. */
+/** Tests authorization on a manager whose local state lags. */
 import { expect, test } from "bun:test";
 import { createLogger } from "../../../agent/host/logger.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
@@ -31,7 +31,7 @@ const viewOf = (nodes: Partial<NodeObject>[]) =>
     cluster: () => ({ rootCa: { certificatePem: "root" } }),
   }) as unknown as ClusterView;
 
-/** The handlers of a leader that has applied `local`, while all that was acknowledged is `all`. */
+/** Returns the handlers of a leader whose local state is `local` and whose linearizable state is `all`. */
 function leaderOver(local: Partial<NodeObject>[], all: Partial<NodeObject>[]) {
   const manager = {
     status: () => ({ isLeader: true, members: [] }),
@@ -41,7 +41,7 @@ function leaderOver(local: Partial<NodeObject>[], all: Partial<NodeObject>[]) {
     freshStatus: () => Promise.resolve("fresh"),
   } as unknown as Manager;
   const log = createLogger("silent");
-  // Only what it says of its keys matters here.
+  // Only the vault's key list is used here.
   const vault = { keys: () => [{ id: "k1", createdAtMs: 1, key: "a2V5" }] } as unknown as Vault;
   const random = seededRandom(1);
   const sign = (_cluster: Cluster, { role }: { role: NodeRole }) => Promise.resolve(`a ${role}'s`);
@@ -71,16 +71,16 @@ const node = (role: NodeRole) =>
 const worker = node("worker");
 const manager = node("manager");
 
-test("a node that has just joined is heard before its joining is applied here", async () => {
+test("a node that has just joined is accepted before its join is applied locally", async () => {
   const status: unknown = await leaderOver([], [manager]).status();
   expect(status).toEqual({ status: "fresh" });
 });
 
-test("a node that has just been promoted is heard before that is applied here", async () => {
+test("a node that has just been promoted is accepted before the promotion is applied locally", async () => {
   expect(await leaderOver([worker], [manager]).propose()).toEqual({ index: 7 });
 });
 
-test("a node that was removed is told so, and a worker that it does not propose", async () => {
+test("a removed node is rejected, and a worker may not propose", async () => {
   expect((await refusalOf(leaderOver([], []).status())).message).toContain(
     "is not part of this cluster any more",
   );
@@ -89,7 +89,7 @@ test("a node that was removed is told so, and a worker that it does not propose"
   );
 });
 
-test("the keys of secrets are for managers of the cluster: not for one that was demoted or removed", async () => {
+test("data keys are given only to current managers", async () => {
   const keys: unknown = await leaderOver([], [manager]).dataKeys();
   expect(keys).toEqual({ keys: [{ id: "k1", createdAtMs: 1, key: "a2V5" }] });
   const leaving: Partial<NodeObject> = { ...manager, spec: worker.spec };
@@ -115,14 +115,14 @@ test.each([
   expect(renewed).toMatchObject({ role: "manager", certificatePem: "a manager's" });
 });
 
-test("an expired certificate of an old copy of the disk does not make a manager again", async () => {
+test("an expired certificate from an old disk copy is not renewed", async () => {
   const leader = leaderOver([], [certified(last)]);
   const failure = await refusalOf(leader.renewExpired({ key: "k1", atMs: 0 }));
   expect(failure.code).toBe("forbidden");
   expect(failure.message).toContain("this host runs from an old copy of its disk");
 });
 
-test("a node that has left is none, whatever certificate it kept", async () => {
+test("a node that has left is rejected, whichever certificate it presents", async () => {
   const status = { state: "down", message: NODE_LEFT_MESSAGE, addr: "" } as const;
   const leader = leaderOver([{ ...manager, status }], [{ ...manager, status }]);
   for (const refused of [leader.renew(), leader.renewExpired(last), leader.status()]) {
@@ -130,7 +130,7 @@ test("a node that has left is none, whatever certificate it kept", async () => {
   }
 });
 
-test("hosts that join at once at two managers all get a number of their own", async () => {
+test("hosts that join concurrently at two managers get distinct indexes", async () => {
   const rows = createMemoryRows();
   const tokens = await makeTokens();
   applyOrThrow(rows, create("cluster", clusterDraft(tokens)));

@@ -37,14 +37,14 @@ function madeVault(): Vault {
   return vault;
 }
 
-/** A leader over rows, with a clock that the test moves. */
+/** A fake leader over in-memory rows, with a manual clock. */
 function leader(vault: Vault) {
   const rows = createMemoryRows();
   applyOrThrow(rows, create("cluster", clusterDraft()));
   const clock = { nowMs: 1_700_000_000_000 };
   const keeper = startMeshKeys({
     manager: {
-      // Only this of a status is read.
+      // Only `isLeader` is read.
       status: () => ({ isLeader: true }) as never,
       readLocal: (read) => read(rows),
       propose: async (actions) => {
@@ -76,7 +76,7 @@ const meshKeysOf = (items: Iterable<AssignmentItem>) =>
   [...items].flatMap((item) => (item.kind === "mesh-keys" ? item.body.keys : []));
 
 describe("keys of encrypted networks", () => {
-  test("are made with the first such network, changed in time, and dropped with the last", async () => {
+  test("are created with the first encrypted network, rotated on schedule and dropped with the last", async () => {
     const { rows, clock, keeper, look, keys } = leader(madeVault());
     try {
       await look();
@@ -103,7 +103,7 @@ describe("keys of encrypted networks", () => {
     }
   });
 
-  test("are sealed in the state, and opened on the way to a node only", async () => {
+  test("are encrypted in the state and decrypted only when sent to a node", async () => {
     const vault = madeVault();
     const { rows, keeper, look, keys } = leader(vault);
     try {
@@ -123,7 +123,7 @@ describe("keys of encrypted networks", () => {
       const [opened] = meshKeysOf(sent.put);
       expect(Buffer.from(opened?.secret ?? "", "base64")).toHaveLength(32);
       expect(JSON.stringify(rows.cluster())).not.toContain(opened?.secret ?? "none");
-      // A manager that lacks the data key sends the rest.
+      // A manager that lacks the data key sends the other assignments.
       const failures: string[] = [];
       const without = openAssignments(
         madeVault(),
@@ -138,7 +138,7 @@ describe("keys of encrypted networks", () => {
     }
   });
 
-  test("are sealed anew when the data key changes", () => {
+  test("are re-encrypted when the data key changes", () => {
     const vault = madeVault();
     const rows = createMemoryRows();
     const secret = sealMeshKey(vault, "k1", new Uint8Array(32).fill(5));

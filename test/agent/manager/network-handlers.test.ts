@@ -15,7 +15,7 @@ import {
   nodeDraft,
 } from "../../core/store/objects.ts";
 
-test("a container is told which network it joins: the node may have one of that name from before", async () => {
+test("an attach response includes the network ID, because the node may have an older network with that name", async () => {
   const rows = createMemoryRows();
   const place = { subnet: "10.9.0.0/24", gateway: "10.9.0.1" };
   const network = create("network", networkDraft("net", { Attachable: true }, place));

@@ -1,4 +1,4 @@
-/** Whether a host that joins as a manager is reached, over connections and ports of this machine. */
+/** Tests the reachability probe of a joining manager over loopback. */
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { type Patience, reachJoiner } from "../../../agent/manager/probe-joiner.ts";
 import { joinListener } from "../../../agent/node/lifecycle/join-listen.ts";
@@ -28,7 +28,7 @@ afterEach(async () => {
   for (const clean of cleanups.splice(0).reverse()) await clean();
 });
 
-/** Joins a manager that looks whether it reaches the host, and signs nothing. */
+/** Joins a manager that runs the probe but issues no certificate. */
 async function join(
   handlers: RpcHandlers,
   { patience = LONG, mustLead = (): void => undefined } = {},
@@ -63,7 +63,7 @@ async function join(
   await connection.request("issue-certificate", joining, { timeoutMs: 60_000 });
 }
 
-/** A port on which `says` is the answer to each call, by its number. */
+/** Opens a port that responds to the nth connection with `says(n)`. */
 function answering(says: (call: number) => string | undefined): number {
   let calls = 0;
   const server = Bun.listen({
@@ -97,7 +97,7 @@ describe("a host that joins as a manager", () => {
     });
   };
 
-  test("is reached while it joins, and has its port for itself right after", async () => {
+  test("is reachable during its join and releases the port afterwards", async () => {
     const free = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data: () => undefined } });
     const { port } = free;
     free.stop(true);
@@ -121,14 +121,14 @@ describe("a host that joins as a manager", () => {
     expect((await failureOf(join(listening.handlers))).message).toBe("the engine has it");
   });
 
-  test("is not refused for calls that fail in passing", async () => {
+  test("is not rejected for transient dial failures", async () => {
     await join(at(answering((call) => (call < 4 ? undefined : "word"))));
   });
 
   test.each([
     ["nobody answers", "", "(no response)"],
     ["another host answers", "SSH-2.0", "(a different host responds at that address)"],
-  ])("is refused where %s, with what to do", async (_, says, why) => {
+  ])("is rejected with a remedy if %s", async (_, says, why) => {
     const port = answering(() => says);
     const failure = await failureOf(join(at(port), { patience: SHORT }));
     expect(failure.code).toBe("failed-precondition");
@@ -138,7 +138,7 @@ describe("a host that joins as a manager", () => {
     expect(failure.message).toContain(`or open ${port}/tcp to this host`);
   });
 
-  test("is told that it is behind address translation", async () => {
+  test("is told that it is behind NAT", async () => {
     const port = answering(() => "");
     const { message } = await failureOf(join(at(port, "10.77.0.2"), { patience: SHORT }));
     expect(message).toContain("its own address is 10.77.0.2, others see 127.0.0.1");
@@ -147,7 +147,7 @@ describe("a host that joins as a manager", () => {
     );
   });
 
-  test("is sent to the leader by another manager", async () => {
+  test("is redirected to the leader by a follower", async () => {
     const mustLead = () => {
       throw new ClusterError("not-leader", "This manager does not lead");
     };
@@ -155,14 +155,14 @@ describe("a host that joins as a manager", () => {
     expect(failure.code).toBe("not-leader");
   });
 
-  test("joins unasked when it is of the first release, which does not know the question", async () => {
+  test("joins without a probe if it runs version 0.1.0", async () => {
     const mustLead = () => {
       throw new ClusterError("not-leader", "This manager does not lead");
     };
     await join({}, { mustLead });
   });
 
-  test("is refused when what it says cannot be read", async () => {
+  test("is rejected if its join-listen response is invalid", async () => {
     const handlers: RpcHandlers = {
       "join-listen": async () => ({ addr: "127.0.0.1:1", word: "" }),
     };

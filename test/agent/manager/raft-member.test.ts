@@ -4,11 +4,11 @@ import { ClusterError } from "../../../core/errors.ts";
 
 type Parts = Parameters<ReturnType<typeof createRaftMember>["keep"]>[0];
 
-/** As far as a manager that cannot get its keys needs them. */
+/** Builds only the dependencies that a manager needs up to fetching its keys. */
 const portsOf = (learn: () => Promise<void>) =>
   ({ keys: { learn }, log: { warn: () => undefined } }) as unknown as RaftMemberPorts;
 
-test("a node that leaves while it asks for keys is not ended by what is gone then", async () => {
+test("a node that leaves while fetching keys ignores the resulting errors", async () => {
   let isCurrent = true;
   const member = createRaftMember(
     portsOf(async () => {

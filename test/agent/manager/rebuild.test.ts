@@ -24,7 +24,7 @@ const makeDataDir = () => {
 };
 
 describe("rebuild", () => {
-  test("is wanted for a log that is no database, and not for another's log", () => {
+  test("is triggered by a corrupt log, but not by another node's log", () => {
     const dir = makeDataDir();
     writeFileSync(
       join(dir, "raft", "raft.db"),

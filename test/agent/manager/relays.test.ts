@@ -1,4 +1,4 @@
-/** Sessions that go through another manager, over real TLS. */
+/** Tests relayed sessions over real TLS. */
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import { createRelays, DIRECT_MIN, type Relays } from "../../../agent/manager/relays.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -14,7 +14,7 @@ import { HANG_MS } from "../../../scripts/lab/command.ts";
 import { takeTurn } from "../../../net/rpc/write-scheduler.ts";
 import { failureOf, makeCluster, makeNode, until } from "../../net/rpc/identities.ts";
 
-/** More than may write at once. */
+/** More connections than may write concurrently. */
 const FULL_LINES = 500;
 
 const tls = new Map<string, TlsIdentity>();
@@ -39,7 +39,7 @@ type TestManager = {
   relays: Relays;
   sessions: { nodeId: string; address: string; connection: RpcConnection; isOver: boolean }[];
   heard: string[];
-  /** The answer to each session. */
+  /** If set, every session is rejected with this error. */
   refusal: ClusterError | undefined;
   addr: string;
   close(): Promise<void>;
@@ -54,7 +54,7 @@ async function startManager(id: string, managers: Managers): Promise<TestManager
       addr,
       isLearner: false,
     }));
-    // What of the status is looked at.
+    // Only these fields of the status are read.
     return {
       isLeader: managers.leaderId === id,
       leaderId: managers.leaderId,
@@ -150,7 +150,7 @@ async function twoManagers(nodeCount = DIRECT_MIN + 1) {
   return { managers, leader, other };
 }
 
-test("a node speaks with the leader through another manager as if it were its own connection", async () => {
+test("a relayed connection behaves like a direct connection to the leader", async () => {
   const { leader, other } = await twoManagers();
   const first = await dial("w1", other.addr);
   const second = await dial("w2", other.addr);
@@ -162,7 +162,7 @@ test("a node speaks with the leader through another manager as if it were its ow
     { nodeId: "w2", address: "127.0.0.1" },
   ]);
 
-  // Requests both ways, and a note to both, which goes to their manager once.
+  // Requests work in both directions, and a notification for both nodes is sent to their relay once.
   const beat = await second.request("heartbeat", { sessionId: "s" });
   expect(beat.managers).toEqual([{ nodeId: "m1 to w2", addr: "s" }]);
   const connections = leader.sessions.map(({ connection }) => connection);
@@ -175,13 +175,13 @@ test("a node speaks with the leader through another manager as if it were its ow
   expect(noteToAll(connections, "shared", { step: Buffer.from("step") })).toEqual([]);
   await until("both have it", () => steps.length === 2);
   expect(steps).toEqual(["step", "step"]);
-  // Longer than one part, and than what is written at once.
+  // This is larger than one chunk and than one write.
   const large = Buffer.alloc(3_000_000, "x");
   expect(connections[0]?.note("shared", { step: large })).toBe(true);
   await until("the large one has come", () => steps.length === 3);
   expect(steps[2]?.length).toBe(large.length);
 
-  // Each end hears of the other one's.
+  // Each side sees the other close the connection.
   first.close();
   await until("the leader hears of it", () => leader.sessions[0]?.isOver === true);
   const ended = Promise.withResolvers<string>();
@@ -193,7 +193,7 @@ test("a node speaks with the leader through another manager as if it were its ow
   expect(await ended.promise).toBe("It was removed");
 });
 
-test("the leader has a node's last word before its end, also while the lines of others are full", async () => {
+test("the leader receives a node's last message before the close, even while other connections are congested", async () => {
   const { leader, other } = await twoManagers();
   const node = await dial("w1", other.addr);
   await node.request("session-open", WISH);
@@ -209,7 +209,7 @@ test("the leader has a node's last word before its end, also while the lines of 
   expect(heard).toEqual(["last word", "end"]);
 });
 
-test("when the leader changes, nodes are told so, and the same manager brings them to the next", async () => {
+test("after a leader change, nodes are notified and the same relay connects them to the new leader", async () => {
   const { managers, leader, other } = await twoManagers();
   const node = await dial("w1", other.addr);
   await node.request("session-open", WISH);
@@ -221,7 +221,7 @@ test("when the leader changes, nodes are told so, and the same manager brings th
   expect(await told.promise).toBe("m1-1");
   await ended.promise;
 
-  // It waits with the node for the next leader, which may be itself.
+  // The relay holds the request until there is a new leader, which may be the relay itself.
   const again = await dial("w1", other.addr);
   const answer = again.request("session-open", WISH);
   managers.leaderId = "m3";
@@ -231,7 +231,7 @@ test("when the leader changes, nodes are told so, and the same manager brings th
   expect(await answer).toMatchObject({ sessionId: "m3-1", isRelayed: true });
 });
 
-test("a node hears why the leader refuses it, and goes on with the manager that lost sight of the leader", async () => {
+test("a relayed node receives the leader's rejection, and stays with a relay that lost the leader", async () => {
   const { managers, leader, other } = await twoManagers();
   const refused = await dial("w1", other.addr);
   leader.refusal = new ClusterError(
@@ -249,14 +249,14 @@ test("a node hears why the leader refuses it, and goes on with the manager that 
   expect((await node.request("heartbeat", { sessionId: "s" })).managers).toHaveLength(1);
 });
 
-test("a leader with many sessions of its own sends nodes to others, but none that insists", async () => {
+test("a leader with many direct sessions redirects nodes to relays, unless they require a direct session", async () => {
   const { leader, other } = await twoManagers();
   const connection = {} as RpcConnection;
   for (let n = 0; n < DIRECT_MIN; n++) {
     leader.sessions.push({ nodeId: "", address: "", connection, isOver: false });
   }
   const node = await dial("w1", leader.addr);
-  // Until the other manager has said that it brings nodes, there is nobody to send them to.
+  // The leader cannot redirect until the follower has registered as a relay.
   const answerOf = () => node.request("session-open", WISH).catch((error: ClusterError) => error);
   let answer = await answerOf();
   while (!(answer instanceof ClusterError)) answer = await answerOf();
@@ -278,7 +278,7 @@ test("in a small cluster nodes are sent to the leader", async () => {
   });
 });
 
-test("nodes are not blamed for a manager that says nothing", async () => {
+test("nodes are not marked down because their relay stalls", async () => {
   const { leader } = await twoManagers();
   const manager = await dial("m2", leader.addr);
   await manager.request("relay-begin", {});

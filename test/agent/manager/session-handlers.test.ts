@@ -1,4 +1,4 @@
-/** What a leader answers to heartbeats, over connections that do nothing but write down. */
+/** Tests the leader's session responses over recording connections. */
 import { expect, test } from "bun:test";
 import { createLogger } from "../../../agent/host/logger.ts";
 import type { Callers } from "../../../agent/manager/callers.ts";
@@ -11,7 +11,7 @@ import type { RpcConnection } from "../../../net/rpc/peer.ts";
 const ONE = { nodeId: "m1", addr: "a:1" };
 const TWO = { nodeId: "m2", addr: "a:2" };
 
-/** A leader that gives its nodes this heartbeat period, and a node that has opened a session with it. */
+/** Starts a leader with this heartbeat period and opens a session with it. */
 async function open(
   mayBeQuiet: boolean,
   heartbeatPeriodMs: number,
@@ -66,23 +66,23 @@ async function open(
   return { answer, beat, told, ticks, stored };
 }
 
-test("what is let through to a node by its translation, its user says", async () => {
+test("a node that advertises its NAT address counts as port-forwarded", async () => {
   const letThrough = async (advertiseAddr: string) =>
     (await open(true, 1_000, "192.0.2.9", "10.0.0.1", advertiseAddr)).stored?.isLetThrough;
   expect(await letThrough("192.0.2.9:2377")).toBe(true);
   expect(await letThrough("10.0.0.1:2377")).toBeUndefined();
 });
 
-test("a node is behind address translation when it is seen by another address than it has", async () => {
+test("a node is behind NAT if its source address differs from its local address", async () => {
   const behind = async (address: string, from?: string) =>
     (await open(true, 1_000, address, from)).stored?.behind;
   expect(await behind("192.0.2.9", "10.0.0.1")).toBe("192.0.2.9");
   expect(await behind("10.0.0.1", "10.0.0.1")).toBe("");
-  // It is of an older version.
+  // An older node does not send its local address.
   expect(await behind("192.0.2.9")).toBeUndefined();
 });
 
-test("a node is told of the managers when they have changed, and a line may be quiet", async () => {
+test("a quiet session gets the manager list only when it changes, and slower keepalives", async () => {
   const { answer, beat, told, ticks } = await open(true, 30_000);
   expect(answer).toMatchObject({ isQuiet: true, managers: [ONE] });
   expect(ticks).toEqual([60_000]);
@@ -91,7 +91,7 @@ test("a node is told of the managers when they have changed, and a line may be q
   expect([await beat(), await beat()]).toEqual([[ONE, TWO], []]);
 });
 
-test("one of an older version is told each time, and has signs of life each second", async () => {
+test("an older node gets the manager list with every heartbeat, and keepalives every second", async () => {
   const { answer, beat, ticks } = await open(false, 30_000);
   expect(answer).not.toHaveProperty("isQuiet");
   expect(ticks).toEqual([]);

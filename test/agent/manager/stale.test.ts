@@ -6,7 +6,7 @@ import { type ApiLab, createLab } from "../api/lab.ts";
 let lab: ApiLab;
 beforeEach(() => {
   lab = createLab();
-  // As the node without a leader: what may be stale is answered, what may not is refused.
+  // Simulate a node without a leader: serve reads that may be stale, and reject the others.
   lab.ports.read = (run) => {
     const mark = currentReadMark();
     if (!mark)
@@ -29,7 +29,7 @@ describe("without a leader", () => {
     },
   );
 
-  test("GET of what is not there is refused, marked stale too", async () => {
+  test("a 404 is marked stale too", async () => {
     const answer = await lab.call("GET", "/services/nothing");
     expect([answer.status, answer.headers.get("shoal-stale")]).toEqual([
       404,
@@ -47,7 +47,7 @@ describe("without a leader", () => {
     expect(lab.ports.proposed).toEqual([]);
   });
 
-  test("requests at the same time do not share a mark", async () => {
+  test("concurrent requests do not share a stale mark", async () => {
     const [read, write] = await Promise.all([
       lab.call("GET", "/services"),
       lab.call("DELETE", "/services/web"),
@@ -67,7 +67,7 @@ describe("with a leader", () => {
 });
 
 describe("/shoal/v1", () => {
-  test("GET backup gives bytes that nobody keeps", async () => {
+  test("GET backup returns the bytes with caching disabled", async () => {
     const answer = await lab.call("GET", "/shoal/v1/backup");
     expect([answer.status, answer.text]).toEqual([200, "a backup"]);
     expect(answer.headers.get("cache-control")).toBe("no-store");

@@ -14,7 +14,7 @@ afterEach(() => {
   checks = [];
 });
 
-/** Managers m1 (the leader), m2, … with these states; undefined: one of the first release. */
+/** Builds managers m1 (the leader), m2, ... with these states. Undefined stands for version 0.1.0. */
 function group(states: (string | undefined)[]) {
   const rebuilt: string[] = [];
   let handovers = 0;
@@ -50,7 +50,7 @@ function group(states: (string | undefined)[]) {
       ask: async (peer, method, params) => {
         const handler = byId.get(peer.nodeId)?.handlers[method];
         if (!handler) throw new ClusterError("not-implemented", "the first release");
-        // The handler is of the method that was asked for.
+        // The handler belongs to the requested method.
         return await handler(params, connection);
       },
       onDiffers: () => rebuilt.push(nodeId),
@@ -77,7 +77,7 @@ test.each<Case>([
   expect(managers.handovers()).toBe(wrong.includes(LEADER) ? 1 : 0);
 });
 
-test("only the leader's word has a manager rebuilt", async () => {
+test("only the leader can trigger a rebuild", async () => {
   const managers = group(["a", "b"]);
   const other = { peer: { nodeId: "m9", address: "" } } as unknown as RpcConnection;
   await managers.compare();

@@ -18,7 +18,7 @@ afterAll(async () => {
 });
 const taken = new ClusterError("unavailable", "Cannot listen on 0.0.0.0:2377: listen EADDRINUSE");
 
-test("a port that the engine's own swarm has is told with the cure, any other as it is", async () => {
+test("a port held by the engine's own swarm gets a remedy, and other errors are unchanged", async () => {
   const told = await explainTakenPort(taken, socket);
   expect(String(told)).toContain(`docker -H unix://${socket} swarm leave --force`);
   state = "inactive";

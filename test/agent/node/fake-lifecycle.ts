@@ -1,4 +1,4 @@
-/** A node's life over ports that do nothing but write down, in order, what was asked of them. */
+/** A node lifecycle with fake dependencies that record their calls in order. */
 import { createLogger } from "../../../agent/host/logger.ts";
 import { type ManagerRpc, managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
@@ -24,7 +24,7 @@ const IDENTITY: Identity = {
   ],
 };
 
-/** A certificate is the role that it gives. */
+/** A fake certificate whose text is its role. */
 export const tlsOf = (role: NodeRole) => ({
   certificatePem: role,
   keyPem: "",
@@ -33,11 +33,11 @@ export const tlsOf = (role: NodeRole) => ({
 
 export type FakeLife = {
   life: Life;
-  /** What was done, in order. */
+  /** The recorded calls, in order. */
   done: string[];
-  /** What the managers give this node a certificate for, when it asks. */
+  /** The role that the managers put into the next certificate. */
   certified: { role: NodeRole };
-  /** Names of what fails when it is asked for next. */
+  /** Names of the calls that fail the next time. */
   failing: Set<string>;
   local: LocalParts;
   member(role: NodeRole): Member;
@@ -63,7 +63,7 @@ export function fakeLife(): FakeLife {
     appliedIndex: 1,
     members: [],
   };
-  // As far as its parts ask while nothing happens.
+  // Implements only what the components call while idle.
   const manager = {
     status: () => status,
     freshStatus: async () => status,
@@ -113,7 +113,7 @@ export function fakeLife(): FakeLife {
         status: () => undefined,
       }),
       sign: async () => "",
-      // Nobody is there.
+      // Connections never complete.
       createPool: (options) =>
         createPool({ ...options, connect: () => new Promise(() => undefined) }),
       connect: () => new Promise(() => undefined),

@@ -10,14 +10,14 @@ const worker: NodeMetrics = {
 };
 
 describe("renderMetrics()", () => {
-  test("gives a worker's metrics without those of consensus", () => {
+  test("omits Raft metrics on a worker", () => {
     const text = renderMetrics(worker);
     expect(text).toContain('shoal_info{version="1.2.3",node="n1",cluster="c1"} 1\n');
     expect(text).toContain("shoal_session_open 1\n");
     expect(text).not.toContain("raft");
   });
 
-  test("tells the certificate's end and what of its renewal failed", () => {
+  test("reports the certificate's expiry and renewal failures", () => {
     const certificate = { notAfterMs: 1_900_000_000_500, failure: "why", failureCount: 3 };
     const text = renderMetrics({ ...worker, node: { ...worker.node, certificate } });
     expect(text).toContain("shoal_certificate_end_seconds 1900000000\n");
@@ -29,7 +29,7 @@ describe("renderMetrics()", () => {
     );
   });
 
-  test("tells a leader's members apart by reachability and lag", () => {
+  test("reports each member's reachability and lag on the leader", () => {
     const text = renderMetrics({
       ...worker,
       raft: {
@@ -50,7 +50,7 @@ describe("renderMetrics()", () => {
     expect(text).toContain('shoal_mesh_repairs_total{kind="sysctl"} 2\n');
   });
 
-  test("counts connections by service and by the address or port that was asked", () => {
+  test("counts connections by service and by virtual IP or published port", () => {
     const web = { serviceName: "web", family: "ipv4", connections: 7 };
     const text = renderMetrics({
       ...worker,
@@ -67,7 +67,7 @@ describe("renderMetrics()", () => {
     );
   });
 
-  test("counts a manager's nodes by state, and those that are silent at once", () => {
+  test("counts nodes by state, and those in a mass disconnect", () => {
     const states = { ready: 1, unknown: 0, disconnected: 3, down: 2 };
     const text = renderMetrics({ ...worker, nodes: { states, inWave: 2 } });
     expect(text).toContain('shoal_cluster_nodes{state="disconnected"} 3\n');

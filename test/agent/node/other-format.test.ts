@@ -1,4 +1,4 @@
-/** A node whose files are another version's; test/lab/alone.test.ts has the one whose databases are. */
+/** Tests a node.json written by another version. test/lab/alone.test.ts covers databases of another version. */
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -11,7 +11,7 @@ import { seededRandom } from "../../../core/random.ts";
 const dataDir = mkdtempSync(join(tmpdir(), "shoal-newer-"));
 afterAll(() => rmSync(dataDir, { recursive: true, force: true }));
 
-test("it answers why it does not start, and changes nothing", async () => {
+test("the node reports why it cannot start, and changes no file", async () => {
   const path = join(dataDir, "node.json");
   const text = JSON.stringify({ formatVersion: 2, of: "tomorrow" });
   writeFileSync(path, text);

@@ -1,4 +1,4 @@
-/** A thread that is busy for ever with whatever it is asked. */
+/** A worker thread that never finishes a request. */
 import { parentPort } from "node:worker_threads";
 
 parentPort?.on("message", () => {

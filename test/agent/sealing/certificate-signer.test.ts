@@ -26,7 +26,7 @@ const clusterWith = (ExternalCAs: ExternalCa[], set: Partial<Cluster> = {}): Clu
 };
 const wish = () => ({ csrPem, nodeId: "n1", role: "worker" as const });
 
-/** A signer whose external CA answers so, and what it was asked. */
+/** Creates a signer whose external CA responds with `answer`, and records the requests. */
 function signerOver(answer: () => Promise<string>) {
   const asked: ExternalCaOptions[] = [];
   const clock = { nowMs: Date.now() };
@@ -50,7 +50,7 @@ describe("a node's certificate is signed", () => {
     expect(asked).toEqual([]);
   });
 
-  test("by the external CAs of its root, though the key is there", async () => {
+  test("by the external CAs of its root, even if the cluster has the key", async () => {
     const { sign, asked } = signerOver(async () => "external");
     const entries = [
       entry("https://a/"),
@@ -63,7 +63,7 @@ describe("a node's certificate is signed", () => {
     ]);
   });
 
-  test("by those of the root that takes its place, once that signs", async () => {
+  test("by the external CAs of the next root, once the rotation activates it", async () => {
     const { sign, asked } = signerOver(async () => "external");
     const rotation = {
       certificatePem: next.certificatePem,
@@ -79,7 +79,7 @@ describe("a node's certificate is signed", () => {
     expect(asked.map(({ rootPem }) => rootPem)).toEqual([next.certificatePem]);
   });
 
-  test("by nobody when there is neither, which is said", async () => {
+  test("only if there is a key or an external CA; otherwise the error gives a remedy", async () => {
     const { sign } = signerOver(async () => "external");
     const rootCa = { ...root, keyPem: "" };
     const failure = await failureOf(sign(clusterWith([], { rootCa }), wish()));
@@ -87,7 +87,7 @@ describe("a node's certificate is signed", () => {
   });
 });
 
-test("an external CA that fails is left alone for longer and longer, and asked at once when it is changed", async () => {
+test("a failing external CA gets exponential back-off, which a configuration change resets", async () => {
   let isBroken = true;
   const { sign, asked, clock } = signerOver(async () => {
     if (isBroken) throw new ClusterError("unavailable", "broken");
@@ -110,7 +110,7 @@ test("an external CA that fails is left alone for longer and longer, and asked a
   expect(await sign(clusterWith([entry("https://b/")]), wish())).toBe("external");
 });
 
-test("16 requests are under way at once, the others wait for their turn", async () => {
+test("at most 16 requests are in flight, and the others wait", async () => {
   const { promise, resolve } = Promise.withResolvers<string>();
   const { sign, asked } = signerOver(() => promise);
   const cluster = clusterWith([entry("https://a/")]);
@@ -122,7 +122,7 @@ test("16 requests are under way at once, the others wait for their turn", async 
   expect(asked).toHaveLength(50);
 });
 
-test("the manager shows its own certificate", async () => {
+test("the manager presents its own certificate to the external CA", async () => {
   const shown = await makeNode(await makeCluster("c"), "manager", "m1");
   const asked: ExternalCaOptions[] = [];
   const sign = createCertificateSigner({

@@ -51,8 +51,8 @@ const locked = () => ({
   EncryptionConfig: { AutoLockManagers: true },
 });
 
-describe("an older cluster's secrets in clear", () => {
-  test("are used as they are, and sealed whole when the occasion comes", () => {
+describe("plaintext secrets in the cluster object", () => {
+  test("are usable as they are, and can all be encrypted later", () => {
     const vault = aVault();
     const unlockKey = makeUnlockKey();
     const clear = aCluster({ caRotation: ROTATION, unlockKey, spec: locked() });
@@ -74,7 +74,7 @@ describe("an older cluster's secrets in clear", () => {
     expect(unlockKeyOf(vault, sealed)).toHaveLength(32);
   });
 
-  test("of a founder are sealed in its proposal", () => {
+  test("are encrypted in a new cluster's first proposal", () => {
     const vault = aVault();
     const object = clusterDraft();
     const proposal = {
@@ -89,7 +89,7 @@ describe("an older cluster's secrets in clear", () => {
   });
 });
 
-test("a sealed root and its sealed tokens stay usable when core moves them to their places", () => {
+test("an encrypted root and its tokens stay usable when a rotation moves them into place", () => {
   const vault = aVault();
   const rows = createMemoryRows();
   applyOrThrow(rows, create("cluster", clusterDraft()));
@@ -107,12 +107,14 @@ test("a sealed root and its sealed tokens stay usable when core moves them to th
   expect(openTokens(vault, cluster)).toEqual(ROTATION.joinTokens);
 });
 
-test("a worker's token cannot be put in the manager's place, nor opened without its key", () => {
+test("join tokens cannot be swapped, or decrypted without their key", () => {
   const vault = aVault();
   const tokens = sealTokens(vault, { worker: "w", manager: "m" });
   const swapped = { worker: tokens.manager, manager: tokens.worker };
   expect(() => openTokens(vault, aCluster({ joinTokens: swapped }))).toThrow("Failed to decrypt");
-  expect(() => openTokens(aVault(), aCluster({ joinTokens: tokens }))).toThrow("does not have data key");
+  expect(() => openTokens(aVault(), aCluster({ joinTokens: tokens }))).toThrow(
+    "does not have data key",
+  );
 });
 
 test("while autolock is off there is no unlock key", () => {

@@ -44,7 +44,7 @@ const fail = (error: ClusterError) => {
 const MANAGERS = [0, 1, 2] as const;
 type Name = (typeof MANAGERS)[number];
 
-/** Three managers over one state, each with its own file of keys. */
+/** Creates three managers that share one state, each with its own key file. */
 function cluster() {
   const rows = createMemoryRows();
   const apply = (actions: StoreAction[]) => {
@@ -108,7 +108,7 @@ function cluster() {
   return { rows, apply, vaultOf, isUp, steps, follow };
 }
 
-/** What of the state this manager cannot open. */
+/** Returns the values in the state that this manager cannot decrypt. */
 function failuresOf(rows: ReturnType<typeof cluster>["rows"], vault: Vault): string[] {
   const failures: string[] = [];
   const attempt = (run: () => unknown) => {
@@ -129,7 +129,7 @@ function failuresOf(rows: ReturnType<typeof cluster>["rows"], vault: Vault): str
   return failures;
 }
 
-test("whatever stops half way, what is sealed can be opened by all managers with the keys, and a rotation ends", () => {
+test("after any interruptions, managers with the keys can decrypt everything and the rotation completes", () => {
   const step = fc.record({
     what: fc.constantFrom(
       ...(["rotate", "learn", "say", "activate", "reseal", "makeSecret", "stop", "start"] as const),
@@ -153,7 +153,7 @@ test("whatever stops half way, what is sealed can be opened by all managers with
           if (sealing !== undefined && !vaultOf(name).has(sealing)) continue;
           expect(failuresOf(rows, vaultOf(name))).toEqual([]);
         }
-        // What seals is known to a majority.
+        // A majority has the active key.
         if (sealing !== undefined) {
           const holders = MANAGERS.filter((name) => vaultOf(name).has(sealing));
           expect(holders.length).toBeGreaterThanOrEqual(2);
@@ -182,7 +182,7 @@ test("whatever stops half way, what is sealed can be opened by all managers with
   );
 });
 
-test("a key that is to seal next seals nothing before a majority has it, and all that are there", () => {
+test("the next key is not used until a majority, and every manager that is up, has it", () => {
   const { rows, vaultOf, steps, follow } = cluster();
   const before = vaultOf(0).keys()[0]!.id;
   steps.rotate(0);
@@ -203,7 +203,7 @@ test("a key that is to seal next seals nothing before a majority has it, and all
   expect(rows.cluster()!.dataKeys).toEqual({ sealingId: nextId });
   follow();
   expect(vaultOf(0).seal("a", new Uint8Array(1))).toStartWith(`${nextId}.`);
-  // It was away: it seals nothing until it has the key.
+  // A manager that was offline encrypts nothing until it has the key.
   steps.start(2);
   follow();
   expect(() => vaultOf(2).seal("a", new Uint8Array(1))).toThrow("does not have the data key");
@@ -211,7 +211,7 @@ test("a key that is to seal next seals nothing before a majority has it, and all
   expect(vaultOf(2).seal("a", new Uint8Array(1))).toStartWith(`${nextId}.`);
 });
 
-test("sealing anew changes no service: no task is replaced, and no version that clients know", () => {
+test("re-encryption replaces no task and keeps the spec version", () => {
   const { rows, apply, vaultOf, steps, follow } = cluster();
   const vault = vaultOf(0);
   const service = serviceDraft("svc");
@@ -249,7 +249,7 @@ test("sealing anew changes no service: no task is replaced, and no version that 
   expect(sealedBefore).toContain(vault.keys()[0]!.id);
 });
 
-test("what cannot be opened is told, and holds up nothing else", () => {
+test("an object that cannot be decrypted is reported and does not block the others", () => {
   const { rows, apply, vaultOf, steps, follow } = cluster();
   steps.makeSecret(0);
   const draft = secretDraft("broken");

@@ -12,7 +12,7 @@ import { clusterDraft } from "../../core/store/objects.ts";
 
 class Crash extends Error {}
 
-/** A crash stands before this change of a name on disk; none when undefined. */
+/** The number of the rename or removal before which a crash is injected. Undefined means no crash. */
 let crashAt: number | undefined;
 let changes = 0;
 const real = { ...fs };
@@ -27,7 +27,7 @@ await mock.module("node:fs", () => ({
     real.renameSync(from, to);
   },
   rmSync: (path: string, options: fs.RmOptions) => {
-    // A leftover is removed before each write: nothing that a crash could show.
+    // Removing a leftover temporary file before a write is not a crash point.
     if (!path.endsWith(".tmp")) mayCrash();
     real.rmSync(path, options);
   },
@@ -69,7 +69,7 @@ const textOf = (path: string) => fs.readFileSync(path, "utf8");
 const privateTexts = (of = dir) =>
   [pkiPaths(of).key, join(of, "pki/data-keys.json"), lockPath(of)].map(textOf).join("\n");
 
-/** A manager's files in `of`, opened as at a start. */
+/** Opens a manager's files in `of`, as at startup. */
 function start(of = dir, unlockKey?: Uint8Array) {
   const lock = openLock(of);
   if (lock.isLocked() && unlockKey) lock.unlock(unlockKey);
@@ -81,7 +81,7 @@ function start(of = dir, unlockKey?: Uint8Array) {
   return { lock, vault, reseal };
 }
 
-/** A manager's files under this unlock key, in `dir`. */
+/** Creates a manager's files in `dir`, under this unlock key. */
 function manager(unlockKey?: Uint8Array) {
   const parts = start();
   parts.lock.make();
@@ -91,7 +91,10 @@ function manager(unlockKey?: Uint8Array) {
   return { ...parts, keys: parts.vault.keys() };
 }
 
-/** Which of the keys opens it; "none needed" or "no key" else. What it opens is whole. */
+/**
+ * Returns the name of the key that unlocks the files, "none needed" or "no key", and checks that their content is
+ * intact.
+ */
 function opener(of: string, keys: Record<string, Uint8Array>, dataKeys: unknown): string {
   const fits = Object.keys(keys).filter((name) => {
     const lock = openLock(of);
@@ -113,7 +116,7 @@ function opener(of: string, keys: Record<string, Uint8Array>, dataKeys: unknown)
   return name;
 }
 
-/** Runs the change with a crash before each of its steps in turn; gives what opened each, without repeats. */
+/** Runs the change with a crash before each step in turn. Returns the distinct results of `check`, in order. */
 function crashEverywhere(
   change: (of: string) => void,
   check: (of: string) => string,
@@ -144,7 +147,7 @@ function crashEverywhere(
 }
 
 describe("a manager's files", () => {
-  test("are sealed also while the cluster is not locked, and readable without a key", () => {
+  test("are encrypted even with autolock off, and readable without an unlock key", () => {
     const { keys } = manager();
     expect(privateTexts()).not.toContain("PRIVATE KEY");
     expect(privateTexts()).not.toContain(keys[0]?.key ?? "?");
@@ -152,7 +155,7 @@ describe("a manager's files", () => {
     expect(opener(dir, {}, keys)).toBe("none needed");
   });
 
-  test("of an older shoal, in clear, are read, and sealed at the next start", () => {
+  test("in plaintext from an older version are read, and encrypted at the next start", () => {
     savePki(dir, identity);
     const old = openVault(dir);
     old.make(1);
@@ -171,14 +174,14 @@ describe("a manager's files", () => {
     expect(seen).toEqual(["none needed"]);
   });
 
-  test("cannot be opened by what is on the disk once it is locked", () => {
+  test("cannot be decrypted from the disk alone once autolock is on", () => {
     const { lock } = manager();
     const before = textOf(lockPath());
     const parts = start();
     parts.lock.follow(K1, parts.reseal);
     expect(lock.isLocked()).toBe(false);
     expect(openLock(dir).isLocked()).toBe(true);
-    // The lock key that lay in clear before seals nothing any more.
+    // The lock key that was stored in plaintext no longer decrypts anything.
     const locked = textOf(lockPath());
     fs.writeFileSync(lockPath(), before);
     expect(() => loadPki(dir, openLock(dir).files)).toThrow("Cannot load");
@@ -223,19 +226,19 @@ describe("a crash at any point", () => {
     );
   };
 
-  test("of switching the lock on leaves what needs no key, then what the key opens", () => {
+  test("while enabling autolock leaves files that need no key, or later the unlock key", () => {
     expect(change(undefined, K1)).toEqual(["none needed", "K1"]);
   });
 
-  test("of a rotation leaves what the old key opens, then the new one", () => {
+  test("during a rotation leaves files that open with the old key, or later the new one", () => {
     expect(change(K1, K2)).toEqual(["K1", "K2"]);
   });
 
-  test("of switching it off leaves what the key opens, then what needs none", () => {
+  test("while disabling autolock leaves files that need the key, or later none", () => {
     expect(change(K1, undefined)).toEqual(["K1", "none needed"]);
   });
 
-  test("of a demotion leaves a locked manager or a worker in clear, and its next start nothing of a manager", () => {
+  test("during a demotion leaves a locked manager or a plaintext worker, and the next start removes the manager data", () => {
     const { keys, lock: before } = manager(K1);
     loadStorageKey(dir, before.files);
     fs.mkdirSync(join(dir, "raft"));
@@ -264,7 +267,7 @@ describe("a crash at any point", () => {
   });
 });
 
-describe("what cannot be opened", () => {
+describe("failures", () => {
   test("a wrong key changes nothing, and may be tried again", () => {
     manager(K1);
     const lock = openLock(dir);
@@ -278,7 +281,7 @@ describe("what cannot be opened", () => {
     expect(lock.isLocked()).toBe(true);
   });
 
-  test("a damaged lock.json is named", () => {
+  test("a corrupt lock.json is named in the error", () => {
     manager();
     for (const text of ["", "{", "{}", '{"formatVersion":2,"keys":[]}', '{"formatVersion":1}']) {
       fs.writeFileSync(lockPath(), text);
@@ -286,7 +289,7 @@ describe("what cannot be opened", () => {
     }
   });
 
-  test("no room on disk leaves it as it was, and it goes on when there is", () => {
+  test("a full disk leaves the lock usable, and the change completes once there is space", () => {
     const { lock, reseal, keys } = manager();
     const full = () => {
       throw new Error("ENOSPC");
@@ -319,7 +322,7 @@ describe("keepLock()", () => {
     }
   };
 
-  test("follows the cluster: on, another key, off; and tries again when it cannot", async () => {
+  test("follows enabling, rotating and disabling autolock, and retries failures", async () => {
     const { lock, vault, reseal } = manager();
     const [one, two] = [makeUnlockKey(), makeUnlockKey()];
     let cluster: Cluster | undefined;
@@ -354,7 +357,7 @@ describe("keepLock()", () => {
     expect(lock.isAt(undefined)).toBe(true);
   });
 
-  test("does not believe an old state that says the lock is off, nor one without a cluster", async () => {
+  test("does not disable autolock on the basis of a stale or empty local state", async () => {
     const { lock, vault, reseal } = manager();
     const key = makeUnlockKey();
     lock.follow(parseUnlockKey(key), reseal);

@@ -30,7 +30,7 @@ const codeOf = (run: () => unknown) => {
 };
 const UNLOCK_KEY = new Uint8Array(32).fill(9);
 
-test("a manager's key is made once, and is the same after a start", () => {
+test("a manager's storage key is created once and survives a restart", () => {
   const dir = tempDir();
   const lock = openLock(dir);
   lock.make();
@@ -44,7 +44,7 @@ test("a manager's key is made once, and is the same after a start", () => {
   expect(loadStorageKey(dir, lock.files)).not.toEqual(key);
 });
 
-test("of a locked manager it is opened by the unlock key only", () => {
+test("a locked manager's storage key needs the unlock key", () => {
   const dir = tempDir();
   const lock = openLock(dir);
   lock.make();
@@ -58,13 +58,13 @@ test("of a locked manager it is opened by the unlock key only", () => {
   expect(codeOf(() => loadStorageKey(dir, locked.files))).toBe("unavailable");
   locked.unlock(UNLOCK_KEY);
   expect(loadStorageKey(dir, locked.files)).toEqual(key);
-  // A crash before the file was sealed anew: the next start goes on.
+  // Put back the file that was encrypted with the old lock key.
   writeFileSync(path, before);
   expect(locked.isAt(UNLOCK_KEY)).toBe(true);
   expect(codeOf(() => loadStorageKey(dir, locked.files))).toBe("internal");
 });
 
-test("a damaged one is refused in words", () => {
+test("a corrupt storage key file is rejected", () => {
   const dir = tempDir();
   const lock = openLock(dir);
   loadStorageKey(dir, lock.files);

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { makeUnlockKey, parseUnlockKey } from "../../../agent/sealing/unlock-key.ts";
 
-test("an unlock key has stock's form, is another each time, and holds 32 bytes", () => {
+test("an unlock key has Docker's format, is random and holds 32 bytes", () => {
   const key = makeUnlockKey();
   expect(key).toMatch(/^SWMKEY-1-[A-Za-z0-9+/]{43}$/);
   expect(makeUnlockKey()).not.toBe(key);
@@ -17,6 +17,6 @@ test.each([
   "SWMKEY-1-A",
   "SWMKEY-1-AA A",
   "swmkey-1-AAAA",
-])("%p is refused in stock's words", (text) => {
+])("%p is rejected with Docker's message", (text) => {
   expect(() => parseUnlockKey(text)).toThrow("invalid key string");
 });

@@ -40,7 +40,7 @@ const message = (put: AssignmentsMessage["put"]): AssignmentsMessage => ({
   removed: [],
 });
 
-test("what is sealed opens with its key and for its purpose only, and not when it was changed", () => {
+test("decryption needs the right key and context, and fails for modified data", () => {
   const key = new Uint8Array(32).fill(1);
   const plain = new TextEncoder().encode("hunter2");
   const sealed = sealBytes(key, "a", plain);
@@ -53,7 +53,7 @@ test("what is sealed opens with its key and for its purpose only, and not when i
   }
 });
 
-test("keys are in a file of their own, survive a restart, and go when the node is no manager", () => {
+test("data keys are stored in their own file, survive a restart and are deleted at demotion", () => {
   const dir = tempDir();
   const vault = openVault(dir);
   expect(vault.isWanting()).toBe(true);
@@ -69,7 +69,7 @@ test("keys are in a file of their own, survive a restart, and go when the node i
   expect(codeOf(() => openVault(dir))).toBe("internal");
 });
 
-test("a manager learns the keys of others, keeps its own, and seals by the newest", () => {
+test("a manager learns other managers' keys, keeps its own and encrypts with the newest", () => {
   const [older, newer] = [openVault(tempDir()), openVault(tempDir())];
   older.make(1);
   newer.make(2);
@@ -86,7 +86,7 @@ test("a manager learns the keys of others, keeps its own, and seals by the newes
   expect(older.seal("a", new Uint8Array(1)).startsWith(`${ownId}.`)).toBe(true);
 });
 
-test("a node is sent its secrets and credentials in clear; the rest of the message is as it was", () => {
+test("a node receives its secrets and credentials decrypted, and the rest of the message unchanged", () => {
   const vault = openVault(tempDir());
   vault.make(1);
   const secret = aSecret("s1", "pass", "hunter2");
@@ -111,7 +111,7 @@ test("a node is sent its secrets and credentials in clear; the rest of the messa
   expect(openAssignments(vault, plain, () => {})).toBe(plain);
 });
 
-test("what cannot be opened is left out and told, without its content", () => {
+test("a value that cannot be decrypted is omitted and reported without its content", () => {
   const vault = openVault(tempDir());
   vault.make(1);
   const spec = sealSecret(vault, "s1", aSecret("s1", "pass", "hunter2").spec);

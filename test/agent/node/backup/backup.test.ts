@@ -88,22 +88,19 @@ const refusal = (run: () => unknown): string => {
 };
 
 describe("backup file", () => {
-  test.each([undefined, PASSPHRASE])(
-    "gives back what was put in (passphrase %p)",
-    async (phrase) => {
-      const data = await snapshot();
-      const bytes = encodeBackup({ header: HEADER, snapshot: data, dataKeys: DATA_KEYS }, phrase);
-      const backup = decodeBackup(bytes, phrase);
-      expect(Buffer.from(backup.snapshot).equals(Buffer.from(data))).toBe(true);
-      expect(backup.header).toMatchObject(HEADER);
-      expect(backup.dataKeys).toEqual(DATA_KEYS);
-      // The keys are never among what is readable without the passphrase.
-      const isReadable = Buffer.from(bytes).includes(DATA_KEYS[0]!.key);
-      expect(isReadable).toBe(phrase === undefined);
-      // Without the passphrase it still says what it is.
-      expect(readBackupHeader(bytes)).toEqual(backup.header);
-    },
-  );
+  test.each([undefined, PASSPHRASE])("round-trips its content (passphrase %p)", async (phrase) => {
+    const data = await snapshot();
+    const bytes = encodeBackup({ header: HEADER, snapshot: data, dataKeys: DATA_KEYS }, phrase);
+    const backup = decodeBackup(bytes, phrase);
+    expect(Buffer.from(backup.snapshot).equals(Buffer.from(data))).toBe(true);
+    expect(backup.header).toMatchObject(HEADER);
+    expect(backup.dataKeys).toEqual(DATA_KEYS);
+    // The keys are not readable without the passphrase.
+    const isReadable = Buffer.from(bytes).includes(DATA_KEYS[0]!.key);
+    expect(isReadable).toBe(phrase === undefined);
+    // The header is readable without the passphrase.
+    expect(readBackupHeader(bytes)).toEqual(backup.header);
+  });
 
   test("is different each time it is encrypted, and does not open without the passphrase", async () => {
     const backup = { header: HEADER, snapshot: await snapshot(), dataKeys: DATA_KEYS };
@@ -114,7 +111,7 @@ describe("backup file", () => {
     expect(refusal(() => encodeBackup(backup, "short"))).toContain("8 are needed");
   });
 
-  test("of a locked cluster has its unlock key, of another none", async () => {
+  test("contains the unlock key only if the cluster has autolock on", async () => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-backup-"));
     dirs.push(dir);
     const vault = openVault(dir);
@@ -174,7 +171,7 @@ describe("backup file", () => {
     }
   });
 
-  test("is refused when it is another file, of a newer format, or its index is not the body's", async () => {
+  test("is rejected if it is not a backup, has a newer format or has a mismatched index", async () => {
     const data = await snapshot();
     const text = (content: string) => new TextEncoder().encode(content);
     expect(refusal(() => decodeBackup(text("")))).toContain("not a file that");
@@ -192,7 +189,7 @@ describe("backup file", () => {
     );
   });
 
-  test("of format 1, from before secrets were sealed, is read too", async () => {
+  test("in format 1, with plaintext secrets, is still readable", async () => {
     const head = `shoal-backup 1\n${JSON.stringify({ ...HEADER, encryption: null })}\n`;
     const data = await snapshot();
     const bytes = Buffer.concat([Buffer.from(head), data]);
@@ -245,7 +242,7 @@ describe("restoreCluster()", () => {
     expect(caCertificatePem).toBe(rows.cluster()!.rootCa.certificatePem);
   });
 
-  test("begins far above the backup's index, so that no version is given out twice", async () => {
+  test("starts far above the backup's index, so that no version is reused", async () => {
     expect((await restore()).index).toBeGreaterThanOrEqual(7 + 1_000_000);
   });
 

@@ -23,7 +23,7 @@ beforeAll(async () => {
 let disarm: (() => void) | undefined;
 afterEach(() => disarm?.());
 
-/** A node with this certificate whose managers sign by that root, or fail. */
+/** Creates a node with this certificate. `signs` returns the cluster that signs its renewals, or throws. */
 function keeperWith(start: TlsIdentity, signs: () => TestCluster) {
   const node = { tls: start, asked: 0, told: 0 };
   const keeper = createCertificateKeeper({
@@ -66,7 +66,7 @@ const settings = (caCertificatePem: string, issuer?: TestCluster): NodeSettings 
 const issuerOf = (cluster: TestCluster) => tlsInfo(cluster.ca.certificatePem).CertIssuerPublicKey;
 
 describe("a rotation of the root", () => {
-  test("trust is taken on without a new certificate, given up likewise", async () => {
+  test("trusted roots are added and removed without a new certificate", async () => {
     const start = await makeNode(old, "worker", "n1");
     const { node, keeper } = keeperWith(start, () => {
       throw new ClusterError("unavailable", "the old root's CA is gone");
@@ -79,7 +79,7 @@ describe("a rotation of the root", () => {
     expect(node.tls.certificatePem).toBe(start.certificatePem);
   });
 
-  test("the new root's certificate is asked for until it is given", async () => {
+  test("a certificate from the new root is requested until it is issued", async () => {
     let failures = 2;
     const { node, keeper } = keeperWith(await makeNode(old, "worker", "n1"), () => {
       if (failures-- > 0) throw new ClusterError("unavailable", "the external CA is asleep");
@@ -102,7 +102,7 @@ describe("a rotation of the root", () => {
   });
 });
 
-test("an expired certificate is renewed at once; what fails is said", async () => {
+test("an expired certificate is renewed immediately, and failures are reported", async () => {
   const nowMs = Date.now() - 10 * 86_400_000;
   let isGone = true;
   const { node, keeper } = keeperWith(await makeNode(old, "worker", "n1", { nowMs }), () => {
@@ -117,7 +117,7 @@ test("an expired certificate is renewed at once; what fails is said", async () =
   expect([node.asked, keeper.status()?.failure]).toEqual([2, undefined]);
 });
 
-test("a certificate that begins later than now, by a wrong clock, is renewed at once", async () => {
+test("a certificate that is not valid yet is renewed immediately", async () => {
   const start = await makeNode(old, "worker", "n1", { nowMs: Date.now() + 800 * 86_400_000 });
   const { node, keeper } = keeperWith(start, () => old);
   keeper.arm();

@@ -1,4 +1,4 @@
-/** The host's clock is this process's; whoever is right has its error in its own identity. */
+/** The wrong host clock is this process's clock. Peers with the correct time carry an offset in their identity. */
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -25,7 +25,7 @@ import {
 
 const DAY_MS = 86_400_000;
 const MINUTE_MS = 60_000;
-/** What time it really is. */
+/** The true time. */
 const NOW_MS = Date.now();
 
 type Renew = NonNullable<RpcHandlers["renew-certificate"]>;
@@ -33,7 +33,7 @@ let cluster: TestCluster;
 let worker: TlsIdentity;
 beforeAll(async () => {
   cluster = await makeCluster("c1");
-  // Long ago, so that certificates may be older than it lets them be.
+  // An old CA allows issuing certificates far in the past.
   cluster.ca = await createRootCa({ nowMs: NOW_MS - 1_000 * DAY_MS });
   worker = await makeNode(cluster, "worker", "w1", { nowMs: NOW_MS });
 });
@@ -68,7 +68,7 @@ function makeClock(ports: Partial<ClockPorts> = {}): { clock: NodeClock; tls: Tl
   return { clock, tls: clock.begin(worker) };
 }
 
-/** As a manager does, at the time that it takes for right. */
+/** Signs certificates as a manager would at time `nowMs`. */
 const signing =
   (nowMs: number): Renew =>
   async ({ csrPem }) => ({
@@ -87,12 +87,12 @@ const signing =
 
 type Serving = {
   nodeId?: string;
-  /** By which it judges, and which it tells. */
+  /** The time that the manager validates with and reports. */
   timeMs?: number;
   tls?: TlsIdentity;
   renew?: Renew;
 };
-/** Call it with the host's clock as it will be. */
+/** Starts a manager. Call it after setting the system time. */
 async function serveManager({ nodeId = "m1", timeMs = NOW_MS, tls, renew }: Serving = {}) {
   const identity = tls ?? (await makeNode(cluster, "manager", nodeId, { nowMs: timeMs }));
   const server = await startRpcServer({
@@ -114,7 +114,7 @@ const connect = async (clock: NodeClock, addr: string, tls = worker) => {
 };
 
 describe("a worker's time", () => {
-  test("two years ahead: the CA proves what time it is, and it is written down", async () => {
+  test("two years ahead: the CA proves the time, which is then stored", async () => {
     setSystemTime(NOW_MS + 800 * DAY_MS);
     const { addr } = await serveManager();
     const { clock } = makeClock();
@@ -124,7 +124,7 @@ describe("a worker's time", () => {
     expect(Math.abs(lastTimeMs() - NOW_MS)).toBeLessThan(HANG_MS);
   });
 
-  test("an hour and a half ahead, where certificates live for an hour", async () => {
+  test("90 minutes ahead, with certificates that are valid for an hour", async () => {
     const lives = { nowMs: NOW_MS, lifetimeMs: 3_600_000 };
     const tls = await makeNode(cluster, "manager", "m1", lives);
     setSystemTime(NOW_MS + 90 * MINUTE_MS);
@@ -134,7 +134,7 @@ describe("a worker's time", () => {
     expect(Math.round((clock.error()?.aheadMs ?? 0) / MINUTE_MS)).toBeWithin(85, 91);
   });
 
-  test("behind: the last known time counts until a manager tells a later one", async () => {
+  test("behind: the stored time is used until a manager reports a later one", async () => {
     setSystemTime(NOW_MS - 20_000 * DAY_MS);
     writeFileSync(lastTimePath(), new Date(NOW_MS - 3 * DAY_MS).toISOString());
     const { addr } = await serveManager();
@@ -145,19 +145,19 @@ describe("a worker's time", () => {
     expect(days(clock)).toBe(-20_000);
   });
 
-  test("without one written down, its own certificate says what time it is at least", () => {
+  test("without a stored time, the node's certificate gives a lower bound", () => {
     setSystemTime(0);
     const { clock } = makeClock();
     expect(NOW_MS - clock.nowMs()).toBeGreaterThan(0);
     expect(NOW_MS - clock.nowMs()).toBeLessThanOrEqual(3_600_000 + 1_000);
   });
 
-  test("what is written down and cannot be read is as nothing", () => {
+  test("an unreadable stored time is ignored", () => {
     writeFileSync(lastTimePath(), "\0\0\0");
     expect(makeClock().clock.error()).toBeUndefined();
   });
 
-  test("no manager sets it to before what was written down, but the CA does", async () => {
+  test("only the CA, not a manager, can move the time before the stored time", async () => {
     writeFileSync(lastTimePath(), new Date(NOW_MS + 10 * DAY_MS).toISOString());
     setSystemTime(NOW_MS + 10 * DAY_MS);
     const lives = { nowMs: NOW_MS, lifetimeMs: 50 * DAY_MS };
@@ -176,10 +176,10 @@ describe("a worker's time", () => {
   });
 });
 
-describe("a manager whose certificate has ended", () => {
+describe("a manager whose certificate has expired", () => {
   const THEN_MS = NOW_MS - 200 * DAY_MS;
 
-  test("is not believed, whatever it says and whatever old certificate it shows for a proof", async () => {
+  test("is not trusted, whatever time it reports or old certificate it presents as proof", async () => {
     const ended = await makeNode(cluster, "manager", "m0", { nowMs: THEN_MS });
     const oldOwn = await makeNode(cluster, "worker", "w1", { nowMs: THEN_MS });
     const foreign = await makeCluster("c1");
@@ -189,11 +189,11 @@ describe("a manager whose certificate has ended", () => {
       caCertificatePem: foreign.ca.certificatePem,
     });
     const lies: Renew[] = [
-      // The CA's signature, but of then.
+      // Signed by the CA, but long ago.
       answer(oldOwn.certificatePem),
       answer(ended.certificatePem),
       answer("nonsense"),
-      // Of now, by a CA of its own, which it names as the cluster's.
+      // Current, but signed by its own CA, which it claims is the cluster's.
       async ({ csrPem }) => ({
         role: "worker",
         certificatePem: await issueCertificate({
@@ -207,7 +207,7 @@ describe("a manager whose certificate has ended", () => {
         }),
         caCertificatePem: foreign.ca.certificatePem,
       }),
-      // What the real managers sign for the node that it was.
+      // A certificate that the real managers sign for that manager's own node.
       async ({ csrPem }) => ({
         role: "manager",
         certificatePem: await issueCertificate({
@@ -234,7 +234,7 @@ describe("a manager whose certificate has ended", () => {
     }
   });
 
-  test("is not believed when the proof says that this host's clock is right", async () => {
+  test("is not trusted if the proof confirms this host's clock", async () => {
     const ended = await makeNode(cluster, "manager", "m1", { nowMs: THEN_MS });
     const { addr } = await serveManager({ tls: ended });
     const { clock } = makeClock();
@@ -243,10 +243,10 @@ describe("a manager whose certificate has ended", () => {
   });
 });
 
-describe("a clock that is set while the agent runs", () => {
+describe("a clock that is stepped while the agent runs", () => {
   const LOOK_MS = 5;
 
-  test("of a worker: the time goes on, and a manager is asked", async () => {
+  test("on a worker: the step is ignored and a manager is asked", async () => {
     const { addr } = await serveManager();
     let askedCount = 0;
     const { clock } = makeClock({ lookMs: LOOK_MS, onSet: () => void askedCount++ });
@@ -257,7 +257,7 @@ describe("a clock that is set while the agent runs", () => {
     expect(Math.abs(clock.nowMs() - NOW_MS)).toBeLessThan(HANG_MS);
   });
 
-  test("of the only manager: it is right", async () => {
+  test("on the only manager: the new time is trusted", async () => {
     const { clock } = makeClock({ lookMs: LOOK_MS, otherManagers: () => [] });
     writeFileSync(lastTimePath(), new Date(NOW_MS + 800 * DAY_MS).toISOString());
     clock.begin(worker);
@@ -266,7 +266,7 @@ describe("a clock that is set while the agent runs", () => {
     await until("it was noticed", () => clock.error() === undefined);
   });
 
-  test("of one of three managers: it goes by the others' time", async () => {
+  test("on one of three managers: the others' time is followed", async () => {
     const others = [await serveManager({ nodeId: "m2" }), await serveManager({ nodeId: "m3" })];
     const { clock } = makeClock({ lookMs: LOOK_MS, otherManagers: () => others });
     await until("they were asked", () => existsSync(lastTimePath()));
@@ -276,7 +276,7 @@ describe("a clock that is set while the agent runs", () => {
   });
 });
 
-test("agreedAheadMs() goes by more than half, or by its own", () => {
+test("agreedAheadMs() follows the majority, or else the manager's own clock", () => {
   expect(agreedAheadMs(0, [])).toBe(0);
   expect(agreedAheadMs(0, [DAY_MS])).toBe(0);
   expect(agreedAheadMs(0, [DAY_MS, DAY_MS + 1])).toBe(DAY_MS);

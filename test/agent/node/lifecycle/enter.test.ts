@@ -15,7 +15,7 @@ function entering() {
   const fake = fakeLife();
   const { done, local } = fake;
   const forget = (what: string) => () => void done.push(`forget ${what}`);
-  // As far as entering needs it.
+  // Implements only what `enterCluster` needs.
   const host = {
     options: {},
     dataDir,
@@ -55,7 +55,7 @@ const MANAGING = ["start threads", "listen"];
 const FORGOTTEN = ["wipe", "forget vault", "forget lock"];
 
 describe("enterCluster()", () => {
-  test("a node that has entered keeps what was made", async () => {
+  test("a successful entry keeps everything it created", async () => {
     const { life, host, recipe, done } = entering();
     const member = await enterCluster(life, host, recipe);
     expect(done).toEqual([...BEGUN, ...MANAGING]);
@@ -64,7 +64,7 @@ describe("enterCluster()", () => {
     await endMembership(life, member);
   });
 
-  test("whatever fails, all that was made is undone from its end", async () => {
+  test("a failure at any step rolls back the earlier steps in reverse order", async () => {
     const { life, host, recipe, done, failing } = entering();
     const cases = [
       ["save certificate of a manager", BEGUN.slice(0, 2)],
@@ -83,7 +83,7 @@ describe("enterCluster()", () => {
     }
   });
 
-  test("a manager that cannot begin its cluster stops before its files go", async () => {
+  test("a manager that fails to initialize stops before its files are deleted", async () => {
     const { life, host, recipe, done } = entering();
     const begin = () => Promise.reject(new Error("No leader"));
     expect(await failureOf(enterCluster(life, host, { ...recipe, begin }))).toBe("No leader");

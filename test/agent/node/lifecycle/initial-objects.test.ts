@@ -16,13 +16,13 @@ const ADDRESSES = {
 };
 const HOUR_MS = 3_600_000;
 const NANOSECONDS_PER_MS = 1e6;
-/** Certificates are checked against the clock, so the cluster is made now. */
+/** Certificates are validated against the real clock, so use the current time. */
 const nowMs = Date.now();
 
 const found = (request: InitRequest = {}) =>
   foundCluster({ request, addresses: ADDRESSES, nowMs, random: seededRandom(1) });
 
-/** The cluster's state once the first proposal is applied. */
+/** Returns the cluster's state after the first proposal. */
 async function state(request: InitRequest = {}) {
   const founded = await found(request);
   const rows = createMemoryRows();
@@ -40,16 +40,16 @@ const refusal = async (request: InitRequest) => {
 const withSpec = (spec: Partial<ClusterSpec>): InitRequest => ({ Spec: spec });
 
 describe("foundCluster()", () => {
-  test("has one proposal that all or nothing of which is applied", async () => {
+  test("creates all objects in one atomic proposal", async () => {
     const { proposal } = await found();
     expect(proposal.mode).toBe("all");
     expect(proposal.atMs).toBe(nowMs);
     expect(proposal.actions.map((action) => `${action.type} ${"table" in action && action.table}`))
-      // The cluster comes first: what follows is checked against it.
+      // The cluster object comes first, because the others are validated against it.
       .toEqual(["create cluster", "create node", ...Array<string>(4).fill("create network")]);
   });
 
-  test("refuses a clock that was never set: the CA would have ended once it is", async () => {
+  test("rejects a clock that was never set, because the CA would already be expired", async () => {
     const options = { request: {}, addresses: ADDRESSES, nowMs: 60_000, random: seededRandom(1) };
     const { code, message } = await failureOf(foundCluster(options));
     expect([code, message]).toEqual([
@@ -79,7 +79,7 @@ describe("foundCluster()", () => {
     expect(cluster.rootCa.certificatePem).toBe(founded.tls.caCertificatePem);
   });
 
-  test("makes this node a manager, reached where it advertises", async () => {
+  test("makes this node a manager at its advertised address", async () => {
     const { founded, rows } = await state();
     expect(rows.nodes()).toHaveLength(1);
     expect(rows.node(founded.nodeId)).toMatchObject({
@@ -106,7 +106,7 @@ describe("foundCluster()", () => {
     expect(Math.abs(lifeMs - 90 * 24 * HOUR_MS)).toBeLessThan(1_000);
   });
 
-  test("makes ingress with the first subnet, and the networks of each node without any", async () => {
+  test("creates ingress with the first subnet, and the node-local networks without one", async () => {
     const { rows } = await state();
     expect(rows.networkByName("ingress")).toMatchObject({
       spec: {
@@ -128,7 +128,7 @@ describe("foundCluster()", () => {
     expect(rows.networks()).toHaveLength(4);
   });
 
-  test("takes what is named over the defaults, and zeros for not named", async () => {
+  test("merges given values over the defaults, and treats zeros as unset", async () => {
     const { cluster, rows } = await state({
       DataPathPort: 7_789,
       DefaultAddrPool: ["172.30.0.0/16", "172.31.0.0/16"],
@@ -152,7 +152,7 @@ describe("foundCluster()", () => {
     expect(cluster.spec).toEqual({
       ...base,
       Labels: { zone: "a" },
-      // Here 0 is a wish: keep no history.
+      // Here 0 is a real value: keep no history.
       Orchestration: { TaskHistoryRetentionLimit: 0 },
       Dispatcher: { HeartbeatPeriod: 5e9 },
       Raft: { ...base.Raft, SnapshotInterval: 500 },
@@ -166,7 +166,7 @@ describe("foundCluster()", () => {
     expect(rows.nodes()[0]?.spec.Availability).toBe("drain");
   });
 
-  test("makes other ids, keys and tokens each time", async () => {
+  test("generates new IDs, keys and tokens each time", async () => {
     const random = seededRandom(1);
     const make = () => foundCluster({ request: {}, addresses: ADDRESSES, nowMs, random });
     const [one, two] = [await make(), await make()];
@@ -196,7 +196,7 @@ describe("foundCluster()", () => {
     expect((await state({ SubnetSize: 29 })).cluster.subnetSize).toBe(29);
   });
 
-  test("refuses pools that are no use, naming the pool", async () => {
+  test("rejects unusable address pools and names the pool", async () => {
     expect(await refusal({ DefaultAddrPool: ["10.0.0.0"] })).toBe(
       "invalid-argument: invalid CIDR address: 10.0.0.0",
     );

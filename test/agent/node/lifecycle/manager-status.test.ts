@@ -15,20 +15,20 @@ import type { ManagerStatus } from "../../../../net/rpc/methods.ts";
 
 const dataDir = mkdtempSync(join(tmpdir(), "shoal-managers-"));
 afterAll(() => rmSync(dataDir, { recursive: true }));
-// All of them that is used.
+// Only these fields are used.
 const host = { dataDir, options: { version: "1.2.3" } } as unknown as NodeHost;
 const node: LocalNode = { state: "active", isManager: true, managers: [] };
 
-test("a manager tells when the last backup was made on it, once there is one", () => {
+test("a manager reports the time of its last backup, if there is one", () => {
   expect(managerStatus(host, node)).toEqual({ version: "1.2.3" });
-  // There is no place for it yet: the backup itself does not fail for that.
+  // The directory does not exist yet, which must not fail the backup.
   noteBackup(dataDir, 5);
   mkdirSync(join(dataDir, "state"));
   noteBackup(dataDir, 1_700_000_000_000);
   expect(managerStatus(host, node).backedUpAtMs).toBe(1_700_000_000_000);
 });
 
-test("managers that do not say how they are have a reason beside their names", async () => {
+test("managers that send no status are listed with a reason", async () => {
   const answers: Record<string, () => Promise<ManagerStatus>> = {
     two: async () => ({ version: "2" }),
     old: async () => {

@@ -3,7 +3,7 @@ import { becomeMember, useClock } from "../../../../agent/node/lifecycle/member.
 import { fakeLife, tlsOf } from "../fake-lifecycle.ts";
 
 describe("a member", () => {
-  test("has its jobs run by the cluster's time, from its start on and as it learns better", () => {
+  test("runs its jobs by the cluster's time, at startup and after corrections", () => {
     const { life, done, local, member } = fakeLife();
     const { identity } = member("worker");
     expect(done).toEqual([]);

@@ -35,13 +35,13 @@ test.each([
   expect(is === was).toBe(wanted === "10.0.0.1");
 });
 
-test("followed() learns the device first, and leaves an address that no device ever had", () => {
+test("followed() first learns the device, and keeps an address that was never on the host", () => {
   expect(followed(identity("10.0.0.9"), NETWORKS).dataPathDevice).toBe("lan");
   const translated = identity("203.0.113.7");
   expect(followed(translated, NETWORKS)).toBe(translated);
 });
 
-test("withAddress() takes an address of the host for all, a translation's for others alone", () => {
+test("withAddress() uses a host address everywhere, but a NAT address only for advertising", () => {
   const was = { ...identity("10.0.0.9"), listenAddr: "10.0.0.9:2377" };
   expect(withAddress(was, "198.51.100.4", NETWORKS)).toMatchObject({
     advertiseAddr: "198.51.100.4:2377",
@@ -54,7 +54,7 @@ test("withAddress() takes an address of the host for all, a translation's for ot
   });
 });
 
-test("followAddress() takes an address that stays, and tells of it once", async () => {
+test("followAddress() adopts a stable new address and reports it once", async () => {
   let interfaces: Record<string, string[]> = { lan: ["10.0.0.1"] };
   const moves: string[] = [];
   const state = {
@@ -74,14 +74,14 @@ test("followAddress() takes an address that stays, and tells of it once", async 
     interfaces = { lan: ["10.0.0.9"] };
     await until("the move", () => moves.length > 0);
     expect(state.identity).toMatchObject({ dataPathAddr: "10.0.0.9", hasMoved: true });
-    await Bun.sleep(50); // several looks
+    await Bun.sleep(50); // several polls
     expect(moves).toEqual(["10.0.0.9"]);
   } finally {
     follower.stop();
   }
 });
 
-test("an address counts also while the disk is full, and is written down once there is room", async () => {
+test("a new address is used while the disk is full, and saved once there is space", async () => {
   let interfaces: Record<string, string[]> = { lan: ["10.0.0.1"] };
   const saved: string[] = [];
   let isFull = true;

@@ -13,7 +13,7 @@ const PROMOTION = [
 ];
 const END_OF_MANAGER = ["close port", "stop what works beside", "stop threads"];
 
-/** Tells the role, and waits until the node has followed it. */
+/** Assigns the role and waits until the node has applied it. */
 async function become({ life, certified }: ReturnType<typeof fakeLife>, role: NodeRole) {
   const { state } = life.now;
   if (state.type !== "member") throw new Error("Only members are told a role");
@@ -23,7 +23,7 @@ async function become({ life, certified }: ReturnType<typeof fakeLife>, role: No
 }
 
 describe("followRole()", () => {
-  test("a promoted node manages once it has the certificate; a demoted one keeps nothing of it", async () => {
+  test("a promoted node starts its manager once it has the certificate, and a demoted one deletes its manager data", async () => {
     const fake = fakeLife();
     const member = fake.member("worker");
     await become(fake, "manager");
@@ -50,7 +50,7 @@ describe("followRole()", () => {
     await endMembership(fake.life, member);
   });
 
-  test("one that waited to be rebuilt, was demoted and is promoted again manages", async () => {
+  test("a node that was waiting for a rebuild manages again after a demotion and a promotion", async () => {
     const fake = fakeLife();
     const member = fake.member("manager");
     fake.life.ports.files.putLogAside();
@@ -64,7 +64,7 @@ describe("followRole()", () => {
     await endMembership(fake.life, member);
   });
 
-  test("a node that has left follows nothing", async () => {
+  test("a node that has left ignores role changes", async () => {
     const fake = fakeLife();
     const member = fake.member("worker");
     await endMembership(fake.life, member);

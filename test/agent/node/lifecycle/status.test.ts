@@ -16,7 +16,7 @@ function statusOf({ life }: ReturnType<typeof fakeLife>, facts: Partial<StatusFa
 }
 
 describe("localNode()", () => {
-  test("says what keeps a node that is in no cluster, and nothing of one", () => {
+  test("reports only the bootstrap status for a node outside a cluster", () => {
     const fake = fakeLife();
     expect(statusOf(fake)).toEqual({ state: "inactive", isManager: false, managers: [] });
     const waitsFor = "2 of 3 peers answer";
@@ -25,7 +25,7 @@ describe("localNode()", () => {
     expect(statusOf(fake).state).toBe("pending");
   });
 
-  test("says that the host's clock is the odd one", () => {
+  test("reports a wrong host clock", () => {
     const fake = fakeLife();
     const clock = { aheadMs: 800 * 86_400_000 };
     expect(statusOf(fake, { clock })).not.toHaveProperty("error");
@@ -37,7 +37,7 @@ describe("localNode()", () => {
     });
   });
 
-  test("says who the node is, and what is wrong first", async () => {
+  test("reports the node's identity and its most important problem", async () => {
     const fake = fakeLife();
     const member = fake.member("manager");
     await startManaging(fake.life, member, {});

@@ -32,7 +32,7 @@ const complete = (...put: AssignmentItem[]): AssignmentsMessage => ({
   removed: [],
 });
 
-test("gives back what the engine made nothing of, and what it made once that is gone", async () => {
+test("releases an address if the container was not created, or once it is removed", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-attach-"));
   const engineSocket = join(dir, "engine.sock");
   const server = Bun.serve({ unix: engineSocket, fetch: () => Response.json([]) });
@@ -61,12 +61,12 @@ test("gives back what the engine made nothing of, and what it made once that is 
   rmSync(dir, { recursive: true });
 });
 
-test("gives back the addresses that no container of this node has, and no others", async () => {
+test("releases only the addresses that no container on this node uses", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-attach-"));
   const engineSocket = join(dir, "engine.sock");
   const containers = [
     { NetworkSettings: { Networks: { shop: { IPAddress: "10.0.1.2" } } } },
-    // Stopped: only its configuration has the address.
+    // A stopped container has the address only in its configuration.
     { NetworkSettings: { Networks: { shop: { IPAMConfig: { IPv4Address: "10.0.1.3" } } } } },
   ];
   const server = Bun.serve({ unix: engineSocket, fetch: () => Response.json(containers) });
@@ -98,7 +98,7 @@ test("gives back the addresses that no container of this node has, and no others
   rmSync(dir, { recursive: true });
 });
 
-test("a network of a local driver is used while a container of a user is on it", async () => {
+test("a local-driver network stays attached while a standalone container uses it", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-attach-"));
   const engineSocket = join(dir, "engine.sock");
   const task = { Labels: { "shoal.task.id": "t1" }, NetworkSettings: { Networks: { mv: {} } } };
@@ -126,7 +126,7 @@ test("a network of a local driver is used while a container of a user is on it",
   if (item.kind === "endpoint") Object.assign(item.body, { addresses: [], localNetworkId: "mv1" });
   attachments.take(complete(item));
   await attachments.attach({ network: "mv", name: "", aliases: [] });
-  // One that could not be made: the other one still uses it.
+  // One creation fails, but the other container still uses the attachment.
   attachments.settle("a1", false);
   await until("some looks", () => ++passes > 10);
   expect(asked).toHaveLength(1);
@@ -138,7 +138,7 @@ test("a network of a local driver is used while a container of a user is on it",
   rmSync(dir, { recursive: true });
 });
 
-test("an address whose container came while the engine was asked is not given back", async () => {
+test("an address is not released if its container appears while the engine is being queried", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-attach-"));
   const engineSocket = join(dir, "engine.sock");
   const networks = [{ Id: "d1", Name: "mv", Labels: { "shoal.network.id": "mv1" } }];
@@ -180,7 +180,7 @@ test("an address whose container came while the engine was asked is not given ba
   attachments.settle("a1", true);
   attachments.take(complete(item));
   await looked.promise;
-  // The first container is gone; the second comes before the engine has answered.
+  // The first container is gone, and the second is created before the engine responds.
   await attachments.attach(request);
   attachments.settle("a1", true);
   told.resolve();
@@ -190,7 +190,7 @@ test("an address whose container came while the engine was asked is not given ba
   });
   expect(asked.slice(0, 2)).toEqual(["attach", "attach"]);
 
-  // Now it is given back: whoever comes meanwhile waits for the end of that.
+  // While the release is in progress, a new attach waits for it.
   const gone = Promise.withResolvers<void>();
   answerDetach = gone.promise;
   await until("it is given back", () => asked.length > 2);
@@ -205,7 +205,7 @@ test("an address whose container came while the engine was asked is not given ba
   rmSync(dir, { recursive: true });
 });
 
-test("a resolv.conf goes with the container that has it mounted", async () => {
+test("a resolv.conf is deleted with the container that mounts it", async () => {
   const dir = mkdtempSync(join(tmpdir(), "shoal-attach-"));
   const engineSocket = join(dir, "engine.sock");
   const resolvConfs = createResolvConfs(join(dir, "resolv-conf"));

@@ -33,7 +33,7 @@ const SMALL = "services:\n  a:\n    image: x\n";
 const LARGE = `${SMALL}    labels:\n${Array.from({ length: 35_000 }, (_, i) => `      label${i}: "${i}"\n`).join("")}`;
 
 describe("createComposeThread()", () => {
-  test("reads one after the other in one thread, and tells mistakes as they are", async () => {
+  test("parses files in sequence in one thread, and passes errors through", async () => {
     start(60_000);
     const results = await Promise.all([
       thread.read(input(SMALL)),
@@ -47,7 +47,7 @@ describe("createComposeThread()", () => {
     expect(spawned).toHaveLength(1);
   });
 
-  test("leaves this thread free while it reads a large file", async () => {
+  test("does not block the main thread while it parses a large file", async () => {
     start(60_000);
     let isDone = false;
     const read = thread.read(input(LARGE)).finally(() => {
@@ -60,13 +60,13 @@ describe("createComposeThread()", () => {
     }
     const { model } = await read;
     const labels = model.services[0]?.TaskTemplate.ContainerSpec.Labels ?? {};
-    // With the one of the stack.
+    // The stack's own label adds one.
     expect(Object.keys(labels)).toHaveLength(35_001);
-    // It would be one turn if the file were read here.
+    // The event loop would have run only once if the file had been parsed on this thread.
     expect(turns).toBeGreaterThan(20);
   });
 
-  test("ends a thread that takes too long, and takes another for the next file", async () => {
+  test("terminates a thread that times out, and starts another for the next file", async () => {
     start(50, 60_000, () => new Worker(new URL("../stuck-worker-entry.ts", import.meta.url)));
     const failures = await Promise.all([
       failureOf(thread.read(input(SMALL))),
@@ -78,7 +78,7 @@ describe("createComposeThread()", () => {
     expect(spawned).toHaveLength(2);
   });
 
-  test("ends its thread when there was no file for a while", async () => {
+  test("stops its thread when idle", async () => {
     start(60_000, 1);
     await thread.read(input(SMALL));
     const [worker] = spawned;

@@ -31,10 +31,10 @@ function reporter(nodeId: () => string | undefined = () => "n1") {
   return { report, asked, answers };
 }
 
-test("a node tells what differs from what the managers know, and nothing else", async () => {
+test("a node reports its state only if it differs from the managers' copy", async () => {
   const { report, asked } = reporter();
   report.say(says("g1"));
-  // Nobody has spoken yet.
+  // No assignments have arrived yet.
   expect(asked).toEqual([]);
   report.take(entry("n2"));
   expect(asked).toEqual([]);
@@ -45,13 +45,13 @@ test("a node tells what differs from what the managers know, and nothing else", 
   report.take(entry("n1", says("g2")));
   await Bun.sleep(0);
   expect(asked).toHaveLength(1);
-  // A leader that knew less: the entry is an older one again.
+  // A new leader sends an older entry, so the node reports again.
   report.take(entry("n1"));
   expect(asked).toHaveLength(2);
   report.stop();
 });
 
-test("a node that has left tells nobody, and does again where it joins", async () => {
+test("a node that has left reports nothing until it joins again", async () => {
   let nodeId: string | undefined = "n1";
   const { report, asked } = reporter(() => nodeId);
   report.take(entry("n1"));
@@ -64,7 +64,7 @@ test("a node that has left tells nobody, and does again where it joins", async (
   report.stop();
 });
 
-test("what is said while the leader is asked is told after", async () => {
+test("a change during a report is sent afterwards", async () => {
   const { report, asked, answers } = reporter();
   const first = Promise.withResolvers<void>();
   answers.push(() => first.promise);
@@ -78,7 +78,7 @@ test("what is said while the leader is asked is told after", async () => {
   report.stop();
 });
 
-test("a refusal is tried again", async () => {
+test("a failed report is retried", async () => {
   const { report, asked, answers } = reporter();
   answers.push(() => Promise.reject(new ClusterError("unavailable", "no leader")));
   report.take(entry("n1"));

@@ -42,7 +42,7 @@ const put = (...peers: Peer[]): AssignmentItem[] =>
 const assign = (...peers: Peer[]) =>
   site.assign({ type: "incremental", put: put(...peers), removed: [] });
 
-test("a node has a site while another one has the same label", () => {
+test("a node has a site while another node has the same site label", () => {
   site.start("a", [peer("a", "ship"), peer("b")]);
   assign(peer("c", "shop"));
   expect(told).toEqual([]);
@@ -54,13 +54,13 @@ test("a node has a site while another one has the same label", () => {
   expect(told.at(-1)).toEqual({ type: "site", hasOthers: true });
 });
 
-test("layers go from a host that has no site any more", async () => {
+test("cached layers are deleted when a host no longer has a site", async () => {
   mkdirSync(join(dir, "layers"));
   site.start("a", [peer("a"), peer("b", "ship")]);
   await until("they are gone", () => !existsSync(join(dir, "layers")));
 });
 
-test("an image that cannot come by way of the site is left to the engine", async () => {
+test("an image that the site cannot supply is left to the engine", async () => {
   site.start("a", [peer("a", "ship"), peer("b", "ship")]);
   site.take({ type: "image-wanted", id: 7, reference: "registry.invalid/app" });
   await until("the word", () => told.some((input) => input.type === "image-seeded"));

@@ -17,7 +17,7 @@ const path = () => join(dir, "alone-since");
 const start = () =>
   createLastHeard({ path: path(), confirmedMs: () => nowMs, log: { warn: () => undefined } });
 
-test("others are judged by the time at which managers were lost, over restarts, until they are heard", () => {
+test("peers are validated as of the last manager contact, across restarts, until a manager is reachable", () => {
   const first = start();
   first.managersHeard();
   expect(first.judging(TLS)).toEqual(TLS);
@@ -35,7 +35,7 @@ test("others are judged by the time at which managers were lost, over restarts, 
   expect(second.judging(TLS).heardAtMs).toBe(3_000_000);
 });
 
-test("createNewest() knows an older certificate once there was a newer one", () => {
+test("createNewest() rejects an older certificate after seeing a newer one", () => {
   const isNewest = createNewest();
   expect([1, 1, 3, 2, 3].map((beginMs) => isNewest("a", beginMs))).toEqual([
     true,

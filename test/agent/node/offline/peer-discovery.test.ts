@@ -31,7 +31,9 @@ async function freePort(): Promise<number> {
   return port;
 }
 
-/** `a` knows the other at an old address; what it sends goes to B, as there is no broadcast on loopback. */
+/**
+ * Starts a node that knows its peer at an old address. Broadcasts go straight to the peer, because loopback has none.
+ */
 function start(nodeId: string, port: number, name = nodeId, heardAtMs?: number) {
   const found: string[] = [];
   const host = nodeId === "a" ? A : B;
@@ -52,7 +54,7 @@ function start(nodeId: string, port: number, name = nodeId, heardAtMs?: number) 
   return found;
 }
 
-test("a node that has moved is found by those that know it", async () => {
+test("a node that has moved is found by peers that know it", async () => {
   const port = await freePort();
   const heard = start("a", port);
   start("b", port);
@@ -60,7 +62,7 @@ test("a node that has moved is found by those that know it", async () => {
   expect(heard[0]).toBe(`b ${B}`);
 });
 
-test("one whose certificate has ended since managers were heard is found, no other", async () => {
+test("a node with an expired certificate is found only if it expired after the last manager contact", async () => {
   const port = await freePort();
   const strict = start("a", port);
   start("b", port, "ended");
@@ -72,7 +74,7 @@ test("one whose certificate has ended since managers were heard is found, no oth
   await until("b is found", () => heard.length > 0);
 });
 
-test("whoever has no certificate of the cluster is not believed", async () => {
+test("a host without a cluster certificate is ignored", async () => {
   const port = await freePort();
   const heard = start("a", port);
   start("b", port, "stranger");
@@ -85,7 +87,7 @@ test("whoever has no certificate of the cluster is not believed", async () => {
   expect(heard).toEqual([]);
 });
 
-test("a node names no address but its own, and signs nothing while it has not moved", async () => {
+test("a node claims only its own address, and signs nothing unless it has moved", async () => {
   const port = await freePort();
   const heard = start("a", port);
   const identity = tls.get("b");
@@ -116,13 +118,13 @@ test("a node names no address but its own, and signs nothing while it has not mo
   expect(others).toEqual([]);
 });
 
-test("a hint from a host that does not listen ends nothing", async () => {
+test("a hint from a host that is not listening does not break discovery", async () => {
   const port = await freePort();
   const heard = start("a", port);
   const deaf = await Bun.udpSocket({ hostname: B, port: 0 });
   for (let count = 0; count < 3; count += 1) {
     deaf.send(JSON.stringify({ type: "here", nodeId: "b" }), port, A);
-    // The kernel says with the next word that the answer to this one found nobody.
+    // The kernel reports the ICMP error for this response on the next socket operation.
     await Bun.sleep(20);
   }
   deaf.close();

@@ -26,7 +26,7 @@ const peer = (nodeId: string, index: number, dataPathAddr = `10.0.0.${index}`): 
   dataPathAddr,
   meshAddress: `127.0.77.${index}`,
 });
-/** c is there and does not listen. */
+/** Host c is up but does not listen. */
 const PEERS = [peer("a", 1), peer("b", 2), peer("c", 3)];
 const DAY_MS = 86_400_000;
 const daysAgo = (days: number) => Date.now() - days * DAY_MS;
@@ -67,7 +67,7 @@ async function freePort(): Promise<number> {
   return port;
 }
 
-test("each hears what serves on the others, and who has fallen silent", async () => {
+test("peers learn each other's serving tasks and detect an unresponsive peer", async () => {
   const port = await freePort();
   const [a, b] = [start("a", port), start("b", port)];
   a.tell(["t1"]);
@@ -78,7 +78,7 @@ test("each hears what serves on the others, and who has fallen silent", async ()
   b.tell(["t2"]);
   await until("the news", () => a.heard.get("b")?.includes("t2") === true);
   b.end();
-  // It has its managers, or its agent restarts: what it said stands until it cannot be reached.
+  // A closed connection means a reconnect or restart, so the peer's report stands until dialing it times out.
   const mute = await waitFor("its port", async () => {
     try {
       return Bun.listen({ hostname: "127.0.77.2", port, socket: { data: () => undefined } });
@@ -89,11 +89,11 @@ test("each hears what serves on the others, and who has fallen silent", async ()
   expect(a.heard.get("b")).toEqual(["t2"]);
   await until("it is missed", () => a.heard.get("b") === "silent");
   mute.stop(true);
-  // Who refuses has its managers.
+  // A peer that refuses the connection can reach the managers.
   expect(a.heard.has("c")).toBe(false);
 });
 
-test("a node of another cluster is not heard", async () => {
+test("a node of another cluster is ignored", async () => {
   const port = await freePort();
   const [a, b] = [start("a", port), start("b", port, stranger)];
   a.tell([]);
@@ -113,7 +113,7 @@ describe("after sixty days without managers", () => {
     heardAtMs,
   });
 
-  test("nodes whose certificates have ended since are heard", async () => {
+  test("nodes whose certificates have expired since then are accepted", async () => {
     const port = await freePort();
     const a = start("a", port, await ofDaysAgo("a", 100));
     const b = start("b", port, await ofDaysAgo("b", 120));
@@ -123,7 +123,7 @@ describe("after sixty days without managers", () => {
     await until("b has heard", () => b.heard.get("a")?.includes("t1") === true);
   });
 
-  test("who has an older certificate of a node is not, nor who was no good one or no node then", async () => {
+  test("superseded certificates, those that had already expired, and unknown nodes are rejected", async () => {
     const port = await freePort();
     const a = start("a", port, await ofDaysAgo("a", 100));
     a.tell([]);
@@ -151,7 +151,7 @@ describe("after sixty days without managers", () => {
   });
 });
 
-test("of many the nearest are told", () => {
+test("in a large cluster, only the nearest peers get reports", () => {
   const self = peer("self", 1, "10.1.2.3");
   const far = Array.from({ length: 40 }, (_, n) => peer(`far${n}`, n + 2, `10.9.0.${n}`));
   const near = [peer("near1", 50, "10.1.2.200"), peer("near2", 51, "10.1.2.4")];

@@ -4,7 +4,7 @@ import type { TaskElsewhere } from "../../../../agent/reconciler/start-order.ts"
 import type { EndpointEntry, ServiceEntry } from "../../../../core/dispatcher/assignment.ts";
 import { aSettings } from "../../reconciler/wanted.ts";
 
-test("tells of the services that are asked for, by the word of the hosts that run them", async () => {
+test("reports the watched services from the reports of the hosts that run them", async () => {
   const endpoint = (taskId: string, serviceId: string, nodeId: string) => {
     const entry: EndpointEntry = {
       taskId,
@@ -44,7 +44,7 @@ test("tells of the services that are asked for, by the word of the hosts that ru
     },
     tell: (tasks) => void told.push(tasks),
   });
-  // Nobody waits for anything.
+  // No service is watched yet.
   await elsewhere.take({ nodeId: "n3", taskIds: ["x"] });
   expect(reads).toBe(0);
   await elsewhere.ask(["db"]);

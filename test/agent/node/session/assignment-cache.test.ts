@@ -1,4 +1,4 @@
-/** Beside core/dispatcher/dispatch.test.ts, where leaders change and sessions break off at random. */
+/** Complements core/dispatcher/dispatch.test.ts, which changes leaders and breaks sessions at random. */
 import { expect, test } from "bun:test";
 import { createHeldSet } from "../../../../agent/node/session/assignment-cache.ts";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
@@ -13,7 +13,7 @@ const own = (generation: number, ...keys: string[]) => ({
 });
 const keysOf = (put: readonly AssignmentItem[]) => put.map(({ key }) => key);
 
-test("a new session goes on from where the last one ended, and what is no more is removed", () => {
+test("a new session resumes from the last one, and removes items that are gone", () => {
   const set = createHeldSet();
   expect(set.begin()).toEqual({});
   expect(set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1)).toBeUndefined();
@@ -31,7 +31,7 @@ test("a new session goes on from where the last one ended, and what is no more i
   expect(second.removed).toEqual(["peer/1", "task/1"]);
 });
 
-test("secrets and configs that it has are not sent again, and stay", () => {
+test("cached secrets and configs are kept without being sent again", () => {
   const config = (id: string) =>
     ({ key: `config/${id}`, kind: "config", body: { version: 7 } }) as unknown as AssignmentItem;
   const set = createHeldSet();
@@ -49,21 +49,21 @@ test("secrets and configs that it has are not sent again, and stay", () => {
   expect(set.begin()).toEqual({ held: { mark: "1.a", payloads: ["config/a@7"] } });
 });
 
-test("what came of a session that ended at its beginning is told again", () => {
+test("updates from a session that ended while opening are requested again", () => {
   const set = createHeldSet();
   set.begin();
   set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1);
   expect(set.begin()).toEqual({});
 });
 
-test("a step that does not follow is a gap", () => {
+test("a non-consecutive shared update is a gap", () => {
   const set = createHeldSet();
   set.begin();
   set.step({ to: "1.a", put: [], removed: [] }, 1);
   expect(set.step({ from: "2.b", to: "3.c", put: [], removed: [] }, 2)).toBe("gap");
 });
 
-test("a manager of the first release tells everything, and nothing is gone on from after it", () => {
+test("a 0.1.0 manager sends everything, and the next session does not resume from it", () => {
   const set = createHeldSet();
   set.begin();
   set.step({ to: "1.a", put: [], removed: [] }, 1);

@@ -40,7 +40,7 @@ const ITEMS: AssignmentItem[] = [
   { key: "mesh-keys/cluster", kind: "mesh-keys", body: { keys: [{ id: "k", secret: "hidden" }] } },
 ];
 
-test("the reconciler gets tasks, and the endpoints of users' containers here", () => {
+test("the reconciler gets tasks and the endpoints of this node's standalone containers", () => {
   expect(reconcilerShare(ITEMS, "n1").map(({ key }) => key)).toEqual([
     "endpoint/own-container",
     "task/plain",
@@ -48,7 +48,7 @@ test("the reconciler gets tasks, and the endpoints of users' containers here", (
   ]);
 });
 
-test("the mesh gets no secret of a task, and no task without name servers", () => {
+test("the mesh gets no task secrets, and only tasks with custom DNS servers", () => {
   const share = meshShare(ITEMS);
   expect(share.map(({ key }) => key)).toEqual([
     "endpoint/of-a-service",

@@ -40,15 +40,15 @@ afterEach(async () => {
 
 type StatusReport = { taskId: string; status: TaskStatus };
 
-/** A manager whose part in the conversation the test decides. */
+/** A manager whose behaviour the test controls. */
 type FakeManager = {
   addr: string;
   isLeader: boolean;
-  /** It brings sessions to the leader. */
+  /** Whether it relays sessions to the leader. */
   isRelay: boolean;
-  /** Sends those there that may go through others. */
+  /** The relay to which it redirects sessions that may be relayed. */
   relayAt: ManagerAddress | undefined;
-  /** Told in not-leader answers. */
+  /** The leader named in its not-leader errors. */
   leaderHint: ManagerAddress | undefined;
   managers: ManagerAddress[];
   heartbeatPeriodMs: number;
@@ -172,7 +172,7 @@ describe("startSession()", () => {
     ["a release's removal message", "Node w1 is not part of this cluster any more: ...", {}, true],
     ["a release's address conflict", "Cannot take this node into the cluster: ...", {}, true],
     ["any other refusal", "go away", {}, false],
-  ])("tells whether the node is rejected, given %s", async (_, message, details, expected) => {
+  ])("reports whether the node is rejected, given %s", async (_, message, details, expected) => {
     const leader = await startManager();
     leader.onOpen = () => Promise.reject(new ClusterError("forbidden", message, { details }));
     const seen: boolean[] = [];
@@ -196,7 +196,7 @@ describe("startSession()", () => {
     expect(leader.sessions).toHaveLength(1);
   });
 
-  test("takes a complete set that overtakes the answer, and none of another session", async () => {
+  test("accepts a complete set that arrives before the response, but not one of another session", async () => {
     const leader = await startManager();
     leader.onOpen = async (id, connection) => {
       send({ id: "another", connection }, 1, "complete");
@@ -209,7 +209,7 @@ describe("startSession()", () => {
     expect(generations(agent)).toEqual([1, 2]);
   });
 
-  test("goes from a follower to the leader it names at once", async () => {
+  test("follows a follower's redirect immediately", async () => {
     const [follower, leader] = [await startManager(), await startManager()];
     follower.isLeader = false;
     follower.leaderHint = { nodeId: "m2", addr: leader.addr };
@@ -219,7 +219,7 @@ describe("startSession()", () => {
     expect(leader.sessions).toHaveLength(1);
   });
 
-  test("asks the manager again that brought its session to a leader, unless that is gone", async () => {
+  test("reconnects through the same relay, unless it is gone", async () => {
     const [relay, other] = [await startManager(), await startManager()];
     relay.isRelay = true;
     const agent = startAgent([relay, other]);
@@ -236,7 +236,7 @@ describe("startSession()", () => {
     expect(agent.dialed).toEqual([relay.addr, relay.addr, other.addr]);
   });
 
-  test("speaks with the leader itself when the manager that is to bring it there cannot be reached", async () => {
+  test("connects directly to the leader if the relay is unreachable", async () => {
     const [leader, gone] = [await startManager(), await startManager()];
     await gone.server.close();
     leader.relayAt = { nodeId: "m2", addr: gone.addr };
@@ -245,7 +245,7 @@ describe("startSession()", () => {
     expect(agent.dialed).toEqual([leader.addr, gone.addr, leader.addr]);
   });
 
-  test("does not wait for a manager that is gone each time it loses the leader", async () => {
+  test("does not redial a dead manager each time it loses the leader", async () => {
     const [leader, gone, follower] = [
       await startManager(),
       await startManager(),
@@ -263,7 +263,7 @@ describe("startSession()", () => {
     expect(agent.dialed.filter((addr) => addr === gone.addr)).toHaveLength(1);
   });
 
-  test("does not spin between managers that name each other", async () => {
+  test("does not spin between managers that redirect to each other", async () => {
     const [one, two] = [await startManager(), await startManager()];
     for (const [manager, other] of [
       [one, two],
@@ -280,11 +280,11 @@ describe("startSession()", () => {
     await until("some attempts", () => agent.dialed.length > 3);
     const perSecond = (1_000 * agent.dialed.length) / (performance.now() - startMs);
     expect(perSecond).toBeLessThan(60);
-    // The reason is told once, not at each attempt.
+    // The reason is reported once, not at each attempt.
     expect(agent.states).toEqual(["disconnected: This manager does not lead"]);
   });
 
-  test("goes past a manager that names one that is gone", async () => {
+  test("moves past a manager that redirects to a dead one", async () => {
     const [gone, stale, leader] = [
       await startManager(),
       await startManager(),
@@ -293,8 +293,7 @@ describe("startSession()", () => {
     stale.isLeader = false;
     stale.leaderHint = { nodeId: "gone", addr: gone.addr };
     await gone.server.close();
-    // The one that is named stands before the one that names it: if it counted as tried in turn, the same
-    // two would be asked for ever.
+    // The dead manager precedes the stale one. If a redirect moved the round robin, those two would be tried forever.
     const agent = startAgent([gone, stale, leader]);
     await agent.waitConnected(HANG_MS);
     expect(leader.sessions).toHaveLength(1);
@@ -316,7 +315,7 @@ describe("startSession()", () => {
     expect(generations(agent)).toEqual([1, 1]);
   });
 
-  test("leaves a manager that leads no more, by its heartbeat", async () => {
+  test("leaves a manager whose heartbeat response shows that it is no longer the leader", async () => {
     const [one, two] = [await startManager(), await startManager()];
     const agent = startAgent([one]);
     await agent.waitConnected(HANG_MS);
@@ -326,7 +325,7 @@ describe("startSession()", () => {
     await until("it is connected", () => agent.isConnected());
   });
 
-  test("that sends heartbeats seldom finds out at once whether its leader is there when it has news", async () => {
+  test("with a long heartbeat period, probes the leader as soon as there is a status to report", async () => {
     const leader = await startManager();
     leader.heartbeatPeriodMs = 60_000;
     const agent = startAgent([leader]);
@@ -335,7 +334,7 @@ describe("startSession()", () => {
     await until("a heartbeat", () => leader.heartbeats >= 1);
     leader.onHeartbeat = () => new Promise(() => undefined);
     await until("the end of the session", () => {
-      // It does not ask again while the last answer is on its way.
+      // Repeat the report, because no probe is sent while the previous one is pending.
       agent.reportStatuses([{ taskId: "t1", status: status("failed") }]);
       return agent.states.length > 1;
     });
@@ -350,7 +349,7 @@ describe("startSession()", () => {
     expect(agent.states[1]).toContain('did not respond to "heartbeat" within 200 ms');
   });
 
-  test("opens a new session at a gap, and takes a repeated set once", async () => {
+  test("opens a new session after a gap, and ignores a duplicate set", async () => {
     const leader = await startManager();
     const agent = startAgent([leader]);
     await until("the first set", () => agent.assignments.length === 1);
@@ -364,7 +363,7 @@ describe("startSession()", () => {
     expect(agent.states[1]).toContain("generation 4 (incremental) came after 2");
   });
 
-  test("does not begin with an increment", async () => {
+  test("rejects a session that starts with an incremental update", async () => {
     const leader = await startManager();
     let count = 0;
     leader.onOpen = async (id, connection) =>
@@ -386,7 +385,7 @@ describe("startSession()", () => {
     expect(agent.states.slice(0, 2)).toEqual(["connected", "disconnected: replaced"]);
   });
 
-  test("remembers the managers it is told of, in answers and in settings", async () => {
+  test("learns managers from responses and from settings", async () => {
     const [one, two] = [await startManager(), await startManager()];
     one.managers = [{ nodeId: "m1", addr: one.addr }];
     const agent = startAgent([one]);
@@ -414,7 +413,7 @@ describe("startSession()", () => {
     await until("a session with the learned one", () => two.sessions.length === 1);
   });
 
-  test("says why there is no session and goes on trying", async () => {
+  test("reports why there is no session and keeps retrying", async () => {
     const leader = await startManager();
     leader.onOpen = () =>
       Promise.reject(new ClusterError("forbidden", "Node w1 is not part of this cluster any more"));
@@ -444,7 +443,7 @@ describe("startSession()", () => {
     await agent.waitConnected(HANG_MS);
   });
 
-  test("tells a changed description by a new session with the same manager", async () => {
+  test("sends a changed description by reopening the session with the same manager", async () => {
     const [one, two] = [await startManager(), await startManager(otherManagerTls)];
     const agent = startAgent([one, two]);
     await agent.waitConnected(HANG_MS);
@@ -468,7 +467,7 @@ describe("startSession()", () => {
     expect([dials, leader.sessions.length]).toEqual([2, 1]);
   });
 
-  test("ends with close(), whatever it is doing", async () => {
+  test("stops on close() in any state", async () => {
     const leader = await startManager();
     const agent = startAgent([leader]);
     await agent.waitConnected(HANG_MS);
@@ -487,7 +486,7 @@ describe("startSession()", () => {
 });
 
 describe("leaderIs()", () => {
-  /** Two managers, of which the first answers sessions and tells nothing by its heartbeats. */
+  /** Starts two managers with heartbeats too slow to reveal a leader change. */
   const startTwo = async () => {
     const [one, two] = [await startManager(), await startManager(otherManagerTls)];
     one.heartbeatPeriodMs = 60_000;
@@ -541,7 +540,7 @@ describe("leaderIs()", () => {
     expect(agent.dialed).toEqual([two.addr]);
   });
 
-  test("ends an attempt that waits for a manager without an answer", async () => {
+  test("aborts an attempt that is waiting for an unresponsive manager", async () => {
     const { one, two, leader } = await startTwo();
     one.onOpen = () => new Promise(() => undefined);
     const agent = startAgent([one]);
@@ -552,7 +551,7 @@ describe("leaderIs()", () => {
     expect(two.sessions).toHaveLength(1);
   });
 
-  test("is heeded when it comes while another manager is being dialed", async () => {
+  test("takes effect while another manager is being dialed", async () => {
     const { one, two, leader } = await startTwo();
     const gate = Promise.withResolvers<void>();
     const dialed: string[] = [];
@@ -572,7 +571,7 @@ describe("leaderIs()", () => {
     expect(one.sessions).toEqual([]);
   });
 
-  test("is forgotten once followed: a later session goes where it is led", async () => {
+  test("is used only once, so that later sessions follow redirects", async () => {
     const { one, two, leader } = await startTwo();
     const agent = startAgent([one]);
     await agent.waitConnected(HANG_MS);
@@ -586,7 +585,7 @@ describe("leaderIs()", () => {
 });
 
 describe("reportStatuses()", () => {
-  test("sends in one batch what comes within 50 ms, the latest of each task", async () => {
+  test("batches statuses within 50 ms and sends only each task's latest", async () => {
     const leader = await startManager();
     const agent = startAgent([leader]);
     await agent.waitConnected(HANG_MS);
@@ -615,7 +614,7 @@ describe("reportStatuses()", () => {
     expect(leader.reports.map((batch) => batch.length)).toEqual([500, 500, 200]);
   });
 
-  test("never lets two reports of a task overtake each other", async () => {
+  test("never reorders two reports of a task", async () => {
     const leader = await startManager();
     const gate = Promise.withResolvers<void>();
     let current = 0;

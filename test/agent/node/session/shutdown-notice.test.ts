@@ -13,7 +13,7 @@ import { startRpcServer } from "../../../../net/rpc/server.ts";
 const log = pino({ level: "silent" });
 
 describe("sayFarewell()", () => {
-  /** To a manager with these handlers; gives what it was told. */
+  /** Sends the notice to a fake manager and returns what it received. */
   const say = async (knowsTheWord: boolean, word: Farewell = "restarts") => {
     const cluster = await makeCluster("c1");
     const [manager, worker] = await Promise.all([
@@ -47,18 +47,18 @@ describe("sayFarewell()", () => {
     return told;
   };
 
-  test("tells the leader, and is content with one of a version that does not know the word", async () => {
+  test("notifies the leader, and tolerates one that lacks the method", async () => {
     expect(await say(true)).toEqual(["w1 restarts"]);
     expect(await say(false)).toEqual([]);
   });
 
-  test("says of an upgrade that it restarts, which an older leader understands", async () => {
+  test("reports an upgrade as a restart, which older leaders understand", async () => {
     expect(await say(true, "upgrades")).toEqual(["w1 restarts as another"]);
   });
 
-  test("asks nobody when there is no other manager", async () => {
+  test("sends nothing if there is no other manager", async () => {
     const request = mock(() => Promise.reject(new ClusterError("internal", "asked")));
-    const pool = { request } as unknown as Parameters<typeof sayFarewell>[0]["pool"]; // all that is used
+    const pool = { request } as unknown as Parameters<typeof sayFarewell>[0]["pool"]; // only `request` is used
     await sayFarewell({ pool, managers: [], farewell: "restarts", log });
     expect(request).not.toHaveBeenCalled();
     // With a manager the same mock is called, so the check above can fail.
@@ -81,7 +81,7 @@ describe("reasonToStop()", () => {
     ["running", "restarts"],
     ["offline", "restarts"],
   ] as const) {
-    test(`is ${reason} while systemd calls the host ${state}`, async () => {
+    test(`is ${reason} while systemd reports ${state}`, async () => {
       dir = mkdtempSync(join(tmpdir(), "shoal-systemctl-"));
       writeFileSync(
         join(dir, "systemctl"),
