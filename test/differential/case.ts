@@ -1,24 +1,25 @@
 /**
- * What a case of the differential run is: a few lines that both clusters are told, and short words to
- * write them. `$name` in a line, path or body stands for a value that an earlier step of the case
- * saved on that side (`{ save: "name" }`); `$node` is host 1's node, `$worker` host 2's, `$reg` the
- * registry's address, `$key` the unlock key.
+ * Types and helpers for differential cases. A case is a list of steps that run against both clusters.
+ *
+ * In a command, path or body, `$name` is replaced by the value that an earlier step saved on that side (`{ save: "name"
+ * }`). Predefined values: `$node` (host 1's node ID), `$worker` (host 2's node ID), `$reg` (the registry address) and
+ * `$key` (the unlock key).
  */
 
 export type StepOptions = {
-  /** Keeps the trimmed output (or the answer's `ID`/`Id`, else what `pick` gives) as `$save`. */
+  /** Saves the result under this name: the trimmed output or, for JSON, the field at `pick` (default `ID` or `Id`). */
   save?: string;
-  /** Path of keys into a JSON answer for `save`, joined by dots. */
+  /** Dot-separated path to the JSON field that `save` stores. */
   pick?: string;
-  /** Not compared, but it must succeed on both sides. */
+  /** The step must succeed on both sides, and its output is not compared. */
   setup?: boolean;
-  /** Neither compared nor required to succeed: tidying up. */
+  /** The step may fail and is not compared. Used for cleanup. */
   ignored?: boolean;
-  /** Repeated until the raw output matches, on each side; then compared as others (unless setup). */
+  /** Repeats the step on each side until its raw output matches. The last result is compared as usual. */
   until?: RegExp;
-  /** Places (see compare.ts) that differ by nature, from run to run on one and the same engine. */
+  /** Locations (see `Difference.where`) to ignore, because they vary between runs even on the same engine. */
   volatile?: RegExp;
-  /** Which host is asked, counted from 1. @default 1 */
+  /** The host that runs the step, counted from 1. @default 1 */
   host?: number;
   timeoutMs?: number;
 };
@@ -28,27 +29,27 @@ export type HttpStep = StepOptions & {
   kind: "http";
   method: string;
   path: string;
-  /** Texts are sent as they are, other values as JSON. */
+  /** A string is sent verbatim; any other value is sent as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
 };
 export type Step = ShellStep | HttpStep;
 
 export type Case = {
-  /** `group/subject: what`; unique. */
+  /** A unique name of the form `group/subject: description`. */
   name: string;
   steps: Step[];
-  /** Written into the directory in which the lines run. */
+  /** Files to write into the working directory of the shell steps. */
   files?: Record<string, string>;
 };
 
-/** A shell line; `docker` is the stock CLI on the side's socket. */
+/** A shell command, in which `docker` is the unmodified CLI connected to that side's socket. */
 export const sh = (line: string, options: StepOptions = {}): Step => ({
   kind: "sh",
   line,
   ...options,
 });
-/** A line that must succeed on both sides and is not compared. */
+/** A shell command that must succeed on both sides and is not compared. */
 export const setup = (line: string, options: StepOptions = {}): Step =>
   sh(line, { ...options, setup: true });
 
@@ -65,17 +66,20 @@ export const post = (path: string, body?: unknown, options: StepOptions = {}): S
 export const del = (path: string, options: StepOptions = {}): Step =>
   http("DELETE", path, undefined, options);
 
-/** `filters` as clients send it; names of saved values (`$svc`) stay readable for the run. */
+/**
+ * Encodes the `filters` query parameter. `$` stays unescaped, so that saved values such as `$svc` are still
+ * substituted.
+ */
 export const filters = (value: unknown): string => {
   const text = typeof value === "string" ? value : JSON.stringify(value);
   return `filters=${encodeURIComponent(text).replaceAll("%24", "$")}`;
 };
 
-/** `docker service create` of a service of the lab's image that no registry is asked about. */
+/** Returns a `docker service create` command for the lab's image that does not contact a registry. */
 export const create = (flags: string, rest = ""): string =>
   `docker service create -d --no-resolve-image ${flags} lab:latest ${rest}`.trimEnd();
 
-/** One case for each line of a table: its name and what is said. */
+/** Builds one case per entry: the key is the case name, and the value is a command or a list of steps. */
 export function table(group: string, lines: Record<string, string | Step[]>): Case[] {
   return Object.entries(lines).map(([name, line]) => ({
     name: `${group}: ${name}`,
@@ -85,10 +89,13 @@ export function table(group: string, lines: Record<string, string | Step[]>): Ca
 
 type Json = Record<string, unknown>;
 const asJson = (value: unknown): Json =>
-  // Only called with objects that the cases write themselves.
+  // The cast is safe: only object literals from the cases are passed in.
   (value ?? {}) as Json;
 
-/** The least body of POST /services/create; nothing of it runs. `set` goes on top, two levels deep. */
+/**
+ * Returns a minimal body for POST /services/create, with zero replicas. `set.container` is merged into ContainerSpec,
+ * `set.template` into TaskTemplate, and other keys into the top level.
+ */
 export function spec(name: string, set: Json = {}): Json {
   const { container, template, ...rest } = set;
   return {

@@ -1,11 +1,11 @@
-/** Two outcomes of one step → the places where they differ. Pure. */
+/** Compares the outcomes of one step on both sides and returns the differences. Performs no I/O. */
 import { type Known, normaliseJson, normaliseText } from "./normalise.ts";
 
-/** What a step gave: named texts (`code`, `stdout`, `stderr`; `status`, `header x`, `body`). */
+/** A step's output by part: `code`, `stdout` and `stderr` for a command; `status`, `header x` and `body` for HTTP. */
 export type Outcome = ReadonlyMap<string, string>;
 
 export type Difference = {
-  /** `stdout`, `status`, `header api-version`, or a place in JSON: `body[].Spec.Name`. */
+  /** The location: `stdout`, `status`, `header api-version`, or a JSON path such as `body[].Spec.Name`. */
   where: string;
   stock: string;
   shoal: string;
@@ -14,8 +14,8 @@ export type Difference = {
 export type Seen = { outcome: Outcome; known: Known };
 
 /**
- * Where the code or status differs, the rest follows from it: then all of it is one difference,
- * `result`, as `code stdout stderr` or `status message`.
+ * Returns the differences between two outcomes. If the exit code or HTTP status differs, the other parts would differ
+ * too, so it returns a single difference at `result`, formatted as `code stdout stderr` or `status message`.
  */
 export function compareOutcomes(stock: Seen, shoal: Seen): Difference[] {
   const left = summary(stock);
@@ -66,7 +66,7 @@ function comparePart(
   return left === right ? [] : [{ where: name, stock: left, shoal: right }];
 }
 
-/** Objects and lists only: a bare number or word is compared as text. Lines of JSON are a list. */
+/** Parses only objects and arrays, so a bare number or word is compared as text. JSON lines become an array. */
 function parseJson(text: string | undefined): { value: unknown } | undefined {
   const trimmed = text?.trim() ?? "";
   if (!/^[[{]/.test(trimmed)) return undefined;
@@ -100,7 +100,7 @@ function compareJson(where: string, stock: unknown, shoal: unknown): Difference[
   return Object.is(stock, shoal) ? [] : [difference(where, stock, shoal)];
 }
 
-/** The items of a list that the other one does not have. */
+/** Returns the items that `others` lacks, counting duplicates. */
 function withoutThese(items: unknown[], others: unknown[]): unknown[] {
   const left = others.map((other) => JSON.stringify(other));
   return items.filter((item) => {

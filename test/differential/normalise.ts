@@ -1,7 +1,7 @@
 /**
- * What differs between any two clusters by nature (ids, digests, times, addresses given out, tokens,
- * certificates, dynamic ports) is replaced by placeholders, so that the rest can be compared as it
- * is. Addresses that a case itself chooses (10.99.…) stay.
+ * Replaces values that always differ between two clusters (IDs, digests, times, allocated addresses, tokens,
+ * certificates, dynamic ports) with placeholders, so that the rest can be compared exactly. Addresses in 10.99.0.0/16
+ * are kept, because the cases choose them.
  */
 
 export type Known = {
@@ -13,22 +13,24 @@ export type Known = {
 
 const ID = /\b[a-z0-9]{25}\b/g;
 
-/** Ids in a text, to be remembered. */
+/** Returns the object IDs that occur in a text. */
 export function idsIn(text: string): string[] {
   return text.match(ID) ?? [];
 }
 
-/** Words that may be shortened ids of letters only: ask the cluster for its ids then. */
+/**
+ * Returns true if the text has a 12-letter word. It could be a truncated ID, so the caller fetches the cluster's IDs.
+ */
 export function hasDoubtfulWord(text: string): boolean {
   return /\b[a-z]{12}\b/.test(text);
 }
 
-/** Longer things first, in which ids may be found too. */
+/** These patterns are applied first, because the long values that they match can contain ID-like substrings. */
 const WHOLE_PATTERNS: [RegExp, string][] = [
   [/-----BEGIN [A-Z ]+-----[\s\S]*?-----END [A-Z ]+-----\n?/g, "<pem>"],
   [/SWMTKN-1-[a-z0-9]+-[a-z0-9]+/g, "<token>"],
   [/SWMKEY-1-[A-Za-z0-9+/]+/g, "<key>"],
-  // A public key, and the empty subject beside it.
+  // A base64-encoded P-256 public key.
   [/\bMFkwEwYH[A-Za-z0-9+/]+=*/g, "<public key>"],
   [/\bsha256:[0-9a-f]{64}\b/g, "<digest>"],
   [/\b[0-9a-f]{64}\b/g, "<hex64>"],
@@ -43,11 +45,11 @@ const PATTERNS: [RegExp, string][] = [
   [/\b(?:less than a|about a|about an|\d+) (?:second|minute|hour)s?(?: ago)?\b/gi, "<ago>"],
   [/\b10\.(?!99\.)\d{1,3}\.\d{1,3}\.\d{1,3}(?:\/\d+)?\b/g, "<ip>"],
   [/\b3(?:[01]\d{3}|2[0-7]\d{2})\b(?=[->'/\\s]|$)/g, "<port>"],
-  // An id of 12 with a digit in it: shortened by the CLI. One in 300 has nothing but digits.
+  // An ID that the CLI truncated to 12 characters, recognised by containing a digit. One in 300 is all digits.
   [/\b(?=[a-z]*[0-9])[a-z0-9]{12}\b/g, "<id>"],
 ];
 
-/** A text with placeholders; runs of spaces, which tables have, are two. */
+/** Replaces variable values with placeholders, and shortens table padding to two spaces. */
 export function normaliseText(text: string, known: Known): string {
   let result = text;
   for (const [pattern, placeholder] of WHOLE_PATTERNS) {
@@ -63,7 +65,7 @@ export function normaliseText(text: string, known: Known): string {
     if (!/[0-9]/.test(id.slice(0, 12))) result = result.replaceAll(id.slice(0, 12), "<id>");
   }
   for (const [pattern, placeholder] of PATTERNS) result = result.replaceAll(pattern, placeholder);
-  // Not within times, which have all numbers: those are placeholders by now.
+  // Replace saved numbers last, after timestamps have become placeholders, so that they cannot match inside one.
   for (const [name, value] of numbers) {
     result = result.replaceAll(new RegExp(`\\b${value}\\b`, "g"), `<${name}>`);
   }
@@ -74,20 +76,20 @@ export function normaliseText(text: string, known: Known): string {
     .trimEnd();
 }
 
-/** Saved values that are long enough to be told from others: numbers, and all else. */
+/** Splits the saved values into numbers and other strings, dropping those too short to replace unambiguously. */
 function partition(saved: Known["saved"]): [[string, string][], [string, string][]] {
   const long = [...saved].filter(([, value]) => value.length >= 4);
   const isNumber = ([, value]: [string, string]) => /^\d+$/.test(value);
   return [long.filter(isNumber), long.filter((one) => !isNumber(one))];
 }
 
-/** Numbers that are another one each time, by the key that holds them. */
+/** JSON keys whose numeric values differ on every run. */
 const VOLATILE_NUMBERS = new Set(["Index", "time", "timeNano", "PID", "Pid"]);
 
-/** A JSON value with placeholders; objects in lists are sorted, since no list has a promised order. */
+/** Replaces variable values with placeholders. Lists of objects are sorted, because the API guarantees no order. */
 export function normaliseJson(value: unknown, known: Known, key = ""): unknown {
   if (typeof value === "string") {
-    // Numbers below 5000 are given by the cluster, others by the case.
+    // The cluster allocates VXLAN IDs below 5000; higher IDs are chosen by the case and are compared.
     if (key.endsWith("vxlanid_list") && /^4\d{3}$/.test(value)) return "<vni>";
     return normaliseText(value, known);
   }

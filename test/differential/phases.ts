@@ -1,4 +1,4 @@
-/** In which order the cases run, and what both clusters are told before each part. */
+/** The order of the cases, and the cluster setup that precedes each phase. */
 import { HANG_MS, waitFor } from "../../scripts/lab/command.ts";
 import { startRegistry } from "../../scripts/lab/registry.ts";
 import type { Case } from "./case.ts";
@@ -30,9 +30,9 @@ import type { Side } from "./sides.ts";
 export type Phase = {
   name: string;
   cases: readonly Case[];
-  /** On each side; what is compared of it is in the cases. */
+  /** Prepares one side for the phase. Its output is not compared. */
   before(side: Side): Promise<void>;
-  /** Whether what a case made is removed after it. */
+  /** Whether to remove all created objects after each case. */
   sweeps: boolean;
 };
 
@@ -44,10 +44,10 @@ async function must(side: Side, line: string, host = 1): Promise<string> {
 
 const INIT = "docker swarm init --advertise-addr 192.168.77.1";
 
-/** Out of any swarm, also where the phases before were left out. */
+/** Makes both hosts leave the swarm. Works in any state, because earlier phases may have been skipped. */
 async function leaveAll(side: Side): Promise<void> {
   for (const host of [2, 1]) {
-    // In none it is refused.
+    // The result is ignored, because the command fails on a host that is not in a swarm.
     await side.shell("docker swarm leave --force", "/", host, HANG_MS);
     await waitFor(`${side.name}: host ${host} to be in no swarm`, async () => {
       const state = await must(side, "docker info --format '{{.Swarm.LocalNodeState}}'", host);
@@ -56,7 +56,7 @@ async function leaveAll(side: Side): Promise<void> {
   }
 }
 
-/** A worker on host 2, `$worker`. */
+/** Joins host 2 as a worker and saves its node ID as `$worker`. */
 async function addWorker(side: Side): Promise<void> {
   const token = await must(side, "docker swarm join-token -q worker");
   await must(side, `docker swarm join --token ${token} 192.168.77.1:2377`, 2);
@@ -80,7 +80,7 @@ export const PHASES: readonly Phase[] = [
   },
   {
     name: "one manager",
-    // Lists of all tasks come before jobs, whose tasks stock never forgets.
+    // Cases that list all tasks run before the job cases, because Swarm never deletes the tasks of a job.
     cases: [
       ...TASK_CASES,
       ...SWARM_CASES,

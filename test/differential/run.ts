@@ -1,7 +1,6 @@
 /**
- * Runs cases against both sides, step by step and the two sides at the same time, and judges the
- * differences: accepted ones (accepted.ts) are counted, any other fails the case. After each case
- * all that it has made is removed on both sides.
+ * Runs cases step by step, on both sides concurrently. Differences listed in accepted.ts are counted, and any other
+ * difference fails the case. Also removes the objects that a case created.
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -15,17 +14,17 @@ import type { Side } from "./sides.ts";
 export type CaseResult = {
   name: string;
   durationMs: number;
-  /** Unexplained differences, or why the case could not be run. */
+  /** Differences that are not accepted, or the reason why the case could not run. */
   problems: string[];
   accepted: AcceptedDifference[];
 };
 
-/** Bounds on a machine of today: a few steps do hang, or wait in vain, on both sides alike. */
+/** Step timeout, scaled up on slow machines. A few steps hang or wait in vain on both sides. */
 const STEP_TIMEOUT_MS = 20_000;
 const UNTIL_INTERVAL_MS = 150;
 /**
- * A reading step that differs is repeated: allocators and schedulers of both sides work behind the answers, and
- * what has not come about on one of them yet is no difference.
+ * How long a read-only step is retried while the sides differ. Allocators and schedulers run asynchronously, so one
+ * side may merely lag behind.
  */
 const READ_TIMEOUT_MS = 1_500;
 const SETTLE_TIMEOUT_MS = 20_000;
@@ -88,7 +87,7 @@ function judge(one: Case, step: Step, [stock, shoal]: [Seen, Seen]): Verdict {
   return verdict;
 }
 
-/** Changes nothing, so that it can be asked again. */
+/** Returns true if the step is read-only and therefore safe to repeat. */
 function isReading(step: Step): boolean {
   if (step.kind === "http") return step.method === "GET" || step.method === "HEAD";
   return (
@@ -117,10 +116,10 @@ function isSuccess(outcome: Outcome | undefined): boolean {
   return status >= 200 && status < 300;
 }
 
-/** What phases save, for all their cases. */
+/** Names of the values that phases save for all of their cases. */
 const KEPT: ReadonlySet<string> = new Set(["node", "worker", "reg", "key"]);
 
-/** Values of cases before are forgotten. */
+/** Discards the values that earlier cases saved. */
 function prepare(side: Side): void {
   for (const name of side.saved.keys()) if (!KEPT.has(name)) side.saved.delete(name);
 }
@@ -212,13 +211,13 @@ async function list(side: Side, path: string): Promise<Listed[]> {
   const answer = await side.request(1, "GET", path, undefined, {}, promised(STEP_TIMEOUT_MS));
   if (answer.status !== 200) return [];
   const parsed: unknown = JSON.parse(answer.text);
-  // Lists of the API, whose items have an id.
+  // The cast is safe: every item of these API lists has an ID.
   return Array.isArray(parsed) ? (parsed as Listed[]) : [];
 }
 
 /**
- * Removes all services, secrets, configs and user networks. A network may stay a while, until its
- * last task has gone: the next sweep tries again.
+ * Removes all services, secrets, configs and user networks. A network cannot be removed until its last task is gone, so
+ * the next sweep retries it.
  */
 export async function sweep(side: Side): Promise<void> {
   const remove = async (path: string) =>
@@ -256,8 +255,8 @@ async function awaitReaper(side: Side): Promise<void> {
 }
 
 /**
- * Waits until what sweeps have left is gone, so that the next cases see an empty cluster. Returns
- * the tasks that stay.
+ * Sweeps until no task is left, so that the next phase starts with an empty cluster. Returns the tasks that remain
+ * after the timeout.
  */
 export async function settle(side: Side): Promise<string[]> {
   let left: string[] = [];
@@ -289,7 +288,7 @@ export async function settle(side: Side): Promise<string[]> {
 function describeTasks(text: string): string[] {
   const parsed: unknown = JSON.parse(text);
   if (!Array.isArray(parsed)) return [text];
-  // Stock never forgets the tasks of a job, also when the job is gone.
+  // Swarm never deletes the tasks of a job, even after the job is removed.
   const staying = parsed.filter((task: unknown) => at(task, "JobIteration") === undefined);
   return staying.map((task: unknown) => {
     const status = at(task, "Status");

@@ -1,6 +1,6 @@
 /**
- * The two clusters of a differential run: `stock` is dockerd's own swarm, `shoal` is shoal beside the
- * same dockerd. Each is a lab of its own with the same host names and addresses.
+ * The two clusters of a differential run: `stock` is dockerd's built-in Swarm mode, and `shoal` is the shoal agent on
+ * the same dockerd version. Each has its own lab, with identical host names and addresses.
  */
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -16,7 +16,7 @@ export type Side = {
   lab: Lab;
   saved: Map<string, string>;
   ids: Set<string>;
-  /** Runs a line of the shell with `docker` on host number `host`. */
+  /** Runs a shell command with `docker` connected to host number `host`. */
   shell(line: string, cwd: string, host: number, timeoutMs: number): Promise<CommandResult>;
   request(
     host: number,
@@ -26,9 +26,11 @@ export type Side = {
     headers: Record<string, string>,
     timeoutMs: number,
   ): Promise<HttpAnswer>;
-  /** Starts what the cluster is made of on a host anew: the engine of stock, the agent of shoal. */
+  /** Restarts the host's orchestrator: dockerd on the Swarm side, the agent on the shoal side. */
   restart(host: number): Promise<void>;
-  /** What to replace in texts; asks the cluster for ids that the texts may have shortened. */
+  /**
+   * Returns the values to replace with placeholders. Fetches the cluster's IDs if the texts may contain truncated ones.
+   */
   known(texts: Iterable<string>): Promise<Known>;
 };
 
@@ -91,9 +93,9 @@ function makeSide(name: SideName, lab: Lab): Side {
           ...headers,
         },
         ...(body === undefined ? {} : { body }),
-        // A client would follow; what is compared is the answer.
+        // Compare the redirect itself instead of following it.
         redirect: "manual",
-        // Of connections that are kept, one may be closed in the moment in which it is used again.
+        // The server may close an idle keep-alive connection just as it is reused.
         keepalive: false,
         signal: AbortSignal.timeout(timeoutMs),
       });

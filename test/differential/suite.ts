@@ -1,6 +1,6 @@
 /**
- * The whole differential run: two clusters, the phases in their order, a summary. Used by
- * scripts/differential.ts and by test/lab/differential.test.ts.
+ * Runs the whole differential suite: starts both clusters, runs the phases in order and summarises the result. Used by
+ * scripts/differential.ts and test/lab/differential.test.ts.
  */
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -12,14 +12,14 @@ import { type CaseResult, runCase, settle, sweep } from "./run.ts";
 import { makeSides, type Side } from "./sides.ts";
 
 export type SuiteOptions = {
-  /** Of the cases' names; the phases' own steps are always run. @default all */
+  /** Selects cases by name. Phase setup runs regardless. @default all */
   only?: Pick<RegExp, "test">;
-  /** The compiled agent. @default dist/shoal */
+  /** Path of the agent binary. @default dist/shoal */
   binary?: string;
-  /** Ends the run after the case at hand; both labs are removed. */
+  /** Stops the run after the current case. Both labs are still removed. */
   signal?: AbortSignal;
   onLine: (line: string) => void;
-  /** After each case. */
+  /** Called after each case. */
   onResult?: (found: CaseResult) => void;
 };
 
@@ -27,7 +27,7 @@ export type SuiteResult = {
   passed: number;
   failed: CaseResult[];
   skipped: string[];
-  /** Distinct accepted differences that were met, and those of a whole run that were not. */
+  /** The number of distinct accepted differences that occurred. After a full run, `unused` lists the others. */
   acceptedCount: number;
   unused: AcceptedDifference[];
   durationMs: number;
@@ -114,12 +114,12 @@ export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {
   return result;
 }
 
-/** Whoever does not answer now has mostly ended since the case did. */
+/** Sweeps both sides. A failure usually means that a daemon has crashed, which is then reported with its log. */
 async function sweepAll(sides: readonly Side[], after: string): Promise<void> {
   const swept = await Promise.allSettled(sides.map((side) => sweep(side)));
   for (const [index, result] of swept.entries()) {
     if (result.status === "fulfilled") continue;
-    // Its process is seen to have ended a moment after its connections.
+    // A process's exit becomes visible shortly after its connections close.
     await Bun.sleep(ENDED_MS);
     refuseDead(sides, after);
     const name = sides[index]?.name;
@@ -128,7 +128,7 @@ async function sweepAll(sides: readonly Side[], after: string): Promise<void> {
 }
 const ENDED_MS = 1_000;
 
-/** One that has crashed is what is wrong with every case after: its own last words are to be seen. */
+/** Throws with the end of the log if a daemon has crashed, because every later case would fail for that reason. */
 function refuseDead(sides: readonly Side[], after: string): void {
   for (const { name, lab } of sides) {
     for (const host of lab.hosts) {
@@ -152,7 +152,7 @@ function showCase(found: CaseResult): string {
   ].join("\n");
 }
 
-/** The closing lines; the last one is `N passed, N failed, N skipped`. */
+/** Returns the summary lines. The last is `N passed, N failed, N skipped`. */
 export function showSummary(result: SuiteResult): string[] {
   return [
     "",

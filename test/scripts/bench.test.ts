@@ -7,7 +7,7 @@ import { LONG_HANG_MS, run } from "../../scripts/lab/command.ts";
 import { fullTest } from "../fixtures/full.ts";
 
 async function bench(name: string, ...flags: string[]) {
-  // Its own, so that another run beside it is not taken for what this one left.
+  // Use a private temporary directory, so that files of a concurrent run are not mistaken for leftovers.
   const tempDir = mkdtempSync(join(tmpdir(), "shoal-bench-test-"));
   const script = join(import.meta.dir, "../../scripts/bench.ts");
   const shown = await run([process.execPath, script, name, "--json", ...flags], {
@@ -24,7 +24,7 @@ async function bench(name: string, ...flags: string[]) {
 
 const SHORT = ["--quick", "--rounds", "1", "--duration", "500", "--workers", "1,16"];
 
-test("the raft bench measures writes, reads and a leader's death, and leaves no files", async () => {
+test("the raft benchmark measures writes, reads and leader failover, and leaves no files", async () => {
   const rows = await bench("raft", ...SHORT, "--kills", "1", "--writes", "500", "--no-peer");
   const found = (name: string) => rows.find((row) => row.name === name)?.ours ?? Number.NaN;
   expect(found("writes 1 writer")).toBeGreaterThan(0);
@@ -46,9 +46,9 @@ fullTest(
   },
 );
 
-// etcd is Debian's etcd-server and etcd-client: apt-get install them to have the peer's side tested.
+// Install Debian's etcd-server and etcd-client to test the comparison with etcd.
 test.skipIf(!isEtcdInstalled())(
-  `the raft bench measures etcd beside it${isEtcdInstalled() ? "" : " (skipped: etcd is not installed)"}`,
+  `the raft benchmark also measures etcd${isEtcdInstalled() ? "" : " (skipped: etcd is not installed)"}`,
   async () => {
     const rows = await bench("raft", ...SHORT, "--only", "throughput");
     for (const name of ["writes 1 writer", "linearizable reads 16 readers"]) {

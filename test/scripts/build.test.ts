@@ -8,7 +8,7 @@ import { run } from "../../scripts/lab/command.ts";
 const workDir = mkdtempSync(join(tmpdir(), "shoal-build-"));
 afterAll(() => rmSync(workDir, { recursive: true, force: true }));
 
-test("build() gives one file whose threads start from any directory, without the sources", async () => {
+test("build() produces one binary whose worker threads start from any directory, without the sources", async () => {
   const sourceDir = join(workDir, "source");
   mkdirSync(sourceDir);
   const write = (name: string, text: string) => writeFileSync(join(sourceDir, name), text);
@@ -39,7 +39,7 @@ test("build() gives one file whose threads start from any directory, without the
   );
 });
 
-test("the entry points stand in the folder of main.ts, where the binary looks for them", () => {
+test("all entry points are in the same folder as main.ts, where the binary looks for them", () => {
   expect(ENTRY_POINTS[0]).toBe("agent/main.ts");
   for (const path of ENTRY_POINTS) expect(path).toMatch(/^agent\/[a-z-]+\.ts$/);
 });

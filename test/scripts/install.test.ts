@@ -20,7 +20,7 @@ const isRoot = process.getuid?.() === 0;
 const workDir = mkdtempSync(join(tmpdir(), "shoal-install-"));
 afterAll(() => rmSync(workDir, { recursive: true, force: true }));
 
-// Stands in for the binary: what counts here is where it goes.
+// A stub binary is enough, because these tests only check where it is installed.
 const binary = join(workDir, "fake-shoal");
 writeFileSync(binary, "#!/bin/sh\necho 1.2.3\n");
 chmodSync(binary, 0o644);
@@ -33,7 +33,7 @@ function newRoot(): string {
 }
 const install = (...args: string[]) => tryRun(["sh", SCRIPT, ...args]);
 
-/** All files below, by their path. */
+/** Returns the sorted paths of all files under `root`, relative to it. */
 function filesIn(root: string): string[] {
   return readdirSync(root, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())
@@ -42,7 +42,7 @@ function filesIn(root: string): string[] {
 }
 
 describe("install.sh", () => {
-  test("puts the binary, the unit and a private state directory below --root", async () => {
+  test("installs the binary, the unit and a private state directory under --root", async () => {
     const root = newRoot();
     const result = await install("--binary", binary, "--root", root);
     expect(result).toMatchObject({ code: 0, stderr: "" });
@@ -51,7 +51,7 @@ describe("install.sh", () => {
     expect(statSync(join(root, "var/lib/shoal")).mode & 0o777).toBe(0o700);
   });
 
-  test("tells systemd-networkd, where there is one, to leave routing rules alone", async () => {
+  test("configures systemd-networkd, if installed, to keep foreign routing rules", async () => {
     const root = newRoot();
     mkdirSync(join(root, "usr/lib/systemd"), { recursive: true });
     writeFileSync(join(root, "usr/lib/systemd/systemd-networkd"), "");
@@ -62,7 +62,7 @@ describe("install.sh", () => {
     expect(existsSync(join(root, "etc/systemd/networkd.conf.d"))).toBe(false);
   });
 
-  test("--root enables the unit, as an installation does, unless --no-start", async () => {
+  test("--root enables the unit like a normal installation, unless --no-start is given", async () => {
     const wish = "etc/systemd/system/multi-user.target.wants/shoal.service";
     const [root, other] = [newRoot(), newRoot()];
     await install("--binary", binary, "--root", root);
@@ -78,7 +78,7 @@ describe("install.sh", () => {
     const enabled = join(root, "etc/systemd/system/multi-user.target.wants/shoal-socket.service");
     await install("--binary", binary, "--root", root, "--default-socket");
     expect(readlinkSync(enabled)).toBe(unit);
-    // Containers that the engine starts with the host are to find it.
+    // The socket must exist before the engine starts containers at boot.
     expect(readFileSync(join(root, unit), "utf8")).toMatch(/^Before=docker\.service$/m);
     await install("--binary", binary, "--root", root);
     expect(filesIn(root)).toContain(unit);
@@ -87,7 +87,7 @@ describe("install.sh", () => {
     expect(() => readlinkSync(enabled)).toThrow();
   });
 
-  test("writes a unit that outlives crashes and never kills what runs beside the agent", async () => {
+  test("writes a unit that restarts the agent after a crash and kills no other processes", async () => {
     const root = newRoot();
     await install("--binary", binary, "--root", root);
     const unit = readFileSync(join(root, "etc/systemd/system/shoal.service"), "utf8");
@@ -110,7 +110,7 @@ describe("install.sh", () => {
     expect(unit).toMatch(/^After=.*docker\.service/m);
   });
 
-  test("replaces an older binary, also one that is running", async () => {
+  test("replaces an older binary, even while it is running", async () => {
     const root = newRoot();
     await install("--binary", "/bin/sleep", "--root", root);
     const running = Bun.spawn([join(root, "usr/local/bin/shoal"), "30"]);
@@ -139,7 +139,7 @@ describe("install.sh", () => {
     expect(() => statSync(root)).toThrow();
   });
 
-  test("says what is wrong with a missing binary or option", async () => {
+  test("reports a missing binary, a missing option value and an unknown option", async () => {
     const absent = await install("--binary", join(workDir, "absent"), "--root", newRoot());
     expect(absent).toMatchObject({ code: 1, stderr: expect.stringContaining("absent not found") });
     expect((await install("--binary")).stderr).toContain("--binary needs a value");
@@ -169,7 +169,7 @@ describe("install.sh", () => {
     expect(existsSync(join(root, "var/lib/shoal"))).toBe(false);
   });
 
-  test("--uninstall names the user's settings and keeps them, unless --purge", async () => {
+  test("--uninstall lists the user's configuration files and keeps them, unless --purge is given", async () => {
     const root = newRoot();
     await install("--binary", binary, "--root", root);
     mkdirSync(join(root, "etc/shoal/api"), { recursive: true });
@@ -183,7 +183,7 @@ describe("install.sh", () => {
   });
 
   test("--check names the package of a missing command, and changes nothing", async () => {
-    // Commands of sbin are not on this path; the script looks there by itself.
+    // The script searches the sbin directories itself, so they need not be on PATH.
     const result = await tryRun(["sh", SCRIPT, "--check"]);
     expect(result.stdout).toContain("Checking this host:");
     expect(result.code).toBe(result.stdout.includes("MISSING") ? 1 : 0);
@@ -192,7 +192,7 @@ describe("install.sh", () => {
     }
   });
 
-  test("--check asks an engine and a firewall that drop the mesh's packets to be set", async () => {
+  test("--check reports engine and firewall settings that would drop mesh traffic", async () => {
     const bin = join(newRoot(), "bin");
     mkdirSync(bin, { recursive: true });
     const program = (name: string, text: string) =>
@@ -250,7 +250,7 @@ describe("install.sh", () => {
 
   // Without root, --check does not probe the kernel.
   test.skipIf(!isRoot)(
-    "--check only notes a kernel whose nftables lacks what the mesh asks of it",
+    "--check only warns when the kernel lacks nftables features that the mesh uses",
     async () => {
       const bin = join(newRoot(), "bin");
       mkdirSync(bin, { recursive: true });

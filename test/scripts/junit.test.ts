@@ -20,7 +20,7 @@ const REPORT = `<?xml version="1.0" encoding="UTF-8"?>
 </testsuites>
 `;
 
-test("parseJunit() gives each test with its outcome and the reason of a skip", () => {
+test("parseJunit() returns each test with its outcome and skip reason", () => {
   expect(parseJunit(REPORT)).toEqual([
     { file: "a.test.ts", title: 'plan() > keeps "x" & y', outcome: "passed", seconds: 0.5 },
     { file: "a.test.ts", title: "fails", outcome: "failed", seconds: 0 },
@@ -35,6 +35,6 @@ test("parseJunit() gives each test with its outcome and the reason of a skip", (
   ]);
 });
 
-test("parseJunit() gives nothing for a report without tests", () => {
+test("parseJunit() returns an empty list for a report without tests", () => {
   expect(parseJunit("<testsuites></testsuites>")).toEqual([]);
 });

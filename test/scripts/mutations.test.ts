@@ -3,8 +3,11 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { MUTATIONS } from "../../scripts/mutation-list.ts";
 
-test.each([...MUTATIONS])("the code has the place of the bug: $name", ({ file, find, replace }) => {
-  const source = readFileSync(join(import.meta.dir, "../..", file), "utf8");
-  expect(source.split(find)).toHaveLength(2);
-  expect(replace).not.toBe(find);
-});
+test.each([...MUTATIONS])(
+  "the mutation's target text occurs exactly once: $name",
+  ({ file, find, replace }) => {
+    const source = readFileSync(join(import.meta.dir, "../..", file), "utf8");
+    expect(source.split(find)).toHaveLength(2);
+    expect(replace).not.toBe(find);
+  },
+);

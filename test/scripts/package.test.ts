@@ -1,4 +1,4 @@
-/** What `npm pack` puts into the package, and that it runs away from the checkout. */
+/** Checks the contents of the `npm pack` tarball, and that the package runs outside the checkout. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -12,16 +12,16 @@ const command = join(workDir, "node_modules/.bin/shoal");
 let files: string[] = [];
 
 type Manifest = { version: string; dependencies: Record<string, string> };
-// Ours.
+// The cast is safe: this is the project's own package.json.
 const manifest = JSON.parse(readFileSync(join(ROOT, "package.json"), "utf8")) as Manifest;
 
 beforeAll(async () => {
   const packed = await run(["npm", "pack", ROOT, "--json", "--pack-destination", workDir]);
-  // As npm's documentation says.
+  // The cast follows the documented output of `npm pack --json`.
   const [tarball] = JSON.parse(packed) as { filename: string; files: { path: string }[] }[];
   if (!tarball) throw new Error("npm pack gave no package");
   files = tarball.files.map(({ path }) => path);
-  // As npm and bun lay it out, but for the dependencies, which are the checkout's.
+  // Reproduce the layout of an npm or bun install, but link the dependencies from the checkout.
   mkdirSync(installed, { recursive: true });
   mkdirSync(join(workDir, "node_modules/.bin"));
   const archive = join(workDir, tarball.filename);
@@ -31,7 +31,7 @@ beforeAll(async () => {
 });
 afterAll(() => rmSync(workDir, { recursive: true, force: true }));
 
-test("it holds the program and nothing else", () => {
+test("the package contains only the product's files", () => {
   expect(files).toContain("agent/main.ts");
   const strangers = files.filter(
     (path) =>
@@ -41,7 +41,7 @@ test("it holds the program and nothing else", () => {
   expect(strangers).toEqual([]);
 });
 
-test("it depends on all that its sources import", () => {
+test("the package declares every dependency that its sources import", () => {
   const imported = new Set<string>();
   const transpiler = new Bun.Transpiler({ loader: "ts" });
   for (const path of files.filter((file) => file.endsWith(".ts") && !file.endsWith(".d.ts"))) {
@@ -54,7 +54,7 @@ test("it depends on all that its sources import", () => {
   expect([...imported].filter((name) => !(name in manifest.dependencies))).toEqual([]);
 });
 
-test("its command runs, whatever lies in the folder that it is called in", async () => {
+test("the shoal command ignores bunfig.toml and .env in the working directory", async () => {
   const elsewhere = join(workDir, "elsewhere");
   mkdirSync(elsewhere);
   writeFileSync(join(elsewhere, "bunfig.toml"), `preload = ["./no-such-file.ts"]\n`);

@@ -1,7 +1,7 @@
 /**
- * Run inside of User-Mode Linux by test/lab/mesh-encryption.test.ts: encrypted networks on a kernel with
- * ESP. Three meshes in one process program three host namespaces; a stand-in for the managers tells each what
- * the others say of themselves. All networks have both families.
+ * Tests encrypted networks on a kernel with ESP. test/lab/mesh-encryption.test.ts runs this file in User-Mode Linux.
+ * Three mesh instances in one process program three host namespaces, and a fake manager distributes each node's
+ * encryption state to the others. All networks are dual-stack.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
@@ -24,10 +24,10 @@ import { eventually, type Lab, labUp, namespaceOf, NODES, pingPatience } from ".
 import { CLIENT, networkId, UNDERLAY } from "../net/mesh/lab-state.ts";
 import type { WireCounts } from "./sniff.ts";
 
-/** All networks but B are encrypted. */
+/** Network B is the only unencrypted network. */
 const CLEAR = networkId("netB");
 const WEB_VIP = "10.101.0.2";
-/** What tasks answer, and how IPv6 addresses of networks A and C begin in a packet. */
+/** Plaintext to search packets for, in hex: task responses, and the IPv6 prefixes of networks A and C. */
 const SECRETS = [
   ...["far3 10.10", "far3 fd00:10"].map((text) => Buffer.from(text).toString("hex")),
   "fd00010100000000",
@@ -36,11 +36,11 @@ const SECRETS = [
 
 const keyOf = (id: string) => ({ id, secret: randomBytes(32).toString("base64") });
 
-/** The part of the managers: keys, and what nodes say of themselves. */
+/** State of the fake manager: the encryption state that each node reported, and the cluster's keys. */
 const told = new Map<number, NodeEncryption>();
 let keys: MeshKeys["keys"] = [keyOf("k1")];
 let isEncrypting = true;
-/** So many nodes have joined before these. */
+/** Offset added to node indexes, to simulate that this many nodes joined earlier. */
 let before = 0;
 let lab: Lab;
 let outside: { end(): Promise<void> } | undefined;
@@ -77,7 +77,7 @@ async function associations(node: number) {
 const outbound = async (node: number) =>
   (await associations(node)).filter(({ source }) => source === UNDERLAY(node));
 
-/** Every key by which a node has ever sent, and the association that it was of. */
+/** Maps every key that a node has ever sent with to its security association. */
 const everSent = new Map<string, string>();
 async function noteSent(): Promise<void> {
   for (const node of NODES) {
@@ -100,7 +100,7 @@ async function ping(from: string, address: string): Promise<string> {
   return code === 0 ? "answered" : "no answer";
 }
 
-/** Each of the rows is answered as it says. */
+/** Asserts that each probe returns its expected response. */
 async function expectAnswers(rows: [string, Promise<string>, string][]): Promise<void> {
   const seen = await Promise.all(rows.map(([, probe]) => probe));
   const wrong = rows.flatMap(([name, , wanted], place) =>
@@ -109,7 +109,7 @@ async function expectAnswers(rows: [string, Promise<string>, string][]): Promise
   expect(wrong).toEqual([]);
 }
 
-/** Frames on the wire to and from node 3 while `act` runs. */
+/** Counts the frames to and from node 3 while `act` runs. */
 async function onWire(act: () => Promise<unknown>): Promise<WireCounts> {
   const tool = join(import.meta.dir, "sniff.ts");
   const enter = ["nsenter", `--net=/run/netns/${namespaceOf("fab")}`];
@@ -138,7 +138,7 @@ describe("encrypted networks in the kernel", () => {
       backend: "iptables",
       onEncryption: (node, encryption) => {
         told.set(node, encryption);
-        // As the managers would: a moment later, to all.
+        // Like a real manager, broadcast the new state after a short delay.
         setTimeout(tell, 20);
       },
     });
@@ -153,7 +153,7 @@ describe("encrypted networks in the kernel", () => {
     await lab?.down();
   });
 
-  test("nodes say that they can, and what they receive by", () => {
+  test("nodes report encryption support and the keys that they accept", () => {
     expect(lab.outputs).toEqual([]);
     for (const node of NODES) {
       const encryption = told.get(node);
@@ -161,14 +161,14 @@ describe("encrypted networks in the kernel", () => {
     }
   });
 
-  test("a check right after finds nothing to mend", async () => {
+  test("a drift check right after setup finds nothing to repair", async () => {
     await lab.meshes.get(1)?.check();
     expect(lab.meshes.get(1)?.status()).toMatchObject({ backend: "iptables", repairs: {} });
     await noteSent();
     expect(everSent.size).toBe(6);
   });
 
-  test("tasks, service addresses, hosts and outside clients reach tasks, and keep their addresses", async () => {
+  test("tasks are reachable from tasks, VIPs, hosts and external clients, with the source address preserved", async () => {
     await expectAnswers([
       ["task", lab.tcp("cA1", "10.101.0.23", 80), "web3 10.101.0.11"],
       ["udp", lab.udp("cA1", "10.101.0.23", 9000), "web3 10.101.0.11"],
@@ -184,7 +184,7 @@ describe("encrypted networks in the kernel", () => {
     ]);
   });
 
-  test("in IPv6, too, tasks, service addresses, hosts and outside clients reach tasks, and keep their addresses", async () => {
+  test("over IPv6, tasks are reachable from tasks, VIPs, hosts and external clients, with the source address preserved", async () => {
     const [A1, FAR] = [six("10.101.0.11"), six("10.101.0.33")];
     const vip = () => lab.tcp("cA1", six(WEB_VIP), 80);
     await expectAnswers([
@@ -197,7 +197,7 @@ describe("encrypted networks in the kernel", () => {
       ["outside, udp", lab.udp("cli", UNDERLAY6(1), 9001), `far3 ${CLIENT6}`],
       ["node without the network", lab.tcp("cli", UNDERLAY6(1), 8082), `solo3 ${CLIENT6}`],
       ["another node", lab.tcp("h2", UNDERLAY6(1), 8081), `far3 ${UNDERLAY6(2)}`],
-      // In the asked node's name, since its own would not come back.
+      // The source is translated to the ingress node's address; otherwise the reply would not return through that node.
       [
         "the task by another node",
         lab.tcp("far3", UNDERLAY6(1), 8081),
@@ -208,7 +208,7 @@ describe("encrypted networks in the kernel", () => {
     ]);
   });
 
-  test("the largest packet fits, a larger one does not", async () => {
+  test("a packet of exactly the MTU passes, and a larger packet does not", async () => {
     const mtu = encryptedMtu(1_500);
     const fits = async (bytes: number) => {
       const size = String(bytes - 28);
@@ -219,9 +219,9 @@ describe("encrypted networks in the kernel", () => {
     const counts = await onWire(async () => {
       expect([await fits(mtu), await fits(mtu + 1)]).toEqual([true, false]);
     });
-    // One packet there and one back: not cut into pieces.
+    // One request and one reply: neither was fragmented.
     expect(counts.esp).toBe(2);
-    // A container is told by its gateway: its own device takes more.
+    // The container's own interface has a larger MTU, so it learns the path MTU from its gateway.
     const ping6 = (bytes: number, count: number) => {
       const argv = ["ping", "-Mdo", "-i0.2", "-W3", `-c${count}`, `-s${bytes - 48}`];
       return lab.inside("cA1", [...argv, six("10.101.0.23")]);
@@ -231,7 +231,7 @@ describe("encrypted networks in the kernel", () => {
     expect((await ping6(mtu, 1)).code).toBe(0);
   });
 
-  test("on the wire there is ESP and nothing to read", async () => {
+  test("traffic on the wire is ESP and contains no plaintext", async () => {
     const counts = await onWire(async () => {
       await Promise.all([
         lab.tcp("cA1", "10.101.0.33", 80),
@@ -249,7 +249,7 @@ describe("encrypted networks in the kernel", () => {
     });
     expect(counts.esp).toBeGreaterThan(20);
     expect({ udp: counts.udp, readable: counts.readable }).toEqual({ udp: {}, readable: 0 });
-    // What is not encrypted can be read, so the tool sees.
+    // Control: the sniffer does find plaintext on the unencrypted network.
     for (const address of ["10.102.0.33", six("10.102.0.33")]) {
       const clear = await onWire(() => lab.tcp("cB1", address, 80));
       expect(clear.readable).toBeGreaterThan(0);
@@ -257,7 +257,7 @@ describe("encrypted networks in the kernel", () => {
     }
   });
 
-  test("a packet in clear is refused by an encrypted network, whichever port it comes to", async () => {
+  test("an encrypted network drops unencrypted packets on both VXLAN ports", async () => {
     const received = async (task: string) => {
       const list = await lab.inside(task, ["cat", "/proc/net/snmp", "/proc/net/snmp6"]);
       const lines = list.stdout.split("\n");
@@ -265,7 +265,7 @@ describe("encrypted networks in the kernel", () => {
       const echoes = lines.find((text) => text.startsWith("Icmp6InEchos"))?.split(/\s+/)[1];
       return [Number(four), Number(echoes)];
     };
-    /** Pings a task of node 3 in node 2's name, by a tunnel of the attacker's own. */
+    /** Pings a task on node 3 through a separate VXLAN device, with node 2's address as the source. */
     const attack = async (port: number, vni: number, source: string, task: string) => {
       const prefix = port === 4789 ? "02:53" : "02:55";
       const [source6, gateway6] = [six(source), "fe80::2"];
@@ -294,7 +294,7 @@ describe("encrypted networks in the kernel", () => {
     const counts = await onWire(async () => {
       await attack(4789, 4096, "10.101.0.12", "10.101.0.23");
       await attack(4790, 4097, "10.101.0.12", "10.101.0.23");
-      // The attack itself works: a network that is not encrypted takes it.
+      // Control: the unencrypted network accepts the same packets.
       await attack(4789, 4096, "10.102.0.12", "10.102.0.13");
     });
     expect(counts.udp[4789]).toBeGreaterThanOrEqual(8);
@@ -303,7 +303,7 @@ describe("encrypted networks in the kernel", () => {
     expect(await received("cB3")).toEqual(cB3.map((count) => count + 2));
   });
 
-  test("without a policy, without all, without associations: nothing goes out, and the check mends it", async () => {
+  test("after IPsec policies or associations are deleted, no plaintext is sent and the drift check repairs them", async () => {
     const damages = [
       `ip xfrm policy delete src ${UNDERLAY(2)}/32 dst ${UNDERLAY(3)}/32 proto udp dport 4790 dir out`,
       "ip xfrm policy flush",
@@ -326,21 +326,21 @@ describe("encrypted networks in the kernel", () => {
         expect([damage, repairs() > before]).toEqual([damage, true]);
       }
     });
-    // All the time, also while it was mended.
+    // No plaintext was sent at any time, including during the repairs.
     expect({ udp: counts.udp, readable: counts.readable }).toEqual({ udp: {}, readable: 0 });
-    // Sending goes on by another key: the lost one is not made again.
+    // The node now sends with new keys, and does not recreate the deleted associations.
     const now = await outbound(2);
     expect(now).toHaveLength(2);
     expect(now.filter(({ key }) => everSent.has(key))).toEqual([]);
     expect(told.get(2)?.generations).toHaveLength(2);
   });
 
-  test("with a wrong route, without a rule, neighbour or address of IPv6 nothing goes out in clear, and the check mends it", async () => {
+  test("after IPv6 routes, rules, neighbours or addresses are damaged, no plaintext is sent and the drift check repairs them", async () => {
     const mesh = lab.meshes.get(1);
     const far = six("10.101.0.33");
     const counts = await onWire(async () => {
       for (const damage of [
-        // As if the outside had it.
+        // Route the task's address over the underlay, as if it were external.
         `route replace ${far} via ${UNDERLAY6(3)}`,
         `neigh del ${encryptedGateway6("10.255.255.3")} dev shmeshe`,
         `addr del ${meshAddress6("10.255.255.1")}/128 dev shmeshe`,
@@ -358,7 +358,7 @@ describe("encrypted networks in the kernel", () => {
     const { route, neighbour, address, rule } = mesh?.status().repairs ?? {};
     expect({ address, neighbour }).toEqual({ address: 1, neighbour: 1 });
     expect(rule).toBe(2);
-    // With an address go the sources of all routes that have it.
+    // Deleting an address also clears it from every route that uses it as the source.
     expect(route).toBeGreaterThanOrEqual(2);
     await expectAnswers([
       ["task", lab.tcp("cA1", far, 80), `far3 ${six("10.101.0.11")}`],
@@ -367,7 +367,7 @@ describe("encrypted networks in the kernel", () => {
     ]);
   });
 
-  test("another key takes over under traffic without a lost packet", async () => {
+  test("key rotation under traffic loses no packet", async () => {
     const stream = lab.stream("cA1", "10.101.0.23", 7000, 4);
     expect(await stream.echo()).toBe("line 1");
     const over = join(lab.dir, "over");
@@ -393,14 +393,14 @@ describe("encrypted networks in the kernel", () => {
     const [, sent = "0", received = "0"] =
       /(\d+) packets transmitted, (\d+) received/.exec(stdout) ?? [];
     expect(Number(sent)).toBeGreaterThan(50);
-    // The last one may be on its way.
+    // The last reply may still be in flight.
     expect(Number(sent) - Number(received)).toBeLessThanOrEqual(1);
     const used = await outbound(1);
     expect(used).toHaveLength(2);
     expect(used.filter(({ key }) => everSent.has(key))).toEqual([]);
   });
 
-  test("an agent that starts again goes on with the associations that are there, also without managers", async () => {
+  test("a restarted agent keeps the existing security associations, even without managers", async () => {
     await lab.meshes.get(1)?.stop();
     const before = await associations(1);
     const generations = told.get(1)?.generations;
@@ -415,7 +415,7 @@ describe("encrypted networks in the kernel", () => {
     expect(mesh.status().repairs).toEqual({});
   });
 
-  test("a node that was started again sends by keys that were never used", async () => {
+  test("a rebooted node sends with keys that were never used before", async () => {
     await noteSent();
     await lab.meshes.get(1)?.stop();
     await lab.inside("h1", ["ip", "xfrm", "state", "flush"]);
@@ -432,7 +432,7 @@ describe("encrypted networks in the kernel", () => {
   test("each source reaches exactly the destinations of the isolation matrix", () =>
     expectIsolation(lab));
 
-  test("nodes beyond the marks reach each other, and hide the clients that come by them", async () => {
+  test("nodes whose index exceeds the firewall mark range reach each other and masquerade forwarded clients", async () => {
     before = 5_000;
     tell();
     await settled();
@@ -455,7 +455,7 @@ describe("encrypted networks in the kernel", () => {
     expect({ udp: counts.udp, readable: counts.readable }).toEqual({ udp: {}, readable: 0 });
   });
 
-  test("without encrypted networks nothing of it stays", async () => {
+  test("removing the last encrypted network removes all IPsec state", async () => {
     isEncrypting = false;
     keys = [];
     await lab.inside("h1", ["ip", "xfrm", "policy", "add", ...FOREIGN_POLICY.split(" ")]);
@@ -474,7 +474,7 @@ describe("encrypted networks in the kernel", () => {
       const device = await lab.inside(`h${node}`, ["ip", "link", "show", "dev", "shmeshe"]);
       const rules = await lab.inside(`h${node}`, ["ip", "rule", "list"]);
       const rules6 = await lab.inside(`h${node}`, ["ip", "-6", "rule", "list"]);
-      // Somebody else's is not touched.
+      // A policy that shoal did not create is kept.
       expect(policies.stdout.includes("dport 4790")).toBe(false);
       expect(policies.stdout.includes("dport 99")).toBe(node === 1);
       expect(states.stdout).toBe("");

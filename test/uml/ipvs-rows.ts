@@ -1,4 +1,4 @@
-/** Run inside of User-Mode Linux by test/lab/mesh-ipvs.test.ts: the matrix on a kernel with IPVS. */
+/** The mesh connectivity matrix on a kernel with IPVS. test/lab/mesh-ipvs.test.ts runs this file in User-Mode Linux. */
 import { describeIsolation } from "../net/mesh/isolation.ts";
 import { describeMatrix } from "../net/mesh/matrix.ts";
 

@@ -1,6 +1,6 @@
 /**
- * The rows of IPv6 by IPVS, inside of User-Mode Linux. By hand, since they take as long as those of
- * IPv4: bun scripts/uml.ts "$(command -v bun)" test --timeout=60000 ./test/uml/ipvs6-rows.ts
+ * The IPv6 connectivity matrix with IPVS. It takes as long as the IPv4 matrix, so it is only run manually:
+ * bun scripts/uml.ts "$(command -v bun)" test --timeout=60000 ./test/uml/ipvs6-rows.ts
  */
 import { describeIpv6Matrix } from "../net/mesh/ipv6-matrix.ts";
 

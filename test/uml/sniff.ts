@@ -1,15 +1,15 @@
 /**
- * What is on the wire: counts the frames of one device, until its standard input ends, and prints the
- * counts as JSON. Run in a network namespace: `bun test/uml/sniff.ts DEVICE SECRET…`, secrets in hex.
+ * Packet sniffer: counts the frames on one device until standard input closes, then prints the counts as JSON. Run it
+ * in a network namespace as `bun test/uml/sniff.ts DEVICE SECRET…`, with the secrets in hex.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
 export type WireCounts = {
   frames: number;
   esp: number;
-  /** UDP by destination port. */
+  /** UDP frame counts by destination port. */
   udp: Record<number, number>;
-  /** Frames in which a secret can be read. */
+  /** Frames that contain a secret in plaintext. */
   readable: number;
 };
 

@@ -1,4 +1,4 @@
-/** What few clients ask: HTTP's corners, events with all their filters, odd references and filters. */
+/** Rarely used parts of the API: HTTP edge cases, every event filter, and unusual references and filters. */
 import {
   type Case,
   create,
@@ -14,7 +14,7 @@ import {
 } from "../case.ts";
 
 const SOCKET = "--unix-socket ${DOCKER_HOST#unix://}";
-/** An answer's head, as far as both engines promise it. */
+/** Prints the response headers, except those that neither engine guarantees. */
 const head = (line: string) =>
   sh(
     `curl -s -o /dev/null -D - ${SOCKET} ${line} | tr -d '\\r' | grep -v -i -e '^date:' -e '^content-length:' -e '^transfer-encoding:' -e '^swarm:' -e '^docker-experimental:' -e '^$' | sed 's/^\\([A-Za-z-]*\\):/\\L\\1:/' | sort`,
@@ -154,7 +154,7 @@ export const API_RARE_CASES: readonly Case[] = [
       setup("printf x | docker secret create web-a -", { save: "it" }),
       setup("printf x | docker secret create web-a2 -", { save: "it2" }),
       get("/secrets/web-a"),
-      // No beginning of an id.
+      // "web-" cannot be an ID prefix, so only names can match.
       get("/secrets/web-"),
       sh("docker secret ls --filter name=web-a --format '{{.Name}}'"),
       sh("docker secret ls --filter name=web-a2 --filter name=nosuch --format '{{.Name}}'"),

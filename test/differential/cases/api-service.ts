@@ -1,9 +1,9 @@
-/** Bodies of POST /services/create: what is refused, what is stored, how it is shown. */
+/** Request bodies of POST /services/create: which are rejected, and how the others are stored and returned. */
 import { type Case, del, filters, get, http, post, spec, table } from "../case.ts";
 
 type Json = Record<string, unknown>;
 const make = (set: Json) => [post("/services/create", spec("s1", set))];
-/** Made, and shown as stored and with defaults. */
+/** Creates the service, then inspects it with and without insertDefaults. */
 const shown = (set: Json) => [
   post("/services/create", spec("s1", set)),
   get("/services/s1"),
@@ -12,14 +12,14 @@ const shown = (set: Json) => [
 const named = (name: unknown) => [post("/services/create", { ...spec("s1"), Name: name })];
 const container = (set: Json) => shown({ container: set });
 const template = (set: Json) => shown({ template: set });
-/** What the allocator gives takes a moment. */
+/** Creates a service with these ports and waits for the allocator, which runs asynchronously. */
 const ports = (...list: Json[]) => allocated({ EndpointSpec: { Ports: list } });
 const allocated = (set: Json) => [
   post("/services/create", spec("s1", set)),
   get("/services/s1", { until: /"Endpoint":\{"Spec":\{"/ }),
   get("/services/s1?insertDefaults=true"),
 ];
-/** Stock gives such a service a virtual address of nothing, a moment later. */
+/** Ignores Endpoint: Swarm asynchronously gives a service on a predefined network a VIP entry without an address. */
 const predefined = (name: string) => [
   post("/services/create", spec("s1", { template: { Networks: [{ Target: name }] } })),
   get("/services/s1", { volatile: /Endpoint/ }),

@@ -1,4 +1,4 @@
-/** The API as such: versions, headers, ping, info, events; and calls that are the engine's alone. */
+/** General API behaviour: versions, headers, ping, info, events, and calls that only the engine handles. */
 import { type Case, del, filters, get, http, post, setup, sh, spec, table } from "../case.ts";
 
 const VERSIONS = ["1.24", "1.25", "1.29", "1.30", "1.37", "1.38", "1.39", "1.40", "1.41"];
@@ -6,7 +6,7 @@ const events = (given: unknown) =>
   get(`/events?since=$t&until=$u&${filters(given)}`, {
     volatile: /Attributes\.(?:leader|reachability)/,
   });
-/** What was done before has been told by then. */
+/** Saves the current time, after waiting a second for the events of earlier steps to be published. */
 const clock = (save: string) => setup("sleep 1; date +%s.%N", { save });
 
 export const API_CASES: readonly Case[] = [
@@ -187,7 +187,7 @@ export const API_CASES: readonly Case[] = [
     ],
     network: [
       clock("t"),
-      // No service has a name that begins so: the engine's filter finds their containers, too.
+      // The name must not be a prefix of any service name, or the engine's filter would also match container events.
       sh("docker network create -d overlay lonely", { save: "net" }),
       sh("docker network rm lonely"),
       clock("u"),

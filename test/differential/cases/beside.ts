@@ -1,7 +1,7 @@
-/** The engine's own commands beside the swarm's tasks: on their containers, networks and volumes. */
+/** Plain engine commands applied to the containers, networks and volumes of swarm tasks. */
 import { type Case, create, filters, get, post, setup, sh, table } from "../case.ts";
 
-/** One task that runs; `$box` is its container. */
+/** Starts one task and saves its container ID as `$box`. */
 const running = (flags = "", rest = "") => [
   setup(create(`--name s1 --stop-grace-period 1s --restart-delay 1s ${flags}`, rest), {
     save: "svc",
@@ -142,7 +142,7 @@ export const BESIDE_CASES: readonly Case[] = [
     ],
     "connect and disconnect": [
       network("na14", "--attachable"),
-      // It keeps the network on this node: stock's is gone a moment after its last container.
+      // This container keeps the network on the node: Swarm removes it shortly after its last container exits.
       setup("docker run -d --name c2 --network na14 lab:latest serve"),
       setup("docker run -d --name c1 --network none lab:latest serve"),
       sh("docker network connect na14 c1"),
@@ -162,7 +162,7 @@ export const BESIDE_CASES: readonly Case[] = [
       sh(
         "docker inspect -f '{{range $k, $v := .NetworkSettings.Networks}}{{$k}} {{json $v.DriverOpts}} {{end}}' c1",
       ),
-      // Not part of a name: the random end of a task's name may be one, too.
+      // The filter is anchored because "c1" can also occur in the random suffix of a task name.
       sh("docker ps --filter name=^c1\\$ --format '{{.Networks}}' | tr , '\\n' | sort"),
       sh("docker ps --filter network=na15 --format '{{.Names}}'"),
       sh("docker exec c1 nslookup other | grep -c Name"),
@@ -194,7 +194,7 @@ export const BESIDE_CASES: readonly Case[] = [
     "run on two": [
       network("na19", "--attachable"),
       network("nb19", "--attachable"),
-      // The engine names the two in any order.
+      // The engine's error lists the two networks in random order.
       sh(
         "docker run --rm --network na19 --network nb19 lab:latest sh -c 'ip -o -4 addr show | grep -c eth' 2>&1 | sed 's/nb19, na19/na19, nb19/'",
       ),

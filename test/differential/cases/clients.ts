@@ -1,4 +1,4 @@
-/** Clients that people use besides the CLI, and all of what they can say; each script prints a line a step. */
+/** Runs the swarm calls of client libraries other than the CLI. Each script prints one line per step. */
 import { join } from "node:path";
 import { type Case, sh } from "../case.ts";
 

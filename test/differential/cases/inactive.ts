@@ -1,4 +1,4 @@
-/** A host that is in no swarm: what it refuses, what `swarm init` and `swarm join` check. */
+/** A host that is not in a swarm: the calls it rejects, and the validation of `swarm init` and `swarm join`. */
 import { type Case, del, get, http, post, sh, table } from "../case.ts";
 
 const MANAGER_CALLS = [
@@ -28,7 +28,7 @@ const MANAGER_CALLS = [
   "POST /configs/x/update?version=1",
 ];
 
-/** Where one side has taken what the other refuses. */
+/** Resets both sides, in case only one of them accepted the request. */
 const away = sh("docker swarm leave --force", { ignored: true });
 
 export const INACTIVE_CASES: readonly Case[] = [

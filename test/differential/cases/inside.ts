@@ -1,7 +1,7 @@
-/** What a task's container is given, seen from inside it and by inspection; and commands that wait for tasks. */
+/** The configuration of a task's container, seen from inside and by inspect; also commands that wait for tasks. */
 import { type Case, create, setup, sh, table } from "../case.ts";
 
-/** One task that runs; `$box` is its container. */
+/** Starts one task and saves its container ID as `$box`. */
 const running = (flags: string, rest = "") => [
   setup(create(`--name s1 --stop-grace-period 1s ${flags}`, rest), { save: "svc" }),
   setup("docker service ls --format '{{.Replicas}}'", { until: /1\/1/ }),
@@ -106,7 +106,7 @@ export const INSIDE_CASES: readonly Case[] = [
       sh("docker service inspect -f '{{.UpdateStatus.State}} {{.UpdateStatus.Message}}' s1"),
     ],
     "service update that fails": [
-      // Long enough for a busy machine to tell of the task's end while it is watched.
+      // The monitor period is long enough for a busy machine to report the task's exit within it.
       ...quick("--restart-delay 1s --update-monitor 5s"),
       waits("docker service update -q --args false s1"),
     ],

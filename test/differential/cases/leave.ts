@@ -1,4 +1,4 @@
-/** The end: the worker leaves, is removed, and the last manager goes. */
+/** Cluster teardown: the worker leaves and is removed, then the last manager leaves. */
 import { type Case, get, setup, sh } from "../case.ts";
 
 const onWorker = { host: 2 };

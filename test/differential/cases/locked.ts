@@ -1,4 +1,4 @@
-/** A manager that was started again while its cluster is locked: `$key` opens it. */
+/** A manager that restarted with autolock enabled. `$key` is the unlock key. */
 import { type Case, get, post, setup, sh, table } from "../case.ts";
 
 export const LOCKED_CASES: readonly Case[] = [

@@ -1,9 +1,9 @@
-/** Two managers: what promoting, demoting and leaving say. Stock's raft needs a moment after each. */
+/** Promoting, demoting and leaving with two managers. Swarm's Raft needs time to settle after each change. */
 import { type Case, get, http, setup, sh, table } from "../case.ts";
 
 const onSecond = { host: 2 };
 const slow = { timeoutMs: 30_000 };
-/** Ready for what comes next: both are managers and see each other, or one is a worker again. */
+/** Waits until both nodes are reachable managers. `isWorker` waits until h2 is a worker again. */
 const isManager = setup("docker node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'", {
   until: /h1 Ready Leader[\s\S]*h2 Ready Reachable/,
   ...slow,
@@ -70,7 +70,7 @@ export const MANAGER_CASES: readonly Case[] = [
       sh("docker node ls", onSecond),
       sh("docker node demote h2"),
     ],
-    // Stock does not take one in again so soon after it was demoted.
+    // This case promotes no node, because Swarm does not readmit a manager so soon after its demotion.
     "roles by update": [
       sh("docker node update --role worker h2"),
       sh("docker node update --role nosuch h2"),

@@ -1,9 +1,9 @@
-/** `docker network` of overlay networks, and /networks. */
+/** `docker network` and /networks for overlay networks. */
 import { type Case, create, del, filters, get, http, post, setup, sh, table } from "../case.ts";
 
 const make = (set: Record<string, unknown>) =>
   post("/networks/create", { Name: "n1", Driver: "overlay", ...set });
-/** Stock has a network first, and its addresses a moment later. */
+/** Waits for the subnet, which Swarm allocates shortly after it creates the network. */
 const allocated = sh("docker network inspect n1", {
   until: /Subnet/,
   ignored: true,
@@ -23,8 +23,8 @@ const inspected = (flags: string) => [
 ];
 
 /**
- * Each case has names and a subnet of its own: what is left of one is in no other's way. The lab's kernel
- * has one macvlan network a parent, and no parents but eth0, so only one case makes one.
+ * Each case uses its own names and subnet, so its leftovers cannot affect another case. Only one case creates a macvlan
+ * network: the lab's kernel allows one per parent device, and eth0 is the only parent.
  */
 const configured = (name: string, octet: number, driver = "bridge") => [
   setup(
@@ -39,10 +39,10 @@ const localApi = (set: Record<string, unknown>) => [
 ];
 const fromConfig = (flags: string) =>
   `docker network create -d macvlan --scope swarm --config-from l0-cfg ${flags} l0`;
-/** Of the engine's own: they differ from run to run. */
+/** Fields that the engine generates, which differ from run to run. */
 const engineFacts = /Containers|Created|EndpointID|MacAddress|Peers/;
 
-/** Networks that each node makes with a driver of its engine. */
+/** Networks that each node creates with a local driver of its engine. */
 const LOCAL_CASES: readonly Case[] = [
   ...table("network/local", {
     "config-only": [
@@ -268,7 +268,7 @@ export const NETWORK_CASES: readonly Case[] = [
     "prune of unused": [sh("docker network create -d bridge p1"), sh("docker network prune -f")],
   }),
   ...table("network/attach", {
-    // Its removal is not asked for: shoal holds the address for a minute after the container's end.
+    // The case does not remove the network, because shoal reserves the address for a minute after the container exits.
     "docker run": [
       setup(overlay("--attachable", "att1")),
       sh("docker run --rm --network att1 lab:latest sh -c 'ip addr show eth0 | grep -o inet'"),
@@ -343,7 +343,7 @@ export const NETWORK_CASES: readonly Case[] = [
     delete: [
       make({ Name: "to-delete" }),
       del("/networks/to-delete"),
-      // Its name is no beginning of another one's id.
+      // The name cannot be a prefix of another network's ID, so the second delete finds nothing.
       del("/networks/to-delete"),
     ],
     "delete ingress in use": [

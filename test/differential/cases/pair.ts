@@ -1,4 +1,6 @@
-/** A manager (h1) and a worker (h2): what the worker refuses, what managers do with it. */
+/**
+ * A manager (h1) and a worker (h2): the commands that the worker rejects, and how the manager operates on the worker.
+ */
 import { type Case, create, get, http, post, setup, sh, table } from "../case.ts";
 
 const onWorker = { host: 2 };

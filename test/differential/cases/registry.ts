@@ -1,6 +1,6 @@
 /**
- * A registry with credentials, to which the CLI has logged in (`$reg/app:1` is there, `$reg/app:none` is
- * not); the engine itself has neither image nor credentials.
+ * A registry that requires authentication. The CLI is logged in; the engine has neither the image nor the credentials.
+ * `$reg/app:1` exists and `$reg/app:none` does not.
  */
 import { type Case, filters, get, setup, sh, table } from "../case.ts";
 

@@ -1,4 +1,4 @@
-/** Flags and spellings of `docker service` that few use: what is stored, refused and printed. */
+/** Rarely used flags and spellings of `docker service`: how each is stored, rejected or printed. */
 import { type Case, create, filters, get, post, setup, sh, spec, table } from "../case.ts";
 
 const made = (flags: string, rest = "") => [
@@ -11,7 +11,7 @@ const updated = (flags: string, before = "") => [
   sh(`docker service update -d --no-resolve-image ${flags} s1`),
   sh("docker service inspect -f '{{json .Spec}}' s1"),
 ];
-/** A refused update leaves the spec as it was. */
+/** A rejected update must leave the spec unchanged, so the steps are those of an accepted update. */
 const refused = updated;
 const secrets = ["sa", "sb"].map((name) =>
   setup(`printf ${name} | docker secret create ${name} -`, { save: name }),
@@ -20,7 +20,7 @@ const configs = ["ca", "cb"].map((name) =>
   setup(`printf ${name} | docker config create ${name} -`, { save: name }),
 );
 const network = (name: string) => setup(`docker network create -d overlay ${name}`, { save: name });
-/** In the order given, which lists of objects are compared without. */
+/** Prints a list in its stored order, which the JSON comparison ignores because it sorts lists of objects. */
 const order = (path: string, field: string) =>
   sh(`docker service inspect -f '{{range ${path}}}{{${field}}} {{end}}' s1`);
 
@@ -174,7 +174,7 @@ export const SERVICE_RARE_CASES: readonly Case[] = [
     "--network of two": [
       network("na"),
       network("nb"),
-      // Ordered by their ids, which are random.
+      // Only the count is compared, because networks are sorted by their random IDs.
       sh(tried("--network nb --network na"), { save: "svc" }),
       sh("docker service inspect -f '{{len .Spec.TaskTemplate.Networks}}' s1"),
     ],

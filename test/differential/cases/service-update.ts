@@ -1,7 +1,7 @@
 /** `docker service update`, `rollback`, and POST /services/{id}/update. */
 import { type Case, create, del, get, http, post, setup, sh, spec, table } from "../case.ts";
 
-/** A service with something of each kind, one update, and what it is then. */
+/** Creates a service with the flags in `before`, updates it with `flags`, and prints the resulting spec. */
 const updated = (flags: string, before = "") => [
   setup(create(`--name s1 --replicas 0 ${before}`), { save: "svc" }),
   sh(`docker service update -d --no-resolve-image ${flags} s1`),
@@ -14,7 +14,7 @@ const version = get("/services/s1", { save: "v", pick: "Version.Index", setup: t
 const update = (set: Record<string, unknown>, query = "") =>
   post(`/services/s1/update?version=$v${query}`, spec("s1", set));
 const made = post("/services/create", spec("s1"), { save: "svc", setup: true });
-/** Without the part that the allocator and the updater write in their own time. */
+/** Ignores the fields that the allocator and the updater write asynchronously. */
 const calm = { volatile: /^body\.(UpdateStatus|Endpoint)/ };
 
 export const SERVICE_UPDATE_CASES: readonly Case[] = [
@@ -198,7 +198,8 @@ export const SERVICE_UPDATE_CASES: readonly Case[] = [
       update({ Labels: { a: "b" } }),
       version,
       post("/services/s1/update?version=$v&rollback=previous", {}),
-      // A slow machine has not begun with it yet, a fast one is done.
+      // UpdateStatus is ignored: depending on the machine's speed, the rollback may not have started or may be
+      // complete.
       get("/services/s1", calm),
     ],
     "rollback=none": [made, version, update({ Labels: { a: "b" } }, "&rollback=none")],

@@ -1,7 +1,7 @@
 /** `docker service create`, `ls`, `inspect`, `ps`, `rm`, `scale`, `logs`: each flag. */
 import { type Case, create, get, setup, sh, table } from "../case.ts";
 
-/** Created with these flags and shown as stored. */
+/** Creates a service with these flags and inspects it. */
 const made = (flags: string, rest = "") => [
   sh(create(`--name s1 --replicas 0 ${flags}`, rest), { save: "svc" }),
   sh("docker service inspect s1"),
@@ -14,19 +14,19 @@ const global = (flags: string) => [
   sh(create(`--name s1 --constraint node.labels.no==1 ${flags}`), { save: "svc" }),
   sh("docker service inspect s1"),
 ];
-/** With addresses, which take a moment. */
+/** Creates a service and waits for its VIPs, which are allocated asynchronously. */
 const attached = (flags: string) => [
   sh(create(`--name s1 --replicas 0 ${flags}`), { save: "svc" }),
   sh("docker service inspect s1", { until: /VirtualIPs/ }),
 ];
-/** Without its own name: for refusals. */
+/** Returns only the create command, for cases that expect it to be rejected. */
 const tried = (flags: string) => create(`--name s1 --replicas 0 ${flags}`);
 const secret = setup("printf x | docker secret create sec -", { save: "sec" });
 const config = setup("printf x | docker config create con -", { save: "con" });
 const network = setup("docker network create -d overlay net", { save: "net" });
 const pretty = (flags: string) => [
   setup(create(`--name s1 --replicas 0 ${flags}`), { save: "svc" }),
-  // Ports are given out a moment after the service is made, in stock too.
+  // Both shoal and Swarm allocate ports shortly after the service is created.
   sh("docker service inspect --pretty s1", flags.includes("-p ") ? { until: /PublishedPort/ } : {}),
 ];
 

@@ -1,4 +1,4 @@
-/** `docker stack` with several files, from standard input, and with keys that few compose files have. */
+/** `docker stack` with several files, with standard input, and with rarely used Compose keys. */
 import { type Case, get, setup, sh, table } from "../case.ts";
 
 const UP =

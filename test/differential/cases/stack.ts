@@ -1,4 +1,4 @@
-/** `docker stack` of compose files, by the stock CLI. */
+/** `docker stack` with Compose files, using the unmodified Docker CLI. */
 import { type Case, setup, sh, type Step, table } from "../case.ts";
 
 const WEB = `version: "3.8"
@@ -41,9 +41,9 @@ secrets:
 const FILES = { "compose.yml": WEB, "c.txt": "config", "s.txt": "secret" };
 const deploy = (flags = "") =>
   `docker stack deploy --resolve-image never --detach=true ${flags} -c compose.yml st`;
-/** In the order of their names, whatever the CLI made of a map. */
+/** Sorts the output, because the CLI iterates over a map in random order. */
 const sorted = (line: string) => sh(`${line} 2>&1 | sort`);
-/** Older CLIs do not know the flag, and do what it says. */
+/** Older CLIs have no --detach flag and always detach. */
 const DETACH = "$(docker stack deploy --help | grep -q -- --detach && echo --detach=true)";
 const forAnyCli = (step: Step): Step =>
   step.kind === "sh" ? { ...step, line: step.line.replace("--detach=true", DETACH) } : step;

@@ -1,7 +1,7 @@
 /** `docker swarm` on a manager, and /swarm. */
 import { type Case, get, http, post, setup, sh, table } from "../case.ts";
 
-/** The current version, then an update with the spec that `docker swarm inspect` would give. */
+/** The default swarm spec, as GET /swarm returns it. Update cases start from it. */
 const SPEC = {
   Name: "default",
   Labels: {},
@@ -149,7 +149,7 @@ export const SWARM_CASES: readonly Case[] = [
   }),
 ];
 
-/** Last of one manager: a rotation goes on for a while, and sets ForceRotate. */
+/** These run last in the one-manager phase, because a CA rotation takes a while and changes ForceRotate. */
 export const CA_CASES: readonly Case[] = table("swarm/ca", {
   "--rotate": [
     setup("docker swarm ca --rotate -q", { timeoutMs: 60_000 }),

@@ -1,7 +1,7 @@
-/** /tasks, `docker service ps` and `docker node ps` of tasks that run, and what becomes of them. */
+/** /tasks, `docker service ps` and `docker node ps` for running tasks and their later states. */
 import { type Case, create, filters, get, setup, sh, table } from "../case.ts";
 
-/** One running task; `$task` is its id. */
+/** Starts one task and saves its ID as `$task`. */
 const running = [
   setup(create("--name s1 --stop-grace-period 1s -l a=b --container-label c=d"), { save: "svc" }),
   get("/tasks", { until: /"State":"running"/, setup: true, save: "task", pick: "0.ID" }),
@@ -188,7 +188,7 @@ export const TASK_CASES: readonly Case[] = [
   }),
 ];
 
-/** Stock never forgets the tasks of a job: these come after the lists of all tasks. */
+/** Swarm never deletes the tasks of a job, so these cases run after the cases that list all tasks. */
 export const JOB_CASES: readonly Case[] = table("task/job", {
   "a job": [
     setup(create("--name s1 --mode replicated-job --replicas 2", "true"), { save: "svc" }),

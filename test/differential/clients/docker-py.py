@@ -1,4 +1,4 @@
-"""What docker-py can say to a swarm; prints one JSON object a line: step, and what came back or the error."""
+"""Runs docker-py's swarm calls. Prints one JSON object per line: the step, and its result or error."""
 import json
 import sys
 import time
@@ -13,12 +13,12 @@ api = client.api
 
 
 def show(step, call):
-    """Errors are compared, too: their class, status and words."""
+    """Prints a step's result. Errors are also compared, by class, status and message."""
     try:
         value = call()
     except docker.errors.APIError as error:
         value = [type(error).__name__, error.status_code, error.explanation]
-    except Exception as error:  # of the client itself
+    except Exception as error:  # raised by the client library, not by the server
         value = [type(error).__name__, str(error)]
     print(json.dumps({"step": step, "value": value}, default=str, sort_keys=True))
     sys.stdout.flush()
@@ -32,7 +32,7 @@ def wait(condition):
 
 
 def settled(service):
-    """Until the allocator and the updater have written what they write."""
+    """Waits until the allocator and the updater have stopped modifying the service."""
     last = None
     for _ in range(50):
         version = service.version

@@ -1,4 +1,4 @@
-/** What dockerode can say to a swarm, on DOCKER_HOST; prints one JSON object a line: step, and answer or error. */
+/** Runs dockerode's swarm calls on DOCKER_HOST. Prints one JSON object per line: the step, and its result or error. */
 import Dockerode from "dockerode";
 
 const socketPath = (process.env["DOCKER_HOST"] ?? "").replace("unix://", "");
@@ -15,10 +15,10 @@ async function show(step, call) {
   console.log(JSON.stringify({ step, value: value ?? null }));
 }
 
-/** Without what differs from run to run. */
+/** Returns only the sorted names, because IDs and order differ from run to run. */
 const names = (list) => list.map((one) => one.Spec?.Name).sort();
 const keys = (value) => Object.keys(value).sort();
-/** Bytes, or what is text already. */
+/** Converts a buffer or a string to a string. */
 const asText = (value) => Buffer.from(value).toString();
 const until = async (isDone) => {
   for (let tries = 0; tries < 200 && !(await isDone()); tries += 1) await Bun.sleep(100);

@@ -1,10 +1,10 @@
 /**
- * Asks steadily, and writes down every answer: in the outside client's namespace, and as a service in a
- * container on every host. It forgives nothing: a request that is not answered in time is written as
- * failed; the next one follows after a pause.
+ * Traffic generator for chaos runs: sends requests continuously and records every result. It runs in the external
+ * client's namespace, and in a container on every host. A request that times out is recorded as failed and is not
+ * retried.
  *
- * Arguments: the file of its streams (`{ [place or "containers"]: Stream[] }`, looked at again and again,
- * replaced as a whole), the directory of its records, its place (or the environment: PLACE). Ends by SIGTERM.
+ * Arguments: the streams file (`{ [place or "containers"]: Stream[] }`, polled and replaced atomically), the records
+ * directory, and this instance's place (default $PLACE). Exits on SIGTERM.
  */
 import { appendFileSync, readFileSync } from "node:fs";
 import { Resolver } from "node:dns/promises";
@@ -12,18 +12,18 @@ import { join } from "node:path";
 import { connect, type Connection } from "../traffic/load.ts";
 import { formatRecord, type RequestRecord, type Stream } from "./record.ts";
 
-/** A request has this long: a packet that was lost once is sent again by the kernel after 1 s. */
+/** Request timeout. It allows for one lost packet, which the kernel retransmits after 1 s. */
 const TIMEOUT_MS = 3_000;
-/** A datagram is sent up to three times, as programs do that speak UDP. */
+/** Like a typical UDP client, send each datagram up to three times. */
 const UDP_TRIES = 3;
 const UDP_TIMEOUT_MS = 400;
 const PAUSE_MS = 180;
 const STREAMS_PERIOD_MS = 200;
 const WRITE_PERIOD_MS = 250;
-/** A look-up is believed for this long; and for the second figure while no new one can be had. */
+/** DNS results are cached for LOOKUP_MS, or for up to LOOKUP_LAST_MS while new lookups fail. */
 const LOOKUP_MS = 1_000;
 const LOOKUP_LAST_MS = 15_000;
-/** A kept connection is made anew after so many requests, so that each sees new ones too. */
+/** Keep-alive connections are reopened after this many requests, so that every stream also tests new connections. */
 const REQUESTS_PER_CONNECTION = 25;
 
 const [streamsPath = "", recordsDir = "", place = process.env["PLACE"] ?? ""] =
@@ -56,14 +56,14 @@ async function lookUp(stream: Stream): Promise<string> {
     const text = `no look-up of ${stream.host}: ${error instanceof Error ? error.message : String(error)}`;
     const base = { streamId: stream.id, startMs, endMs: Date.now(), openMs: startMs };
     note({ ...base, kind: "lookup", text });
-    // The address of a service changes only with the service.
+    // The cached address is still valid, because a VIP changes only when its service is recreated.
     if (last && Date.now() - last.atMs < LOOKUP_LAST_MS) return last.address;
     throw new NoAddress(text);
   }
 }
 class NoAddress extends Error {}
 
-/** Runs until `isWanted` says no. */
+/** Sends the stream's requests until `isWanted` returns false. */
 async function runStream(stream: Stream, isWanted: () => boolean): Promise<void> {
   while (isWanted()) {
     let startMs = Date.now();
@@ -84,7 +84,7 @@ async function runStream(stream: Stream, isWanted: () => boolean): Promise<void>
       }
     } catch (error) {
       const text = error instanceof Error ? error.message : String(error);
-      // Counted as a look-up already.
+      // A DNS failure was already recorded by `lookUp`.
       if (!(error instanceof NoAddress))
         note({ ...base(), kind: "fail", text: `${text} (${host})` });
     }
@@ -98,7 +98,9 @@ const open = (stream: Stream, host: string) =>
     ? connect({ host, port: stream.port }, TIMEOUT_MS)
     : openUdp(host, stream.port);
 
-/** As `connect`, by datagrams: each carries a number, so that a late answer is not taken for another. */
+/**
+ * The UDP equivalent of `connect`. Each request has a random ID, so a late response is not matched to a newer request.
+ */
 async function openUdp(host: string, port: number): Promise<Connection> {
   let waiting: { prefix: string; resolve(text: string): void } | undefined;
   const socket = await Bun.udpSocket({
@@ -109,7 +111,7 @@ async function openUdp(host: string, port: number): Promise<Connection> {
           waiting.resolve(text.slice(waiting.prefix.length));
         }
       },
-      // "Refused" of an earlier datagram: the next one is sent all the same.
+      // Ignore ECONNREFUSED caused by an earlier datagram, and keep sending.
       error: () => undefined,
     },
   });
@@ -123,7 +125,7 @@ async function openUdp(host: string, port: number): Promise<Connection> {
         try {
           socket.send(prefix.trim(), port, host);
         } catch {
-          // as above: the kernel tells an earlier refusal now
+          // The kernel may report an earlier datagram's ECONNREFUSED on this send.
         }
         const late = Bun.sleep(UDP_TIMEOUT_MS).then(() => undefined);
         const text = await Promise.race([promise, late]);
@@ -139,11 +141,11 @@ const running = new Map<string, string>();
 function follow(): void {
   let wanted: Stream[];
   try {
-    // Written by streams.ts.
+    // The cast is safe: `writeStreams` in services.ts writes this file.
     const all = JSON.parse(readFileSync(streamsPath, "utf8")) as Record<string, Stream[]>;
     wanted = all[place] ?? all["containers"] ?? [];
   } catch {
-    return; // not there yet
+    return; // The file does not exist yet.
   }
   const byId = new Map(wanted.map((stream) => [stream.id, stream]));
   for (const id of running.keys()) if (!byId.has(id)) running.delete(id);
@@ -155,7 +157,7 @@ function follow(): void {
   }
 }
 
-// Bun tells a refused datagram so, whoever listens.
+// Bun also raises the ICMP error for a datagram as an uncaught exception, even if the socket has an error handler.
 process.on("uncaughtException", (error) => {
   if (!/ECONNREFUSED|EHOSTUNREACH|ENETUNREACH/.test(String(error))) throw error;
 });

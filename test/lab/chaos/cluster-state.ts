@@ -1,4 +1,4 @@
-/** What the managers' API says that runs where, with which addresses. */
+/** Reads the tasks, services, networks and nodes, with their addresses, from a manager's API. */
 import type { Host } from "../../../scripts/lab/host.ts";
 
 export type TaskState = {
@@ -8,7 +8,7 @@ export type TaskState = {
   state: string;
   desired: string;
   containerId: string;
-  /** Without prefix length, with the network. */
+  /** The task's address on each network, without the prefix length. */
   addresses: { networkId: string; address: string }[];
 };
 export type ClusterState = {
@@ -18,7 +18,7 @@ export type ClusterState = {
   nodes: { id: string; hostname: string; state: string; address: string }[];
 };
 
-// Docker's API, as far as it is read.
+// The subset of Docker's API types that this file reads.
 type ApiTask = {
   ID: string;
   ServiceID: string;
@@ -52,11 +52,11 @@ export async function get<T>(host: Host, path: string): Promise<T> {
     keepalive: false,
     signal: AbortSignal.timeout(TIMEOUT_MS),
   });
-  // Of a manager that has no leader, or has just been started.
+  // A manager sets this header when it has no leader or has just started.
   const stale = response.headers.get("shoal-stale");
   if (stale !== null) throw new Error(`${path} on ${host.name}: stale, ${stale}`);
   if (!response.ok) throw new Error(`${path}: ${response.status} ${await response.text()}`);
-  // The caller names the shape that Docker's API documents.
+  // The caller supplies the response type that Docker's API documents.
   return (await response.json()) as T;
 }
 
@@ -110,10 +110,10 @@ export async function readCluster(manager: Host): Promise<ClusterState> {
 }
 
 const DEAD = new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned"]);
-/** A task that may have a container, so that it holds its addresses. */
+/** Returns true if the task may still have a container and therefore holds its addresses. */
 export const isLive = (task: TaskState) => !DEAD.has(task.state);
 
-/** Running as wanted, everywhere; or what is missing. */
+/** Returns one line for each service that is not running exactly its desired number of tasks. */
 export function missingTasks(cluster: ClusterState): string[] {
   return cluster.services.flatMap(({ name, wanted }) => {
     const live = cluster.tasks.filter((task) => task.service === name && isLive(task));

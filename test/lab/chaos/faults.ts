@@ -1,7 +1,7 @@
 /**
- * The faults of a chaos run. Each breaks something real, brings back what a human or an init system
- * brings back (a process started again, a cable plugged), never what the mesh has to mend by itself, and
- * says within which window requests may fail (verdict.ts).
+ * The faults of a chaos run. Each fault breaks something real and then restores only what an operator or init system
+ * would, such as restarting a process or reconnecting a cable. The mesh must repair the rest. Each fault also records
+ * the time window in which requests may fail (see verdict.ts).
  */
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
@@ -10,40 +10,40 @@ import { type ClusterState, isLive, readCluster, type TaskState } from "./cluste
 import { createTurn, SERVICES, TURN } from "./services.ts";
 import type { Ownership, Window } from "./verdict.ts";
 
-/** After these, requests have to succeed again. */
+/** Recovery deadlines: requests must succeed again this long after each kind of fault. */
 const AFTER_CONTAINER_MS = 2_000;
 const AFTER_HOST_MS = 10_000;
-/** Rules and settings are looked at every 5 s; then a round. */
+/** The mesh checks its rules and sysctls every 5 s, and then needs time to repair them. */
 const AFTER_RULES_MS = 7_000;
 const AFTER_DEVICE_MS = 2_000;
 const AFTER_START_MS = 2_000;
-/** A service of one task is away until it runs again: at most so long. */
+/** The longest time that a service may be without running tasks before this counts as a violation. */
 const ALONE_MS_MAX = 30_000;
 const POLL_MS = 100;
-/** Heartbeats are missed after 2 s at the earliest; starting takes one more. */
+/** An agent outage longer than this can mark the node down: heartbeats time out after 2 s, and startup takes 1 s. */
 const NODE_DOWN_MS = 1_000;
-/** What a change sets going is over by then, if nothing else happens. */
+/** Scaling, an update or a drain completes within this time if no fault interferes. */
 const CHANGE_MS = 12_000;
 
 export type Chaos = {
   lab: Lab;
-  /** Shared with all containers. */
+  /** A directory that is mounted into all containers. */
   workDir: string;
   random: () => number;
   windows: Window[];
   owners: Map<string, Ownership[]>;
-  /** The name that `turn` has now. */
+  /** Returns the current name of the `turn` service, which is repeatedly recreated as turn1, turn2 and so on. */
   turnName: () => string;
-  /** What is asked by this name too; undefined: nothing for now. */
+  /** Sets the DNS name under which containers request the `turn` service. undefined pauses those requests. */
   askTurn(name: string | undefined): Promise<void>;
   note(line: string): void;
   violate(text: string): void;
-  /** Hosts that are off, cut off, or without agent. */
+  /** Hosts that are powered off, partitioned, or whose agent is down. */
   away: Set<Host>;
   agentFlags: string[];
-  /** The daemon.json of this host's engine, beside the lab's. */
+  /** Returns this host's overrides of the lab's daemon.json. */
   engineConfig(host: Host): Record<string, unknown>;
-  /** Waits for what goes on beside the faults, at the end. */
+  /** Background checks that must finish before the cluster is verified. */
   watches: Set<Promise<void>>;
 };
 
@@ -57,7 +57,7 @@ function pick<T>(list: readonly T[], random: () => number): T {
 const between = (chaos: Chaos, fromMs: number, toMs: number) =>
   Math.round(fromMs + chaos.random() * (toMs - fromMs));
 
-/** Of a manager that is up. */
+/** Reads the cluster state from any available manager, with retries. */
 export async function cluster(chaos: Pick<Chaos, "lab" | "away">): Promise<ClusterState> {
   let last: unknown;
   for (let turn = 0; turn < 20; turn++) {
@@ -74,7 +74,7 @@ export async function cluster(chaos: Pick<Chaos, "lab" | "away">): Promise<Clust
   throw new Error("No manager answers", { cause: last });
 }
 
-/** The CLI on a manager that is up; tried again for a while, since leaders change. */
+/** Runs a docker command on an available manager. Retries, because the leader may be changing. */
 async function docker(chaos: Chaos, line: string): Promise<void> {
   let last: unknown;
   for (let turn = 0; turn < 20; turn++) {
@@ -83,7 +83,7 @@ async function docker(chaos: Chaos, line: string): Promise<void> {
       await host?.docker(...line.split(" "));
       return;
     } catch (error) {
-      // The try before may have been done although it was not answered.
+      // The previous attempt may have succeeded even though its response was lost.
       if (turn > 0 && /not found|already exists|in use by/.test(String(error))) return;
       last = error;
       await Bun.sleep(500);
@@ -110,7 +110,7 @@ function open(
   return { closeIn: (ms) => void (window.toMs = Date.now() + promised(ms)) };
 }
 
-/** Every name under which a service is asked. */
+/** Returns the names under which streams refer to a service. */
 const namesOf = (service: string) => (/^turn\d+$/.test(service) ? [TURN, service] : [service]);
 const servicesOn = (state: ClusterState, host: Host) => [
   ...new Set(
@@ -121,7 +121,7 @@ const servicesOn = (state: ClusterState, host: Host) => [
 ];
 const isUp = (task: TaskState) => task.state === "running" && task.desired === "running";
 
-/** `solo` has one task: while that one is away there is none; the window ends when another runs. */
+/** Opens a failure window for the single-replica service `solo`, and closes it once a replacement task is running. */
 function watchSolo(
   chaos: Chaos,
   fault: string,
@@ -187,9 +187,9 @@ export const killAgent: Fault = async (chaos) => {
   const host = pick(chaos.lab.hosts, chaos.random);
   const downMs = between(chaos, 300, 4_000);
   const state = await cluster(chaos);
-  // Packets go on; names are answered by the agent.
+  // Traffic continues without the agent, but DNS does not, because the agent serves it.
   const window = open(chaos, "agent", { lookupHosts: [host.name] });
-  // Away so long that the managers take the node for dead, and move its tasks.
+  // In a long outage the managers mark the node down and reschedule its tasks.
   if (downMs > NODE_DOWN_MS) {
     const reach = { services: servicesOn(state, host), hosts: [host.name] };
     open(chaos, "agent, for long", reach).closeIn(downMs + AFTER_HOST_MS);
@@ -211,7 +211,7 @@ export const killEngine: Fault = async (chaos) => {
   const downMs = between(chaos, 300, 4_000);
   const kind = isLiveRestore ? "engine" : "engine, no live-restore";
   const names = open(chaos, kind, { lookupHosts: [host.name] });
-  // Without live-restore its containers go with it.
+  // Without live-restore, the containers die with the engine.
   const services = servicesOn(state, host);
   const window = isLiveRestore ? undefined : open(chaos, kind, { services, hosts: [host.name] });
   if (!isLiveRestore && hasSolo(state, host)) watchSolo(chaos, kind, soloIds(state));
@@ -252,19 +252,19 @@ export const cutNetwork: Fault = async (chaos) => {
   const others = open(chaos, "network", { services: servicesOn(state, host) });
   chaos.away.add(host);
   await host.cutOff();
-  // The task may come back as it was.
+  // Pass no known task IDs, because the same task may be running again after the partition.
   if (hasSolo(state, host)) watchSolo(chaos, "network", [], AFTER_HOST_MS);
   others.closeIn(AFTER_HOST_MS);
   await Bun.sleep(downMs);
   await host.reconnect();
   chaos.away.delete(host);
   through.closeIn(AFTER_HOST_MS);
-  // Its own tasks may be there twice for a moment, or be the ones that stay.
+  // After reconnecting, the host's tasks may briefly run alongside their replacements, and either copy may be stopped.
   open(chaos, "network", { services: servicesOn(state, host) }).closeIn(AFTER_CONTAINER_MS);
   return `network of ${host.name} cut for ${downMs} ms`;
 };
 
-// ---- the kernel's state -----------------------------------------------------------------------------
+// ---- kernel state -----------------------------------------------------------------------------------
 
 const breakKernel =
   (
@@ -320,9 +320,9 @@ export const changeSysctl = breakKernel("sysctl", AFTER_RULES_MS, async (chaos, 
   return change === "nf_call_iptables" ? unfilter : ["sysctl", "-q", "-w", change];
 });
 
-// ---- what people do ---------------------------------------------------------------------------------
+// ---- operator actions -------------------------------------------------------------------------------
 
-/** No window: nobody who asks may notice. */
+/** Scales a service. Its window is marked `isChange`, so on its own it excuses no failed request. */
 export const scale: Fault = async (chaos) => {
   const name = pick(["web", "rr", "dgram"], chaos.random);
   const count = between(chaos, 2, 6);
@@ -334,7 +334,7 @@ export const scale: Fault = async (chaos) => {
 let updateCount = 0;
 export const update: Fault = async (chaos) => {
   const name = pick(["web", "rr", "dgram", "every", "solo"], chaos.random);
-  // A global service has one task a node, and a service of one task is away in between.
+  // The global service always updates stop-first, to keep one task per node. Stop-first interrupts `solo`.
   const order = name === "every" || chaos.random() < 0.5 ? "stop-first" : "start-first";
   if (name === "solo" && order === "stop-first") {
     watchSolo(chaos, "update of solo", soloIds(await cluster(chaos)));
@@ -348,7 +348,7 @@ export const update: Fault = async (chaos) => {
   return `${name} updated, ${order}`;
 };
 
-/** Removed and made again under another name: the same port, the same addresses. */
+/** Removes the `turn` service and recreates it under the next name, reusing its ports and addresses. */
 export const turnOver: Fault = async (chaos) => {
   const old = chaos.turnName();
   const next = `turn${Number(old.slice(TURN.length)) + 1}`;

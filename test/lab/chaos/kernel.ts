@@ -1,8 +1,9 @@
 /**
- * Is a node's kernel as the cluster's state says, read without any of shoal's own code: every address of
- * an overlay network that a route, a rule of the packet filter, a set or map, a fixed neighbour entry or a
- * flow with answers names belongs to a task or service that lives; every task that lives elsewhere has its
- * route; and no container runs whose task does not.
+ * Checks a node's kernel state against the cluster state, without using any of shoal's code:
+ * - Every overlay address in a route, firewall rule, set, map, static neighbour entry or established conntrack flow
+ *   belongs to a live task or service.
+ * - Every live task on another node has a route.
+ * - No container runs without a live task.
  */
 import type { Host } from "../../../scripts/lab/host.ts";
 import { type ClusterState, isLive } from "./cluster-state.ts";
@@ -26,7 +27,7 @@ ip -j -4 rule show
 type Route = { dst?: string; dev?: string; gateway?: string };
 type Neighbour = { dst?: string; dev?: string; state?: string[] };
 
-/** What is wrong on this host; [] when nothing is. */
+/** Returns the problems found on this host, or an empty list. */
 export async function checkKernel(host: Host, cluster: ClusterState): Promise<string[]> {
   const output = await host.run(["sh", "-c", READ]);
   const containers = await host.engine(
@@ -38,7 +39,7 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
   );
   const parts = output.split("@@").map((part) => part.trim());
   const [routesText, nft = "", iptables = "", neighboursText, conntrack = "", bridgesText] = parts;
-  // As iproute2 prints them.
+  // The casts follow the JSON output of iproute2.
   const routes = JSON.parse(routesText || "[]") as Route[];
   const neighbours = JSON.parse(neighboursText || "[]") as Neighbour[];
   const bridges = JSON.parse(bridgesText || "[]") as { ifname?: string }[];
@@ -80,7 +81,7 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
     }
   }
   for (const { dst = "", dev = "", state = [] } of neighbours) {
-    // What the kernel learnt by itself ages by itself.
+    // Only static entries matter, because learned entries expire by themselves.
     const isFixed = state.includes("PERMANENT") || state.includes("NOARP");
     if (isFixed && isOverlay(dst) && !isKnown(dst)) {
       wrong.push(`neighbour ${dst} on ${dev}, which nobody holds`);
@@ -117,18 +118,18 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
   return wrong.map((text) => `${host.name}: ${text}`);
 }
 
-/** Single IPv4 addresses in a text: those with a prefix length below 32 are networks. */
+/** Returns the IPv4 host addresses in a text. Prefixes shorter than /32 are networks and are skipped. */
 function addressesIn(text: string): Set<string> {
   const found = text.matchAll(/(?<![\d.])(\d{1,3}(?:\.\d{1,3}){3})(\/\d+)?(?![\d.])/g);
   const single = [...found].filter(([, , length]) => length === undefined || length === "/32");
   return new Set(single.map(([, address = ""]) => address));
 }
 
-/** Source addresses of the answers in a listing of conntrack, each with one of its lines. */
+/** Maps each reply source address in `conntrack -L` output to one line that contains it. */
 function answeringIn(conntrack: string): Map<string, string> {
   const answers = new Map<string, string>();
   for (const line of conntrack.split("\n")) {
-    // A connection that is over, or that nobody answers, ends by its time-out.
+    // Closed and unanswered flows expire by themselves.
     if (/TIME_WAIT|CLOSE|LAST_ACK|FIN_WAIT|UNREPLIED/.test(line)) continue;
     const [, source] = [...line.matchAll(/src=(\S+)/g)].map(([, address = ""]) => address);
     if (source !== undefined) answers.set(source, line.slice(0, 200));

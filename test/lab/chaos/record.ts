@@ -1,31 +1,31 @@
-/** What the asking programs write down: one line a request, in the order of their ends. */
+/** The log format of asker.ts: one line per request, in order of completion. */
 
-/** One stream of requests, each sent when the answer to the one before is there. */
+/** A sequence of requests, each sent after the previous one has completed. */
 export type Stream = {
   id: string;
-  /** Names that may answer: the service's identity is the part of an answer before the "/". */
+  /** The service that must respond. A response names its service before the "/". */
   service: string;
   protocol: "tcp" | "udp";
-  /** An address, or a name that is looked up for each connection. */
+  /** An IP address, or a DNS name that is resolved for each connection. */
   host: string;
   port: number;
-  /** Requests follow each other on one connection (one socket), else each has its own. */
+  /** Whether requests reuse one connection (or UDP socket) instead of opening one each. */
   isKept: boolean;
-  /** Where it enters the mesh: a host's name; absent: at the asker's own host. */
+  /** The host through which requests enter the mesh. Absent for requests from a container, which use its own host. */
   via?: string;
 };
 
 export type RequestRecord = {
-  /** The asker: "client", or the name of the host of its container. */
+  /** The sender: "client" for the external client, or the name of the host that runs the sending container. */
   place: string;
   streamId: string;
-  /** Milliseconds of the machine's clock. */
+  /** Wall-clock time in milliseconds. */
   startMs: number;
   endMs: number;
-  /** When its connection was opened. */
+  /** When the request's connection was opened. */
   openMs: number;
   kind: "ok" | "fail" | "lookup";
-  /** The answer; or what went wrong. */
+  /** The response body or the error message. */
   text: string;
 };
 
@@ -34,7 +34,7 @@ export function formatRecord(record: RequestRecord): string {
   return `${place}\t${streamId}\t${startMs}\t${endMs}\t${openMs}\t${kind}\t${text.replaceAll(/\s+/g, " ")}`;
 }
 
-/** undefined for a line that was cut off. */
+/** Returns undefined for a truncated line. */
 export function parseRecord(line: string): RequestRecord | undefined {
   const [place, streamId, startMs, endMs, openMs, kind, text] = line.split("\t");
   if (place === undefined || streamId === undefined || text === undefined) return undefined;

@@ -1,10 +1,12 @@
 /**
- * A chaos run: a lab, services, steady traffic, faults one after the other (and beside them what people
- * do to services), rests in which everything has to be as it should, and the verdict over all of it.
+ * Runs a chaos test: starts services and steady traffic in a lab, injects faults one at a time while also scaling,
+ * updating and draining, and pauses regularly to verify that the cluster has recovered.
  *
- * Three invariants: no request is answered by a wrong service; after the faults and SETTLE_MS the kernel
- * of every node is as wanted (the mesh itself has nothing to mend, and an independent look finds nothing
- * stale) and every service answers through every host; outside of a fault's window no request fails.
+ * It checks three invariants:
+ * 1. No request is answered by the wrong service.
+ * 2. Within SETTLE_MS of the last fault, every service responds through every host and every node's kernel state is
+ *    correct: the mesh finds nothing to repair, and an independent check finds nothing stale.
+ * 3. No request fails outside a fault's window.
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -45,7 +47,7 @@ import {
 } from "./services.ts";
 import { describeRecord, judge, type Verdict, type Window } from "./verdict.ts";
 
-/** With how much weight each is chosen. */
+/** Each fault with its relative probability. */
 const BREAKING: Record<string, [number, Fault]> = {
   container: [4, killContainer],
   agent: [3, killAgent],
@@ -65,11 +67,11 @@ const CHANGING: Record<string, [number, Fault]> = {
 };
 export const FAULT_NAMES = [...Object.keys(BREAKING), ...Object.keys(CHANGING)];
 
-/** After the last fault everything has to be right within this time. */
+/** The cluster must recover within this time after the last fault. */
 const SETTLE_MS = 30_000;
-/** Traffic without a failure, for a rest to count as one. */
+/** The cluster counts as recovered after this much traffic without a failure. */
 const QUIET_MS = 3_000;
-/** Two checks of the mesh and some; one in the short form. */
+/** How long to watch for unexpected repairs: just over two drift checks of the mesh, or one in the short form. */
 const NO_REPAIR_MS = 11_000;
 const NO_REPAIR_SHORT_MS = 6_000;
 const BREAK_PAUSE_MS = [500, 6_000] as const;
@@ -81,13 +83,13 @@ const UNEXCUSED_SHOWN_MAX = 40;
 export type ChaosOptions = {
   lab: Lab;
   seed: number;
-  /** How long faults come; not with `sequence`. */
+  /** How long faults are injected. Ignored with `sequence`. */
   seconds: number;
-  /** Between two rests; not with `sequence`. */
+  /** The interval between pauses for verification. Ignored with `sequence`. */
   restSeconds: number;
-  /** Names in FAULT_NAMES, of those that come by chance. */
+  /** The names from FAULT_NAMES to choose from at random. */
   faults: readonly string[];
-  /** In place of chance: these break one after the other, and that is the end. */
+  /** Injects exactly these faults in order, instead of random ones, and then ends the run. */
   sequence?: readonly string[];
   agentFlags: string[];
   note(line: string): void;
@@ -95,7 +97,7 @@ export type ChaosOptions = {
 
 export type ChaosReport = {
   faults: Record<string, number>;
-  /** Everything that is not as it should be. */
+  /** One message per violated invariant. */
   violations: string[];
   verdict: Verdict;
   settledMs: number[];
@@ -117,11 +119,11 @@ function choose(
   return undefined;
 }
 
-/** The last host's engine kills its containers when it ends; the others' live on. */
+/** Disables live-restore on the last host only, so that both engine behaviours are tested. */
 const engineConfigOf = (lab: Lab) => (host: Host) =>
   host === lab.hosts.at(-1) ? { "live-restore": false } : {};
 
-/** Three managers and a worker, all services running. The lab was made without agents. */
+/** Starts the agents, forms a cluster of three managers and a worker, and creates the services. */
 async function form(options: ChaosOptions, workDir: string): Promise<void> {
   const { lab } = options;
   const last = lab.hosts.at(-1);
@@ -136,13 +138,16 @@ async function form(options: ChaosOptions, workDir: string): Promise<void> {
   await createServices(first, workDir);
 }
 
-/** Runs to the end of the time and judges. @throws {Error} when the cluster cannot be formed. */
+/**
+ * Runs the chaos test and returns its report.
+ * @throws {Error} when the cluster cannot be formed.
+ */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   const { lab, note } = options;
   const workDir = join(lab.dir, "chaos");
   mkdirSync(workDir, { recursive: true });
   const random = seededRandom(options.seed);
-  // Of its own: the two sequences do not depend on each other's speed.
+  // A separate generator keeps the faults and the operator actions reproducible regardless of their relative timing.
   const changeRandom = seededRandom(options.seed + 1);
   const violations: string[] = [];
   const windows: Window[] = [];
@@ -242,7 +247,7 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
     ]);
     await rest();
   } else {
-    // Quiet at first: what fails here fails without a fault.
+    // Verify before the first fault, to expose failures that no fault caused.
     await rest();
     while (Date.now() < endMs) {
       const untilMs = Math.min(endMs, Date.now() + options.restSeconds * 1_000);
@@ -257,7 +262,7 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   await asker.stop();
 
   const records = readRecords(workDir);
-  // A program that has been started and does not listen yet refuses: that is not the network's doing.
+  // Excuse connections that were refused because a server had started but was not listening yet.
   for (const { service, beganMs, listensMs } of readStarts(workDir)) {
     const services = /^turn\d+$/.test(service) ? [TURN, service] : [service];
     const [fromMs, toMs] = [beganMs - START_SLACK_MS, listensMs + START_SLACK_MS];
@@ -299,9 +304,9 @@ function startAsker(lab: Lab, workDir: string) {
 }
 
 /**
- * Waits for all tasks, for a right kernel on every node, and for traffic without failures. Returns what
- * took its time.
- * @throws {Error} when something is not right in SETTLE_MS.
+ * Waits until all tasks run, every node's kernel state is correct, and traffic has no failures. Returns a description
+ * of how long each stage took.
+ * @throws {Error} when the cluster has not recovered within SETTLE_MS.
  */
 async function settle(
   chaos: Chaos,
@@ -312,7 +317,7 @@ async function settle(
   const took: string[] = [];
   const until = async (what: string, moreMs: number, look: () => Promise<string[]>) => {
     let wrong: string[] = [];
-    /** What was seen last before it was right. */
+    /** The last problem seen before the check passed. */
     let last = "";
     const timeoutMs = Math.max(1_000, fromMs + promised(SETTLE_MS) - Date.now()) + moreMs;
     await waitAtMost(
@@ -346,7 +351,7 @@ async function settle(
   return took.join("; ");
 }
 
-/** Streams that had a failure, or no answer at all. */
+/** Describes the recent failures, and the streams that received no response. */
 function silentStreams(
   recent: RequestRecord[],
   streams: ReadonlyMap<string, Stream>,
@@ -365,7 +370,7 @@ function silentStreams(
   return [...failed, ...silent.map((key) => `${key}: no answer`)];
 }
 
-/** Drift that the mesh still finds when nobody does anything, and errors that it shows. */
+/** Waits for `peaceMs` and returns the repairs that the mesh made meanwhile. An undisturbed mesh must need none. */
 async function unmended(lab: Lab, peaceMs: number): Promise<string[]> {
   const before = await repairsByHost(lab);
   await Bun.sleep(peaceMs);
@@ -399,7 +404,7 @@ async function repairsOf(lab: Lab): Promise<Record<string, number>> {
   return sum;
 }
 
-/** For people: what happened, in a few lines. */
+/** Formats the report as a short summary. */
 export function describeReport(report: ChaosReport): string {
   const { verdict } = report;
   const list = (counts: Record<string, number>, unit = "") =>

@@ -1,6 +1,6 @@
 /**
- * The services of a chaos run, what asks them, and where to find who runs where. Identity is in every
- * answer: `<service>/<task id> <the client's address that the task saw>`.
+ * The services of a chaos run and the traffic sent to them. Every response identifies its origin as `<service>/<task
+ * id> <client address seen by the task>`.
  */
 import {
   existsSync,
@@ -22,13 +22,13 @@ const EVERY_PORT = 8_083;
 const TURN_PORT = 8_085;
 const TURN_UDP_PORT = 9_001;
 const DATAGRAM_PORT = 9_000;
-/** Their names in streams; tasks of `turn` come and go as turn1, turn2, …. */
+/** The name that streams use for the service that is repeatedly recreated as turn1, turn2 and so on. */
 export const TURN = "turn";
 export const SERVICES = ["web", "solo", "every", "dgram", "rr", TURN] as const;
-/** So small that addresses are used again within a few tasks. */
+/** This subnet is so small that addresses are reused after a few tasks. */
 const TIGHT_SUBNET = "10.77.0.0/28";
 
-/** Networks, and how many tasks each service begins with. */
+/** The `docker service create` flags of each service. */
 const DEFINITIONS: Record<string, string[]> = {
   web: ["--network", "alpha", "--replicas", "4", "-p", `${WEB_PORT}:80`],
   solo: ["--network", "alpha", "--replicas", "1", "-p", `${SOLO_PORT}:80`],
@@ -67,7 +67,7 @@ export async function createServices(manager: Host, workDir: string): Promise<vo
     await manager.docker(...serviceFlags(name, definition, workDir));
   }
   await createTurn(manager, "turn1", workDir);
-  // One asker in a container of every host, on all networks.
+  // Run the traffic generator on every host, attached to all networks.
   await manager.docker(
     ..."service create -d --no-resolve-image --restart-delay 500ms --mode global".split(" "),
     ..."--name asker --network alpha --network beta --network tight".split(" "),
@@ -78,7 +78,7 @@ export async function createServices(manager: Host, workDir: string): Promise<vo
   );
 }
 
-/** The same published port and the same few addresses, under another name. */
+/** Creates the `turn` service under a new name, with the same published ports and the same small subnet. */
 export async function createTurn(manager: Host, name: string, workDir: string): Promise<void> {
   const definition = [
     ..."--network tight --replicas 2 --env UDP_PORT=9000".split(" "),
@@ -90,7 +90,9 @@ export async function createTurn(manager: Host, name: string, workDir: string): 
   await manager.docker(...serviceFlags(name, definition, workDir));
 }
 
-/** What is asked: published ports through every host from outside, names and service addresses from containers. */
+/**
+ * Returns the request streams: from outside to the published ports on every host, and from containers to service names.
+ */
 export function streamsFor(lab: Lab, turnName: string | undefined): Record<string, Stream[]> {
   const outside = lab.hosts.flatMap(({ name: via, address: host }) =>
     (
@@ -129,7 +131,7 @@ export function streamsFor(lab: Lab, turnName: string | undefined): Record<strin
     ...named("every", "every", "tcp", 80),
     ...named("rr", "rr", "tcp", 80),
     ...named("dgram", "dgram", "udp", 9_000),
-    // Its own name in place of the common one: an answer of any other is wrong, always.
+    // These streams use the service's exact name, so a response from an earlier `turn` service is always wrong.
     ...(turnName === undefined
       ? []
       : [...named(turnName, turnName, "tcp", 80), ...named(turnName, turnName, "udp", 9_000)]),
@@ -153,7 +155,7 @@ export function readRecords(workDir: string): RequestRecord[] {
   );
 }
 
-/** When each program began and when it listened; in between it runs, and refuses. */
+/** Returns when each server process started and when it began to listen. In between, it refuses connections. */
 export function readStarts(
   workDir: string,
 ): { service: string; beganMs: number; listensMs: number }[] {

@@ -1,4 +1,4 @@
-/** The judge of a chaos run is only worth something if it finds what is wrong. */
+/** Checks that the evaluation of a chaos run detects real violations. */
 import { expect, test } from "bun:test";
 import { formatRecord, parseRecord, type RequestRecord, type Stream } from "./record.ts";
 import { judge, type Ownership, type Window } from "./verdict.ts";
@@ -35,13 +35,13 @@ const verdictOf = (
   owners = new Map<string, Ownership[]>(),
 ) => judge({ records, streams, windows, owners, clientAddress: CLIENT });
 
-test("a record is read as it was written, one that was cut off is not", () => {
+test("a record round-trips, and a truncated line is rejected", () => {
   const line = formatRecord(record({ text: "two\twords" }));
   expect(parseRecord(line)).toEqual(record({ text: "two words" }));
   expect(parseRecord(line.slice(0, 20))).toBeUndefined();
 });
 
-test("an answer of another service, or to another address, is wrong whatever the fault", () => {
+test("a response from another service or with the wrong client address is a violation during any fault", () => {
   const windows = [window({ hosts: ["h1"], services: ["web"] })];
   expect(verdictOf([record({})], windows).wrong).toEqual([]);
   expect(verdictOf([record({ text: `shop/t1 ${CLIENT}` })], windows).wrong[0]).toContain(
@@ -52,7 +52,7 @@ test("an answer of another service, or to another address, is wrong whatever the
   );
 });
 
-test("a port's former owner may answer for a moment, on its own connections for longer", () => {
+test("a port's previous service may respond briefly, and longer on existing connections", () => {
   const owners = new Map([
     [
       "turn",
@@ -84,7 +84,7 @@ test("a port's former owner may answer for a moment, on its own connections for 
   expect(ask("web", 5_000)).toBe(1);
 });
 
-test("a failure is excused in a window of its host or service only", () => {
+test("a failure is excused only by a window that covers its host or service", () => {
   const failed = record({ kind: "fail", text: "refused" });
   expect(verdictOf([failed]).unexcused).toHaveLength(1);
   const rows: [Partial<Window>, number][] = [
@@ -102,18 +102,18 @@ test("a failure is excused in a window of its host or service only", () => {
   }
 });
 
-test("a change that meets a host in trouble is excused, and so is what a deaf host has missed", () => {
+test("a failure is excused when a service changes, or is hit by a fault, while a host's agent is down", () => {
   const failed = record({ kind: "fail", text: "refused" });
   const deaf = window({ fault: "agent", lookupHosts: ["h1"] });
   const change = window({ services: ["web"], isChange: true });
   expect(verdictOf([failed], [deaf]).unexcused).toHaveLength(1);
   expect(verdictOf([failed], [deaf, change]).unexcused).toHaveLength(0);
-  // It ended before the request, but while the host did not hear of it.
+  // This window ended before the request, but the host missed the change because its agent was down.
   const missed = window({ services: ["web"], fromMs: 500, toMs: 950 });
   expect(verdictOf([failed], [deaf, missed]).unexcused).toHaveLength(0);
 });
 
-test("an outage lasts from the first failure to the next good answer", () => {
+test("an outage lasts from the first failure to the next successful response", () => {
   const verdict = verdictOf(
     [
       record({ kind: "fail", text: "refused" }),

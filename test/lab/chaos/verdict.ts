@@ -1,10 +1,9 @@
 /**
- * Requests × faults → what was wrong. Pure.
+ * Evaluates the recorded requests against the injected faults. Performs no I/O.
  *
- * A fault has a window: from its beginning until the bounded time after which requests have to succeed
- * again, and a reach: the hosts by which a request may have entered, the services whose tasks it hit. A
- * failed request is excused when it overlaps with such a window and is in reach; a wrong answer never is.
- * Two at once reach further: a host whose agent is away does not hear of what happens to services.
+ * Each fault has a window, from its start to its recovery deadline, and a scope: the entry hosts and the services that
+ * it affects. A failed request is excused if it overlaps a window and is in its scope. A wrong response is never
+ * excused. Overlapping faults have a wider scope, because a host whose agent is down misses changes to services.
  */
 import type { RequestRecord, Stream } from "./record.ts";
 
@@ -13,46 +12,48 @@ export type Window = {
   fromMs: number;
   /** Infinity while the fault lasts. */
   toMs: number;
-  /** Requests that enter the mesh at these hosts, askers in their containers included. */
+  /** Excuses requests that enter the mesh at these hosts, including requests from their containers. */
   hosts: string[];
-  /** Requests to these services, from anywhere. */
+  /** Excuses requests to these services from any sender. */
   services: string[];
-  /** Names looked up by containers on these hosts. */
+  /** Excuses DNS lookups by containers on these hosts. */
   lookupHosts: string[];
-  /** What people do. It excuses nothing alone, but what it changes while a host is in trouble may fail. */
+  /** Marks an operator action. It excuses failures of its services only while a host's agent or engine is down. */
   isChange?: boolean;
 };
 
-/** A service that had the port, or address, of a stream for some time. */
+/** The period in which a service owned a stream's port or address. */
 export type Ownership = { identity: string; fromMs: number; toMs: number };
 
 export type Verdict = {
   requestCount: number;
   okCount: number;
-  /** By the name of the fault in whose window they were. */
+  /** Counts of excused failures, by fault name. */
   excused: Record<string, number>;
   lookupsExcused: number;
   lookupCount: number;
-  /** Longest time without a good answer on one stream, by the fault in whose window it began. */
+  /**
+   * The longest time that any stream went without a successful response, by the fault during which the outage began.
+   */
   outageMs: Record<string, number>;
   slowestOkMs: number;
-  /** Answered by a service that was not asked, or with a client's address that is not the client's. */
+  /** Responses that came from the wrong service or reported the wrong client address. */
   wrong: string[];
-  /** Failed outside of every window. */
+  /** Requests that failed outside every window. */
   unexcused: RequestRecord[];
 };
 
-/** A new owner's port may be known to a node this much later, and an old one's this much longer. */
+/** How long a node may keep routing a port to its previous service. */
 const OWNERSHIP_SLACK_MS = 2_000;
 const SHOWN_MAX = 50;
-/** An election, and new sessions of all nodes. */
+/** Time for a leader election and for all nodes to reconnect. */
 const NEW_LEADER_MS = 6_000;
 
 export function judge(options: {
   records: RequestRecord[];
   streams: ReadonlyMap<string, Stream>;
   windows: Window[];
-  /** For streams whose service comes and goes under other names. */
+  /** The ownership history of services that are recreated under new names. */
   owners: ReadonlyMap<string, Ownership[]>;
   clientAddress: string;
 }): Verdict {
@@ -85,7 +86,7 @@ export function judge(options: {
     }
     verdict.requestCount += 1;
     if (record.kind === "fail") {
-      // Which of several it was cannot be known: it counts for the one that began last.
+      // If several windows apply, attribute the failure to the most recent one.
       const last = newest(faults);
       if (last) verdict.excused[last.fault] = (verdict.excused[last.fault] ?? 0) + 1;
       else verdict.unexcused.push(record);
@@ -119,8 +120,8 @@ export function judge(options: {
 }
 
 /**
- * What an old task answers on a connection that was opened in its time is right. A node that hears no
- * manager does not know yet: while a host is in trouble, or has been a moment ago, ends come later.
+ * Returns true if `service` was allowed to answer the request. A removed service may still answer on connections opened
+ * while it existed, and on connections opened during a host fault, when nodes may learn of the removal late.
  */
 function isOwned(
   owned: Ownership[],
@@ -156,7 +157,7 @@ function excusesOf(windows: Window[], record: RequestRecord, stream: Stream): Wi
   const found = now.filter(
     (window) => !window.isChange && (window.hosts.some(isAt) || isMine(window)),
   );
-  // A node whose agent or engine is away learns of what happened meanwhile when it is back.
+  // A node whose agent or engine is down learns of changes only when it is back.
   const troubles = now.filter((window) => window.lookupHosts.length > 0);
   if (now.some((window) => window.isChange && isMine(window))) found.push(...troubles);
   for (const trouble of troubles) {
@@ -167,7 +168,7 @@ function excusesOf(windows: Window[], record: RequestRecord, stream: Stream): Wi
         window.toMs >= trouble.fromMs &&
         window.fromMs <= endMs,
     );
-    // It may have been the leader: until there is another one, nobody hears of anything.
+    // The failed host may have been the leader, in which case no node receives updates until a new leader is elected.
     const isDeaf = trouble.lookupHosts.some(isAt) || endMs <= trouble.fromMs + NEW_LEADER_MS;
     if (isHit && isDeaf) found.push(trouble);
   }
@@ -178,7 +179,7 @@ function newest(windows: Window[]): Window | undefined {
   return windows.toSorted((a, b) => b.fromMs - a.fromMs)[0];
 }
 
-/** For people, with the time of day. */
+/** Formats a record as one line, with its time of day. */
 export function describeRecord(record: RequestRecord): string {
   const at = new Date(record.startMs).toISOString().slice(11, 23);
   const tookMs = record.endMs - record.startMs;

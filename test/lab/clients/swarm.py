@@ -1,4 +1,4 @@
-"""What docker-py does with a swarm, against the socket in DOCKER_HOST; prints one JSON object."""
+"""Runs docker-py's swarm operations against DOCKER_HOST and prints the results as one JSON object."""
 import json
 import time
 

@@ -1,4 +1,4 @@
-/** A cluster of managers in a lab, for faults: formed, observed, and its agents kept running. */
+/** Forms a cluster of managers for fault injection, and restarts agents that exit unexpectedly. */
 import { copyFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { waitFor } from "../../../scripts/lab/command.ts";
@@ -7,35 +7,35 @@ import type { Lab } from "../../../scripts/lab/lab.ts";
 import { promised } from "../../fixtures/pace.ts";
 import { formSwarm } from "../swarm.ts";
 
-/** A disk of its own for /var/lib/shoal, so that it can be filled and slowed down. */
+/** Size of the separate disk for /var/lib/shoal, which tests fill and throttle. */
 export const DISK_BYTES = 512 * 1024 * 1024;
 export const SERVICE_NAME = "steady";
 export const SERVICE_REPLICAS = 3;
 const WATCH_INTERVAL_MS = 200;
 const LAST_WORDS_MAX = 600;
-/** An agent asks the leader for it, at most for 2 s. */
+/** The agent forwards the status request to the leader and waits up to 2 s. */
 const STATUS_TIMEOUT_MS = 3_000;
 
 export type Cluster = {
   lab: Lab;
   hosts: readonly Host[];
-  /** Agents that ended without being asked to, with the end of their logs. They are started again. */
+  /** Unexpected agent exits, each with the relevant log line. These agents are restarted automatically. */
   incidents: string[];
-  /** SIGKILL, and no restart until {@link start}. */
+  /** Kills the agent with SIGKILL. It stays down until {@link start}. */
   kill(host: Host): Promise<void>;
   start(host: Host): Promise<void>;
-  /** Ends are no incidents from now on, and nothing restarts the agent. */
+  /** Stops reporting this agent's exits as incidents, and stops restarting it. */
   expectEnd(host: Host): void;
-  /** Of the leader as `host` knows it; undefined when it knows none. */
+  /** Returns the leader of the highest term that any agent reports, or undefined if there is none. */
   leader(): Promise<Host | undefined>;
-  /** Ends watching the agents. */
+  /** Stops monitoring the agents. */
   close(): Promise<void>;
 };
 
-/** Formats a disk for each host and starts its agent there; the lab was made without agents. */
+/** Formats and mounts a data disk on each host, then starts its agent. Expects a lab created without agents. */
 export async function startAgents(lab: Lab, binary: string | undefined): Promise<void> {
   if (binary !== undefined) {
-    // Not over the old file: it may be a link to another's binary.
+    // Remove the old file first: it may be a link to a shared binary, which must not be overwritten.
     const target = join(lab.dir, "bin", "shoal");
     rmSync(target, { force: true });
     copyFileSync(binary, target);
@@ -45,7 +45,7 @@ export async function startAgents(lab: Lab, binary: string | undefined): Promise
       const image = join(lab.dir, host.name, "shoal.img");
       await host.run(["truncate", "-s", String(DISK_BYTES), image]);
       await host.run(["mkfs.ext4", "-q", "-m", "0", image]);
-      // In the host's own mount namespace: it goes with the lab, and the loop device with it.
+      // The mount is in the host's mount namespace, so removing the lab also releases the loop device.
       await host.run(["mount", "-o", "loop", image, "/var/lib/shoal"]);
       await host.run(["rm", "-rf", "/var/lib/shoal/lost+found"]);
       await host.startAgent();
@@ -53,7 +53,7 @@ export async function startAgents(lab: Lab, binary: string | undefined): Promise
   );
 }
 
-/** All hosts become managers of one cluster with a service that runs a task for each. */
+/** Joins all hosts as managers and creates a service with SERVICE_REPLICAS tasks. */
 export async function formCluster(lab: Lab): Promise<Cluster> {
   const [first, ...rest] = lab.hosts;
   if (!first) throw new Error("Cannot form a cluster of no hosts");
@@ -99,7 +99,7 @@ function watch(lab: Lab): Cluster {
       for (const host of lab.hosts) {
         if (isExpected.has(host) || host.isAgentAlive()) continue;
         incidents.push(`the agent of ${host.name} ended unasked: ${lastWords(host.agentLog())}`);
-        // As systemd does; the next round looks again.
+        // Restart after a delay, like systemd. If the start fails, the next iteration retries.
         await Bun.sleep(1_000);
         await host.startAgent().catch(() => undefined);
       }
@@ -127,7 +127,7 @@ function watch(lab: Lab): Cluster {
   };
 }
 
-/** Why an agent says that it ends; else the last that it said. */
+/** Returns the fatal message near the end of an agent's log, or else the last line. */
 function lastWords(log: string): string {
   const lines = log.trimEnd().split("\n").slice(-10);
   const words = lines.findLast((line) => line.includes('"level":"fatal"')) ?? lines.at(-1) ?? "";
@@ -136,7 +136,7 @@ function lastWords(log: string): string {
 
 type Status = {
   node: { nodeId?: string };
-  /** As the leader sees it, where it could be asked. */
+  /** The leader's view of Raft, if the leader was reachable. */
   raft: { term: number; leaderId: string | null } | null;
 };
 
@@ -150,11 +150,11 @@ async function statusOf(host: Host): Promise<Status | undefined> {
     const { node, raft } = (await response.json()) as Status;
     return { node: { nodeId: node.nodeId ?? "" }, raft };
   } catch {
-    return undefined; // dead or stopped
+    return undefined; // The agent is dead or suspended.
   }
 }
 
-/** The leader of the newest term that any agent knows of. */
+/** Returns the leader of the highest term that any agent reports. */
 async function findLeader(hosts: readonly Host[]): Promise<Host | undefined> {
   const found = await Promise.all(
     hosts.map(async (host) => {
@@ -181,7 +181,7 @@ export async function waitLeader(cluster: Cluster): Promise<Host> {
   }
 }
 
-/** A path on the host's disk, as seen from outside of it. */
+/** Translates a path on a lab host to a path that this process can open. */
 export function hostPath(host: Host, path: string): string {
   const holder = host.pid("holder");
   if (holder === undefined) throw new Error(`Host ${host.name} is not up`);

@@ -1,7 +1,7 @@
 /**
- * The faults: each breaks something real on a host, looks at what the cluster does meanwhile, mends
- * it, and waits until all managers serve writes again. Run under the load of load.ts; what they find
- * is theirs alone, the history is checked by verify.ts.
+ * Fault injectors. Each one breaks something real on a host, observes the cluster, repairs the fault and waits until
+ * all managers accept writes again. They run under the load from load.ts and report only their own observations;
+ * verify.ts checks the operation history.
  */
 import { closeSync, fsyncSync, openSync, readSync, statSync, writeSync } from "node:fs";
 import { CRITICAL_BYTES, LOW_BYTES } from "../../../agent/manager/disk-space.ts";
@@ -14,9 +14,9 @@ import { slowDown } from "./slow-disk.ts";
 
 export type FaultReport = {
   fault: string;
-  /** What happened, with figures. */
+  /** A description of the run, with timings. */
   detail: string;
-  /** From the moment on at which a majority could work, to the first acknowledged write. */
+  /** Time from when a quorum was available to the first acknowledged write. */
   writableMs: number;
   violations: string[];
 };
@@ -24,21 +24,21 @@ export type FaultReport = {
 export type FaultOptions = {
   cluster: Cluster;
   random: () => number;
-  /** How long a partition, a stopped process or a slow disk lasts. */
+  /** How long a partition, a suspended process or a slow disk lasts. */
   holdMs: number;
 };
 
-/** The promise of issue 3: writable within 3 s of the majority being back. */
+/** The cluster must accept writes within 3 s of regaining a quorum. */
 export const WRITABLE_MS_MAX = 3_000;
 const PROBE_INTERVAL_MS = 200;
-/** A write that must not be acknowledged is watched for this long. */
+/** How long to wait on a write that must not be acknowledged. */
 const NO_QUORUM_WATCH_MS = 2_000;
 
 let probeCount = 0;
 
 /**
- * Milliseconds from `sinceMs` to the first write that one of the hosts acknowledges. A new one begins
- * every 200 ms, whatever became of those before: one that got stuck does not hide that others pass.
+ * Returns the milliseconds from `sinceMs` until any of the hosts acknowledges a write. A new write starts every 200 ms
+ * without waiting for earlier ones, so a stuck request does not inflate the result.
  */
 export async function untilWritable(hosts: readonly Host[], sinceMs: number): Promise<number> {
   let doneMs: number | undefined;
@@ -62,7 +62,7 @@ export async function untilWritable(hosts: readonly Host[], sinceMs: number): Pr
   return doneMs - sinceMs;
 }
 
-/** Until each host, on its own, acknowledges a write; by host name, in milliseconds. */
+/** Waits until every host has acknowledged a write, and returns the time per host as text. */
 async function untilAllWritable(hosts: readonly Host[], sinceMs: number): Promise<string> {
   const parts = await Promise.all(
     hosts.map(async (host) => `${host.name} ${ms(await untilWritable([host], sinceMs))}`),
@@ -87,7 +87,7 @@ function lateViolations(writableMs: number): string[] {
     : [];
 }
 
-/** kill -9 of any manager; it is started again when the others have written. */
+/** Kills a random manager with SIGKILL, and restarts it once the others have acknowledged a write. */
 export async function killOne({ cluster, random }: FaultOptions): Promise<FaultReport> {
   const leader = await waitLeader(cluster);
   const victim = pick(cluster.hosts, random);
@@ -106,7 +106,7 @@ export async function killOne({ cluster, random }: FaultOptions): Promise<FaultR
   };
 }
 
-/** kill -9 of two of three at once: no write passes until one of them is back. */
+/** Kills two of three managers at once. No write may succeed until one of them is back. */
 export async function killTwo({ cluster, random }: FaultOptions): Promise<FaultReport> {
   const survivor = pick(cluster.hosts, random);
   const victims = others(cluster, survivor);
@@ -127,7 +127,7 @@ export async function killTwo({ cluster, random }: FaultOptions): Promise<FaultR
   };
 }
 
-/** A write through a host that has no majority; what it answers, or that it waits. */
+/** Attempts a write through a host without a quorum and describes the result. Success is recorded as a violation. */
 async function refusedWrite(host: Host, violations: string[]): Promise<string> {
   const name = `probe-${process.pid}-${probeCount++}`;
   try {
@@ -143,7 +143,7 @@ async function refusedWrite(host: Host, violations: string[]): Promise<string> {
 
 const NFT_TABLE = "lab_fault";
 
-/** Drops what comes to `host` from the others, in a table of its own. */
+/** Drops packets that reach `host` from the given hosts, using a separate nftables table. */
 async function deafen(host: Host, to: readonly Host[]): Promise<void> {
   const addresses = to.map(({ address }) => address).join(", ");
   await host.run(["nft", "-f", "-"], {
@@ -155,7 +155,7 @@ add rule ip ${NFT_TABLE} input ip saddr { ${addresses} } drop
   });
 }
 
-/** Takes the packet filters away, wherever they are. */
+/** Removes the partition rules from all hosts. */
 export async function healNetwork(cluster: Cluster): Promise<void> {
   for (const host of cluster.hosts) {
     await host.tryRun(["nft", "delete", "table", "ip", NFT_TABLE]);
@@ -180,7 +180,7 @@ async function partition(
     if (cut !== "it is not heard") await deafen(victim, rest);
     if (cut !== "it hears nothing") await Promise.all(rest.map((host) => deafen(host, [victim])));
     writableMs = await untilWritable(rest, cutMs);
-    // Reached by no majority, or not believed by it.
+    // The old leader can no longer commit, because it has no two-way contact with a quorum.
     refused = await refusedWrite(victim, violations);
     await Bun.sleep(Math.max(0, cutMs + holdMs - performance.now()));
     stillMs = await untilWritable(rest, performance.now());
@@ -202,8 +202,8 @@ const FLAP_CUT_MS = 700;
 const FLAP_OPEN_MS = 900;
 
 /**
- * The leader is cut off and joined again, over and over, each time for less than an election takes or
- * little more; in the open times, and in the end, writes must pass.
+ * Repeatedly partitions and reconnects the leader, each time for about one election timeout. Writes must succeed
+ * between the partitions and afterwards.
  */
 export async function partitionFlapping({ cluster, holdMs }: FaultOptions): Promise<FaultReport> {
   const victim = await waitLeader(cluster);
@@ -240,19 +240,19 @@ export async function partitionFlapping({ cluster, holdMs }: FaultOptions): Prom
   };
 }
 
-/** The leader and the others do not hear each other. */
+/** Drops all traffic between the leader and the other managers. */
 export const partitionBothWays = (options: FaultOptions) =>
   partition("partition", options, "both ways");
-/** The leader sends, but hears nobody: it must step down by itself. */
+/** Drops only the leader's incoming traffic, so it must step down by itself. */
 export const partitionDeaf = (options: FaultOptions) =>
   partition("deaf", options, "it hears nothing");
-/** The leader hears, but nobody hears it. */
+/** Drops only the leader's outgoing traffic. */
 export const partitionMute = (options: FaultOptions) =>
   partition("mute", options, "it is not heard");
 
 // ---- process --------------------------------------------------------------------------------------
 
-/** SIGSTOP of the leader, SIGCONT later: it wakes believing that no time has passed. */
+/** Suspends the leader with SIGSTOP and resumes it later, when it still believes that it is the leader. */
 export async function freeze({ cluster, holdMs }: FaultOptions): Promise<FaultReport> {
   const victim = await waitLeader(cluster);
   const pid = victim.pid("agent");
@@ -278,13 +278,13 @@ export async function freeze({ cluster, holdMs }: FaultOptions): Promise<FaultRe
 // ---- disk -----------------------------------------------------------------------------------------
 
 const FILL_PATH = "/var/lib/shoal/fill";
-/** For the agent to notice, and for what was under way to end. */
+/** Time for the agent to notice the disk state and for in-flight writes to finish. */
 const SETTLE_MS = 3_000;
 const FULL_TIMEOUT_MS = 10_000;
-/** Below what a manager wants to have, above what it needs to write at all (agent/manager/disk-space.ts). */
+/** Free space between the manager's low and critical thresholds (agent/manager/disk-space.ts). */
 const LOW_LEFT_BYTES = (LOW_BYTES + CRITICAL_BYTES) / 2;
 
-/** The leader's disk gets short of room, then full to the last byte; room comes back later. */
+/** Makes the leader's disk nearly full, then completely full, and finally frees the space. */
 export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<FaultReport> {
   const victim = await waitLeader(cluster);
   const rest = others(cluster, victim);
@@ -313,7 +313,7 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
       note(`read ${read}`);
       await Bun.sleep(100);
     }
-    // Taken by the leader of now, or refused with a reason; no silence.
+    // The write must be accepted by the current leader or rejected with an error. It must not hang.
     if (!/^[245]\d\d/.test(write)) violations.push(`disk ${phase}: write ends with "${write}"`);
     if (!read.startsWith("404")) violations.push(`disk ${phase}: read ends with "${read}"`);
     const list = [...seen].map(([what, count]) => `${count} × ${what}`).join("; ");
@@ -331,7 +331,7 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
       await victim.tryRun(["sh", "-c", `dd if=/dev/zero bs=1M >> ${FILL_PATH}`]);
       await victim.tryRun(["sh", "-c", `dd if=/dev/zero bs=4k >> ${FILL_PATH}`]);
     });
-    // What the ballast has left; ext4 gives it away when the removal is committed.
+    // Also fill the space that deleting the ballast file freed. ext4 releases it once the deletion is committed.
     await pass("full again", () =>
       victim.tryRun([
         "sh",
@@ -353,10 +353,10 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
   };
 }
 
-/** `docker info`, which must answer whatever the disk does. */
+/** Returns true if `docker info` reports the full disk. The call must succeed in any disk state. */
 async function saysFull(host: Host): Promise<boolean> {
   const { text } = await request(host, "/info", { timeoutMs: FULL_TIMEOUT_MS });
-  // The engine's own answer with our Swarm section.
+  // The response is the engine's, with shoal's Swarm section.
   const { Swarm } = JSON.parse(text) as { Swarm?: { Error?: string } };
   return /rejects changes|MiB/.test(Swarm?.Error ?? "");
 }
@@ -374,7 +374,9 @@ async function answerOf(send: () => Promise<Reply>): Promise<string> {
 
 const SLOW_WRITES_PER_SECOND = 20;
 
-/** The leader's disk takes few writes a second; it goes on slowly, or hands over. */
+/**
+ * Throttles the leader's disk to a few writes per second. The leader either continues slowly or hands over leadership.
+ */
 export async function slowDisk({ cluster, holdMs }: FaultOptions): Promise<FaultReport> {
   const victim = await waitLeader(cluster);
   const restore = await slowDown(cluster.lab, victim, SLOW_WRITES_PER_SECOND);
@@ -407,8 +409,8 @@ const PAGE_BYTES = 4096;
 export type RotPlace = "raft.db" | "raft.db-wal";
 
 /**
- * Flips bytes in a stopped manager's log. It rebuilds itself from the others, which go on meanwhile;
- * nothing wrong is ever served. One that does not is a violation, and is replaced by hand.
+ * Corrupts a stopped manager's Raft log by flipping bits. The manager must rebuild itself from the others, which stay
+ * available, and must never serve corrupt data. If it does not recover, this records a violation and replaces the node.
  */
 export async function flipBytes(
   { cluster, random }: FaultOptions,
@@ -418,7 +420,7 @@ export async function flipBytes(
   const victim = pick(cluster.hosts, random);
   const rest = others(cluster, victim);
   cluster.expectEnd(victim);
-  // Ended in order, the write-ahead log is folded into the file; killed, it is what holds the tail.
+  // A clean shutdown checkpoints the write-ahead log into raft.db; after SIGKILL the newest entries stay in the WAL.
   await victim.killAgent(place === "raft.db" ? "SIGTERM" : "SIGKILL");
   const stoppedMs = performance.now();
   const flipped = flipInFile(hostPath(victim, `/var/lib/shoal/raft/${place}`), random);
@@ -465,7 +467,7 @@ function flipInFile(path: string, random: () => number): string {
   try {
     const byte = new Uint8Array(1);
     for (let i = 0; i < FLIPPED_BYTES; i++) {
-      // Not the first pages: header and schema, of which SQLite itself says that they are broken.
+      // Skip the header and schema pages, where SQLite would detect the corruption itself.
       const at = 2 * PAGE_BYTES + Math.floor(random() * (size - 2 * PAGE_BYTES));
       readSync(file, byte, 0, 1, at);
       byte[0] = (byte[0] ?? 0) ^ (1 << Math.floor(random() * 8));
@@ -478,7 +480,7 @@ function flipInFile(path: string, random: () => number): string {
   return `${FLIPPED_BYTES} bits in ${size} bytes`;
 }
 
-/** The agent's own words about it, if any. */
+/** Returns the agent's log message about the corruption, if any. */
 function rotWords(log: string): string {
   const line = log
     .split("\n")
@@ -490,7 +492,7 @@ function rotWords(log: string): string {
   return `, saying: ${(match?.[1] ?? line).slice(0, 300)}`;
 }
 
-/** What an operator does: take the dead manager out, empty its disk, join it again. */
+/** Replaces a dead manager as an operator would: wipes its data, removes the node and joins it again. */
 export async function replace(cluster: Cluster, victim: Host): Promise<void> {
   const [helper] = others(cluster, victim);
   if (!helper) throw new Error("Cannot replace the only manager");

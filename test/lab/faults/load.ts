@@ -1,13 +1,12 @@
 /**
- * Write load on a cluster through every host's socket, recorded for the checker.
+ * Generates read and write load through every host's socket, and records it for the linearizability checker.
  *
- * A key is a config; its value is a label. A compare-and-set is an update with the version that came
- * with the value read before: versions and values belong together one to one, which is checked too.
- * Values are unique, so every read says which write it saw. No answer, a closed connection and an
- * answer other than yes or "out of sequence" are unknown outcomes.
+ * Each key is a config, and its value is a label. A compare-and-set is an update with the version that was read along
+ * with the value; the load also checks that each version has only one value. Values are unique, so every read
+ * identifies the write that it saw. A timeout, a closed connection, and any response other than success or "out of
+ * sequence" count as an unknown outcome.
  *
- * Connections are never reused: a client that repeats a request on a connection that turned out to
- * be closed would make two of one.
+ * Connections are never reused, because an HTTP client that retries on a closed connection would send a write twice.
  */
 import { STALE_HEADER } from "../../../agent/manager/stale.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
@@ -17,11 +16,11 @@ import { hostPath } from "./cluster.ts";
 
 export type LoadOptions = {
   hosts: readonly Host[];
-  /** Prefix of all names, of letters and digits. */
+  /** An alphanumeric prefix for all config names. */
   name: string;
   /** @default 2 */
   clientsPerHost?: number;
-  /** Keys that all clients fight for. @default 4 */
+  /** The number of keys that all clients contend for. @default 4 */
   keyCount?: number;
   /** @default Math.random */
   random?: () => number;
@@ -29,19 +28,19 @@ export type LoadOptions = {
 
 export type Load = {
   readonly history: readonly Operation[];
-  /** What came back instead of an answer, by text, with its count. */
+  /** Counts of errors and unexpected responses, by message. */
   readonly strange: ReadonlyMap<string, number>;
-  /** A version that was seen with two values. */
+  /** Versions that were observed with two different values. */
   readonly versionFaults: readonly string[];
-  /** Ends the clients; operations under way are waited for. */
+  /** Stops the clients and waits for in-flight operations. */
   stop(): Promise<void>;
-  /** Every key once more through this host, into the history. */
+  /** Reads every key through this host and appends the reads to the history. */
   readAll(host: Host): Promise<void>;
 };
 
 const REQUEST_TIMEOUT_MS = 4_000;
 const PAUSE_MS = 15;
-/** After a failure, so that a dead host's clients do not spin. */
+/** Pause after a failure, so that the clients of a dead host do not spin. */
 const PAUSE_AFTER_FAILURE_MS = 100;
 const LABEL = "value";
 
@@ -50,18 +49,21 @@ type ConfigSpec = { Name: string; Labels?: Record<string, string>; Data?: string
 export type Reply = {
   status: number;
   text: string;
-  /** Answered without a leader, and marked so: true once, but perhaps overtaken. */
+  /** The manager had no leader and marked the response as possibly outdated. */
   isStale: boolean;
 };
 
-/** One request on a connection of its own. @throws when no whole answer came. */
+/**
+ * Sends one request on a new connection.
+ * @throws when no complete response arrives.
+ */
 export async function request(
   host: Host,
   path: string,
   options: { body?: unknown; timeoutMs?: number } = {},
 ): Promise<Reply> {
   const response = await fetch(`http://d${path}`, {
-    // Not host.agentSocket(): that looks the holder up anew.
+    // Avoid host.agentSocket(), which looks up the namespace holder process on every call.
     unix: hostPath(host, "/run/shoal/docker.sock"),
     keepalive: false,
     signal: AbortSignal.timeout(promised(options.timeoutMs ?? REQUEST_TIMEOUT_MS)),
@@ -95,7 +97,7 @@ export function startLoad(options: LoadOptions): Load {
   let isOver = false;
   let nextValue = 1;
 
-  /** Records one operation; `judge` gives undefined for an answer that says nothing certain. */
+  /** Runs and records one operation. `judge` returns undefined if the response leaves the outcome unknown. */
   const perform = async (
     what: Pick<Operation, "process" | "key" | "op" | "value" | "expected">,
     send: () => Promise<Reply>,
@@ -176,7 +178,7 @@ export function startLoad(options: LoadOptions): Load {
       ({ status, text }) => {
         if (status === 200) return { outcome: "ok" };
         if (text.includes("out of sequence")) return { outcome: "fail" };
-        // Nothing is ever removed: who does not find it has read something old.
+        // Configs are never deleted, so a 404 is a stale read. Record it as a read, so that the checker catches it.
         if (status === 404) return { op: "read", value: null, outcome: "ok" };
         return undefined;
       },

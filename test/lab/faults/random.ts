@@ -1,5 +1,5 @@
 /**
- * The same faults on the same hosts for the same seed; the times are the machine's.
+ * Returns a seeded random generator, so that a seed reproduces the choice of faults and hosts, though not the timing.
  * Source: mulberry32, public domain.
  */
 export function seededRandom(seed: number): () => number {

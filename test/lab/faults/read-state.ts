@@ -1,9 +1,8 @@
 /**
- * Prints a manager's applied index and a digest of each table, from its state.db, as JSON; the manager is not
- * locked. Run inside of the host: SQLite resolves links itself, and /proc/PID/root is one that only the kernel can
- * follow.
+ * Prints the applied index and a digest of each table in an unlocked manager's state.db, as JSON. Run it inside the lab
+ * host: SQLite resolves symlinks itself, and only the kernel can follow /proc/PID/root.
  *
- *     nsenter … bun test/lab/faults/read-state.ts /var/lib/shoal
+ * Usage: nsenter … bun test/lab/faults/read-state.ts /var/lib/shoal
  */
 import { createHash } from "node:crypto";
 import { join } from "node:path";
@@ -21,7 +20,7 @@ function digestState(dataDir: string): StateDigest {
   const form = sealedRows(createRowSealer(key));
   const reader = openStateReader(join(dataDir, "state/state.db"), undefined, form);
   try {
-    // One transaction: index and rows of one moment.
+    // Read in one transaction, so that the index and the rows are consistent.
     return reader.read((view) => {
       const hashes = new Map<string, ReturnType<typeof createHash>>();
       for (const { table, body } of bodiesOf(view)) {

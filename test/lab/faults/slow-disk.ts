@@ -1,7 +1,6 @@
 /**
- * A slow disk: the kernel lets a host's agent make only so many writes a second on the device of its
- * /var/lib/shoal (control groups, blkio of version 1 or io of version 2). The agent moves into a group
- * of its own below the lab's, so that removing the lab removes it.
+ * Simulates a slow disk by limiting the agent's write IOPS on /var/lib/shoal with the cgroup v1 blkio controller. The
+ * agent moves into a child of the lab's cgroup, so removing the lab also removes the limit.
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -11,13 +10,13 @@ import type { Lab } from "../../../scripts/lab/lab.ts";
 const BLKIO = "/sys/fs/cgroup/blkio";
 const THROTTLE = "blkio.throttle.write_iops_device";
 
-/** Why no disk can be made slow here; undefined when one can. */
+/** Returns why disk throttling is unavailable on this machine, or undefined if it is available. */
 export function slowDiskObstacle(): string | undefined {
   if (existsSync(join(BLKIO, THROTTLE))) return undefined;
   return `needs ${THROTTLE} of the blkio controller (version 1) in ${BLKIO}`;
 }
 
-/** Slows the host's disk down and returns how to undo it. */
+/** Throttles the host's disk and returns a function that removes the limit. */
 export async function slowDown(
   lab: Lab,
   host: Host,

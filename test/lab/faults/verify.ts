@@ -1,4 +1,7 @@
-/** What must hold after a fault is over: nothing lost, one order, equal states, the wanted tasks. */
+/**
+ * Checks after a fault: no acknowledged write is lost, the history is linearizable, all managers have the same state,
+ * and the desired tasks are running.
+ */
 import { join } from "node:path";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
@@ -13,14 +16,14 @@ export type Findings = {
   acknowledgedCount: number;
   unknownCount: number;
   failedCount: number;
-  /** The longest that a client waited for an acknowledgement. */
+  /** The highest latency of an acknowledged write. */
   slowestWriteMs: number;
 };
 
-/** Lists that every manager must answer alike. */
+/** List endpoints for which every manager must return the same response. */
 const LISTS = ["/configs", "/services", "/networks?filters=%7B%22scope%22%3A%5B%22swarm%22%5D%7D"];
 
-/** Ends the load and checks everything; the cluster must be whole again. */
+/** Stops the load and runs all checks. All faults must have been repaired first. */
 export async function verify(cluster: Cluster, load: Load): Promise<Findings> {
   await load.stop();
   const violations: string[] = [];
@@ -41,7 +44,7 @@ export async function verify(cluster: Cluster, load: Load): Promise<Findings> {
   return { violations, ...countOutcomes(load.history) };
 }
 
-/** With its causes. */
+/** Returns an error's message, followed by the messages of its causes. */
 export function messageOf(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause ? `${error.message} (${messageOf(error.cause)})` : error.message;
@@ -63,7 +66,7 @@ function countOutcomes(history: readonly Operation[]) {
 function checkHistory(load: Load): string[] {
   const { violations, undecidedKeys } = checkLinearizability(load.history);
   const lastReads = load.history.filter(({ process }) => process.endsWith("-end"));
-  // Said by the checker too; this says which.
+  // The linearizability checker also detects lost writes, but this check names them explicitly.
   const isThere = new Set(lastReads.filter(({ value }) => value !== null).map(({ key }) => key));
   const lost = load.history.filter(
     ({ op, outcome, key }) => op === "cas" && outcome === "ok" && !isThere.has(key),
@@ -76,15 +79,15 @@ function checkHistory(load: Load): string[] {
   ];
 }
 
-/** A manager's rows, from its own state.db. */
+/** Reads the state digest directly from a manager's state.db. */
 async function readState(host: Host): Promise<StateDigest> {
   const script = join(import.meta.dir, "read-state.ts");
   const text = await host.run([process.execPath, script, "/var/lib/shoal"]);
-  // What read-state.ts prints.
+  // The cast follows the output of read-state.ts.
   return JSON.parse(text) as StateDigest;
 }
 
-/** All state machines at one index, with the same rows. */
+/** Waits until all managers reach the same applied index, then checks that their tables are identical. */
 export async function checkStates(hosts: readonly Host[]): Promise<void> {
   let last: StateDigest[] = [];
   const isEven = async () => {
@@ -123,7 +126,7 @@ async function checkLists(hosts: readonly Host[]): Promise<void> {
   }
 }
 
-/** The service's containers that really run, over all engines. */
+/** Waits until the engines together run exactly the desired number of the service's containers. */
 export async function checkTasks(cluster: Cluster): Promise<void> {
   let counts: number[] = [];
   try {

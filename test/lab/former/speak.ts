@@ -1,7 +1,8 @@
 /**
- * A manager's old disk that somebody has started again, as far as the others can see: `speak.ts <data dir> <address>
- * <last index> <its term>` connects by the certificate in that directory and, if an index is given, says by consensus
- * that it leads in a term above all others. Prints why the connection ended.
+ * Simulates a former manager that is started again from its old disk.
+ *
+ * `speak.ts <data dir> <address> [<last index> <last term>]` connects with the certificate in the data directory. If an
+ * index is given, it sends a Raft append that claims leadership in a very high term. Prints why the connection closed.
  */
 import { openLock } from "../../../agent/sealing/lock.ts";
 import { encodeFrame } from "../../../core/raft/codec.ts";

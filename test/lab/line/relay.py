@@ -1,6 +1,6 @@
-"""A slow line: what is sent to the managers' port goes through here, and each piece waits on its way, in order.
+"""Simulates a high-latency link: a TCP proxy for the managers' port that delays each chunk and preserves order.
 
-Usage: relay.py PORT DELAY_MS MARK. The firewall sends connections here, but for those with the mark, which are its own.
+Usage: relay.py PORT DELAY_MS MARK. The firewall redirects connections here, except the proxy's own, which carry MARK.
 """
 import asyncio
 import socket

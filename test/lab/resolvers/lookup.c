@@ -1,4 +1,4 @@
-/* Each argument through getaddrinfo (an address through getnameinfo): name, result, ms, what was found. */
+/* Resolves each argument with getaddrinfo (getnameinfo for an address). Prints the name, status, ms and results. */
 #include <arpa/inet.h>
 #include <netdb.h>
 #include <stdio.h>

@@ -1,4 +1,6 @@
-/** The world's name server: on each given address, `*.example` is that address, anything else unknown. */
+/**
+ * A fake upstream DNS server. On each given address it resolves `*.example` to that address; other names are NXDOMAIN.
+ */
 import process from "node:process";
 
 const NAME_ERROR = 3;

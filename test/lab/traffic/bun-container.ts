@@ -1,7 +1,9 @@
-/** Bun in a container: the lab's image has busybox only, so the machine's own Bun is mounted into it. */
+/**
+ * Runs Bun in a container. The lab's image contains only busybox, so the machine's Bun binary is bind-mounted into it.
+ */
 import { existsSync } from "node:fs";
 
-/** Flags of `docker service create` for /bin/bun and, at /traffic, this folder; then `more` of source and target. */
+/** Returns `docker service create` flags that mount Bun at /bin/bun, this folder at /traffic, and the `more` paths. */
 export function bunMounts(...more: (readonly [source: string, target: string])[]): string[] {
   return [
     ...["/lib", "/lib64", "/usr/lib"]

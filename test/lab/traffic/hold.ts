@@ -1,14 +1,14 @@
 /**
- * Keeps one connection and asks on it again and again, until a line comes on standard input; prints
- * `ready` after the first answer and a HoldResult as JSON at the end. Arguments: host, port.
+ * Sends requests on a single connection until a line arrives on standard input. Prints `ready` after the first response
+ * and a HoldResult as JSON at the end. Arguments: host, port.
  */
 import { connect } from "./load.ts";
 
 export type HoldResult = {
   answerCount: number;
-  /** Between two answers. */
+  /** The longest interval between two responses. */
   longestGapMs: number;
-  /** Tasks that answered: one, unless something is very wrong. */
+  /** The distinct responses, which identify the tasks. One connection should only ever reach one task. */
   answers: string[];
   failure?: string;
 };

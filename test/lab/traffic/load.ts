@@ -1,11 +1,11 @@
 /**
- * HTTP load that forgives nothing: a request that gets no whole answer with status 200 is a failure,
- * none is sent again. Half of the users keep their connection while the server lets them, half open
- * one for each request. Runs in a network namespace of the lab, to addresses of the lab only.
+ * HTTP load generator without retries: any request that does not get a complete 200 response is a failure. Half of the
+ * users use keep-alive, and the other half open a connection per request. It runs in a lab network namespace and
+ * targets only lab addresses.
  *
- * Argument: LoadConfig as JSON. Ends after `requestsMin` once a line came on standard input (what was
- * to be watched is over), or at `requestsMax`; prints LoadResult as JSON, and what it is so far for each
- * line `report`.
+ * The argument is a LoadConfig as JSON. The line `report` on standard input prints the LoadResult so far. Any other
+ * line stops the load once `requestsMin` is reached; it also stops at `requestsMax`. The final LoadResult is printed as
+ * JSON.
  */
 import { readFileSync } from "node:fs";
 
@@ -14,7 +14,7 @@ export type LoadConfig = {
   users: number;
   requestsMin: number;
   requestsMax: number;
-  /** Of each user after each request. @default 0 */
+  /** How long each user waits after a request. @default 0 */
   pauseMs?: number;
 };
 export type LoadResult = {
@@ -22,7 +22,7 @@ export type LoadResult = {
   connectionCount: number;
   failures: string[];
   failureCount: number;
-  /** Answers by their text. */
+  /** Response counts by body. */
   answers: Record<string, number>;
 };
 
@@ -45,7 +45,7 @@ async function main(config: LoadConfig): Promise<LoadResult> {
       else isOver = true;
     }
   });
-  // Whoever started this has gone.
+  // Standard input closes when the parent process exits.
   process.stdin.once("end", () => {
     if (!isOver) process.exit(1);
   });
@@ -88,7 +88,7 @@ async function main(config: LoadConfig): Promise<LoadResult> {
   return result;
 }
 
-/** What the kernel knows of the client's socket: whether the question, or an answer, waits there. */
+/** Describes the client socket's TCP state and queues, which show whether a request or response is stuck there. */
 function kernelState(port: number): string {
   const suffix = `:${port.toString(16).toUpperCase().padStart(4, "0")}`;
   const lines = readFileSync("/proc/net/tcp", "latin1").split("\n");
@@ -105,12 +105,15 @@ const clock = (ms: number) => new Date(ms).toISOString().slice(11, -1);
 
 type Answer = { text: string; isLast: boolean };
 export type Connection = {
-  /** The client's. */
+  /** The client's local port. */
   port: number;
   ask(keepsAlive: boolean): Promise<Answer>;
   close(): void;
 };
-/** One HTTP connection. @throws {Error} also for an answer that is not 200, or none in `timeoutMs`. */
+/**
+ * Opens an HTTP connection.
+ * @throws {Error} when connecting fails. `ask` also rejects on a status other than 200, or after `timeoutMs`.
+ */
 export async function connect(
   target: { host: string; port: number },
   timeoutMs = TIMEOUT_MS,
@@ -123,7 +126,7 @@ export async function connect(
     waiting = undefined;
     if (waiter) act(waiter);
   };
-  // Also between two questions, when nobody waits: a question into a dead socket would wait for its time.
+  // Remember a close that happens between requests, so that the next request fails at once instead of timing out.
   const end = (error: Error) => {
     ended ??= error;
     settle(({ reject }) => reject(error));
@@ -153,7 +156,7 @@ export async function connect(
     },
   });
   const socket = await within(opening, "no connection", timeoutMs).catch((error: unknown) => {
-    // It may open yet: nobody would end it.
+    // The connection may still open after the timeout; close it then, so that it does not leak.
     opening.then(
       (late) => late.terminate(),
       () => undefined,
@@ -188,7 +191,7 @@ async function within<T>(work: Promise<T>, what: string, timeoutMs: number): Pro
 }
 
 if (import.meta.main) {
-  // Written by the test.
+  // The cast is safe: the test passes this argument.
   const config = JSON.parse(process.argv[2] ?? "") as LoadConfig;
   console.log(JSON.stringify(await main(config)));
   process.exit(0);

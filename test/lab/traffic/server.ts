@@ -1,10 +1,11 @@
 /**
- * A web server that ends as a good one does: at SIGTERM it takes no more connections, answers what
- * comes on the open ones, each time with `Connection: close`, and exits when none is left or after
- * DRAIN_MS_MAX. Who is sent to it after SIGTERM is refused.
- * Environment: PORT, VERSION. An answer is `<version> <client's address>`. With UDP_PORT, datagrams too
- * are answered, until the end: `<what came> <version> <client's address>`. With STARTS_FILE, a line is
- * added to it once it listens: the version, when the program began and now, in milliseconds.
+ * A web server with graceful shutdown. On SIGTERM it refuses new connections, answers requests on open ones with
+ * `Connection: close`, and exits when none is left or after DRAIN_MS_MAX.
+ *
+ * Environment:
+ * - PORT, VERSION: the response is `<version> <client address>`.
+ * - UDP_PORT: also answers datagrams until it exits, with `<payload> <version> <client address>`.
+ * - STARTS_FILE: once listening, appends `<version> <process start ms> <now ms>` to this file.
  */
 import { appendFileSync } from "node:fs";
 
@@ -59,13 +60,13 @@ if (udpPort !== undefined) {
         const text = `${bytes.toString("latin1")} ${process.env["VERSION"] ?? ""} ${address}`;
         socket.send(text, port, address);
       },
-      // "Refused": an asker that has gone.
+      // Ignore ECONNREFUSED from a client that has gone away.
       error: () => undefined,
     },
   });
 }
 
-// Bun tells a refused datagram so, too.
+// Bun also raises the ICMP error for a datagram as an uncaught exception.
 process.on("uncaughtException", (error) => {
   if (!/ECONNREFUSED|EHOSTUNREACH|ENETUNREACH/.test(String(error))) throw error;
 });

@@ -1,7 +1,7 @@
-"""What Bun's sockets cannot do. Prints one line of JSON.
+"""Socket operations that Bun does not support. Prints one line of JSON.
 
-collide HOST:PORT...   one local port to several addresses at once; what each connection answers
-halfclose HOST PORT    ends the sending side after the request; the answer that comes, or the error
+collide HOST:PORT...   connects from one local port to several addresses at once; prints each response
+halfclose HOST PORT    shuts down the sending side after the request; prints the response or the error
 """
 import json
 import socket
@@ -39,7 +39,7 @@ def collide(targets):
             answers.append(ask(connection))
         except OSError as error:
             answers.append(repr(error))
-    # All are open: each still answers.
+    # With all connections open, check that each still responds.
     for place, (connection, _) in enumerate(connections):
         try:
             answers[place] = [answers[place], ask(connection)]

@@ -1,19 +1,19 @@
-/** load.ts as a process, wherever it is to run. */
+/** Starts and controls load.ts as a child process. */
 import { join } from "node:path";
 import type { LoadConfig, LoadResult } from "./load.ts";
 
-/** The program outside of containers. */
+/** The command that runs load.ts outside a container. */
 export const LOAD_COMMAND = [process.execPath, join(import.meta.dir, "load.ts")];
 
 export type Load = {
   soFar(): Promise<LoadResult>;
-  /** Ends it after `requestsMin`. */
+  /** Stops the load once it has sent `requestsMin` requests, and returns the result. */
   stop(): Promise<LoadResult>;
-  /** For who is not interested any more; also after an end. */
+  /** Kills the process without collecting a result. Safe to call after it has exited. */
   kill(): void;
 };
 
-/** `command`: the program, with what brings it to its place. */
+/** Starts the load. `command` runs load.ts, including any wrapper that enters a namespace or container. */
 export function startLoad(command: readonly string[], config: LoadConfig): Load {
   const child = Bun.spawn([...command, JSON.stringify(config)], { stdin: "pipe", stdout: "pipe" });
   const lines = linesOf(child.stdout);
@@ -22,7 +22,7 @@ export function startLoad(command: readonly string[], config: LoadConfig): Load 
     await child.stdin.flush();
     const { value } = await lines.next();
     if (value === undefined) throw new Error(`The load has ended with code ${await child.exited}`);
-    // Printed by load.ts.
+    // The cast follows the output of load.ts.
     return JSON.parse(value) as LoadResult;
   };
   return {

@@ -1,6 +1,6 @@
 /**
- * Sends a datagram each 100 ms from one port to `<address> <port>` (a host of the lab) and prints each answer
- * as a line. Ends by itself after twenty minutes.
+ * Sends a datagram every 100 ms from one source port to `<address> <port>` (a lab host) and prints each response on a
+ * line. Exits after twenty minutes.
  */
 import { argv } from "node:process";
 
@@ -11,7 +11,7 @@ const [address = "", port = ""] = argv.slice(2);
 const socket = await Bun.udpSocket({
   socket: {
     data: (_, bytes) => console.log(bytes.toString("latin1").trim()),
-    // "Refused": nobody is there yet, or any more.
+    // Ignore ECONNREFUSED: the server is not running yet, or has stopped.
     error: () => undefined,
   },
 });
@@ -19,7 +19,7 @@ setInterval(() => {
   try {
     socket.send("x", Number(port), address);
   } catch {
-    // as above: the kernel tells an earlier refusal now
+    // The kernel may report an earlier datagram's ECONNREFUSED on this send.
   }
 }, PERIOD_MS);
 setTimeout(() => process.exit(0), LIFE_MS);

@@ -1,4 +1,4 @@
-/** What is tried of upgrades, by name; each in a lab of its own. */
+/** The upgrade scenarios. Each runs in its own lab. */
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { runDisk } from "./disk.ts";
 import { type Move, runMoves, type Versions } from "./moves.ts";
@@ -6,17 +6,17 @@ import { runRefusals } from "./refusals.ts";
 import type { StepReport } from "./steps.ts";
 
 export type Case = {
-  /** Those of one kind are chosen together. */
+  /** The group by which `scripts/upgrade.ts --only` selects cases. */
   kind: string;
   name: string;
   hosts: number;
   run(lab: Lab, versions: Versions, onStep: (report: StepReport) => void): Promise<StepReport[]>;
 };
 
-/** With one and with two hosts upgraded, managers of both versions lead while people work. */
+/** In a mixed cluster, run the workload under a leader of each version. */
 const MIXED: Move[] = ["lead old", "work", "lead new", "work"];
 
-/** Host by host, in every order. */
+/** Upgrades one host at a time, in every possible order. */
 export const ORDERS: Record<string, Move[]> = {
   "123": ["h1 new", ...MIXED, "h2 new", ...MIXED, "h3 new", "work"],
   "132": ["h1 new", ...MIXED, "h3 new", ...MIXED, "h2 new", "work"],
@@ -26,7 +26,7 @@ export const ORDERS: Record<string, Move[]> = {
   "321": ["h3 new", ...MIXED, "h2 new", ...MIXED, "h1 new", "work"],
 };
 
-/** The same in short: who has founded the cluster leads first, and is upgraded last. */
+/** The short form: the bootstrap node is the first leader and is upgraded last. */
 export const SHORT_MOVES: Move[] = ["h2 new", "work", "h3 new", "lead new", "work", "h1 new"];
 
 const BACK_FROM_THE_MIDDLE: Move[] = [
@@ -39,7 +39,9 @@ const BACK_FROM_THE_MIDDLE: Move[] = [
   "h2 old",
   "work",
 ];
-/** At once: the cluster's level rises a minute after the last host, and then it is too late. */
+/**
+ * Rolls back immediately, because the feature level rises a minute after the last upgrade and then prevents rollback.
+ */
 const BACK_FROM_THE_END: Move[] = [
   "h1 new",
   "h2 new",

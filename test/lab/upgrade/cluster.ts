@@ -1,11 +1,11 @@
-/** A cluster whose managers run different versions: who runs what, and who leads. */
+/** A cluster whose managers run different versions, with control over each host's version and over the leader. */
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { get } from "../chaos/cluster-state.ts";
 
 export type Version = {
-  /** For people. */
+  /** Display name. */
   name: string;
   binary: string;
 };
@@ -14,32 +14,32 @@ export type MixedCluster = {
   lab: Lab;
   managers: readonly Host[];
   versionOf(host: Host): Version;
-  /** Returns when the host is in again. */
+  /** Replaces the host's agent and waits until all managers are ready. */
   install(host: Host, version: Version): Promise<void>;
   leader(): Promise<Host>;
-  /** A manager of that version leads afterwards: who leads now is restarted, if it is another's. */
+  /** Restarts the leader until a manager of this version is elected, and returns that manager. */
   letLead(version: Version): Promise<Host>;
 };
 
 /**
- * Managers of the first release move the tasks of a host whose agent is away for four of these. With the default of 1 s
- * a busy machine would decide whether an upgrade moves any.
+ * Managers of the first release reschedule a host's tasks after four missed heartbeats. With the default of 1 s, an
+ * agent restart on a busy machine could take long enough to trigger that.
  */
 const HEARTBEAT = "30s";
 const HANDOVERS_MAX = 5;
 
-// Docker's API, as far as it is read.
+// The subset of Docker's API types that this file reads.
 type ApiNode = {
   Description: { Hostname: string };
   Status: { State: string };
   ManagerStatus?: { Leader?: boolean; Reachability: string };
 };
 
-/** Founds a cluster by the CLI; hosts that are in one leave it. */
+/** Creates a new cluster with the CLI. Hosts first leave any cluster that they are in. */
 export async function formCluster(options: {
   lab: Lab;
   version: Version;
-  /** The first founds it. */
+  /** The first manager runs `swarm init`. */
   managers: readonly Host[];
   workers?: readonly Host[];
 }): Promise<MixedCluster> {
@@ -62,9 +62,9 @@ export async function formCluster(options: {
 
   const versionOf = (host: Host) => versions.get(host) ?? version;
   const leader = () => waitManagers(managers);
-  /** One restart of who leads; the heirs are not sure to follow it. */
+  /** Restarts the leader once, so that one of `heirs` is likely, but not certain, to be elected. */
   const handOver = async (old: Host, heirs: readonly Host[]) => {
-    // The longest log takes over: those that are not to lead miss an entry.
+    // Raft elects a node with the longest log, so suspend the other candidates while one more entry is written.
     const others = managers.filter((host) => host !== old && !heirs.includes(host));
     const asleep = others.flatMap((host) => host.pid("agent") ?? []);
     for (const pid of asleep) process.kill(pid, "SIGSTOP");
@@ -101,20 +101,20 @@ export async function formCluster(options: {
   };
 }
 
-/** As install.sh: the agent ends by SIGTERM, its binary is replaced, it starts. */
+/** Upgrades like install.sh: stops the agent with SIGTERM, replaces its binary and starts it. */
 export async function replaceAgent(host: Host, version: Version): Promise<void> {
   if (host.isAgentAlive()) await host.killAgent("SIGTERM");
   await host.install(version.binary);
   await host.startAgent();
 }
 
-/** @throws {CommandError} with what the CLI says. */
+/** @throws {CommandError} with the CLI's output when the join fails. */
 export async function join(host: Host, manager: Host, role: "manager" | "worker"): Promise<void> {
   const token = await manager.docker("swarm", "join-token", "-q", role);
   await host.docker("swarm", "join", "--token", token, `${manager.address}:2377`);
 }
 
-/** Waits until each of them says that all are ready and reachable, and who leads; returns that one. */
+/** Waits until the managers agree that all are ready and reachable and on who leads. Returns the leader. */
 export async function waitManagers(managers: readonly Host[]): Promise<Host> {
   let said = "";
   return waitFor(`${managers.length} ready managers`, async () => {

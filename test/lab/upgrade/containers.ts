@@ -1,4 +1,4 @@
-/** What really runs: the engines' containers of tasks, which no upgrade of agents may touch. */
+/** Lists task containers directly from the engines, to check that an agent upgrade replaces none. */
 import type { Host } from "../../../scripts/lab/host.ts";
 import { TASK_ID_LABEL } from "../../../agent/host/engine-labels.ts";
 
@@ -7,7 +7,7 @@ const TIMEOUT_MS = 20_000;
 
 export type Running = Map<string, { service: string; host: string }>;
 
-/** The running ones by id, of all services but those named. */
+/** Returns the running task containers by ID, excluding the services in `except`. */
 export async function runningContainers(
   hosts: readonly Host[],
   except: readonly string[] = [],
@@ -21,7 +21,7 @@ export async function runningContainers(
         keepalive: false,
         signal: AbortSignal.timeout(TIMEOUT_MS),
       });
-      // Docker's API.
+      // The cast follows Docker's API.
       const containers = (await answer.json()) as { Id: string; Labels: Record<string, string> }[];
       for (const { Id, Labels } of containers) {
         const service = Labels[SERVICE_LABEL] ?? "";
@@ -32,7 +32,7 @@ export async function runningContainers(
   return found;
 }
 
-/** Containers that ended, and those that came in their place or beside them. */
+/** Describes the containers that stopped or started between two listings. */
 export function replacements(before: Running, after: Running): string[] {
   const missing = (from: Running, others: Running, what: string) =>
     [...from].flatMap(([id, { service, host }]) =>

@@ -1,6 +1,6 @@
 /**
- * What the old version left on disk, opened by the new one: a worker's, the only manager's (locked, if so
- * wished), and a backup that the old version made.
+ * Checks that the new version opens the old version's data: a worker's directory, a single manager's directory
+ * (optionally autolocked), and a backup.
  */
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
@@ -15,7 +15,7 @@ const PASSPHRASE = "/var/lib/docker/passphrase";
 
 const infoOf = (host: Host, field: string) => host.docker("info", "-f", `{{.Swarm.${field}}}`);
 
-/** Host 1 is the manager, host 2 its worker. */
+/** Runs the scenario with host 1 as the manager and host 2 as the worker. */
 export async function runDisk(
   lab: Lab,
   versions: Versions,
@@ -42,7 +42,7 @@ export async function runDisk(
       await manager.docker("swarm", "update", "--autolock=true");
       unlockKey = await manager.docker("swarm", "unlock-key", "-q");
     }
-    // Of a locked cluster the unlock key is the passphrase.
+    // With autolock, the unlock key is the backup's passphrase.
     const passphrase = isLocked ? unlockKey : "open sesame";
     await manager.run(["sh", "-c", `umask 077; cat > ${PASSPHRASE}`], { stdin: passphrase });
     const flags = isLocked ? [] : ["--passphrase-file", PASSPHRASE];
@@ -68,7 +68,7 @@ export async function runDisk(
     await manager.docker("swarm", "leave", "--force");
     await manager.run(["shoal", "restore", BACKUP, "--passphrase-file", PASSPHRASE]);
     const nodes = await manager.docker("node", "ls", "--format", "{{.ID}} {{.Hostname}} {{.Self}}");
-    // The manager that it was before is a worker that will not come back.
+    // After a restore, the host's previous node entry is a worker that will never reconnect, so remove it.
     const former = nodes.split("\n").find((line) => line.endsWith(` ${manager.name} false`));
     if (former === undefined) throw new Error(`The former manager is not listed: ${nodes}`);
     await manager.docker("node", "rm", "--force", former.split(" ")[0] ?? "");

@@ -1,4 +1,4 @@
-/** What every manager must say alike, whatever its version: the lists of Docker's API. */
+/** Compares the Docker API's object lists, which must be the same on every manager regardless of its version. */
 import type { Host } from "../../../scripts/lab/host.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { get } from "../chaos/cluster-state.ts";
@@ -6,25 +6,28 @@ import { get } from "../chaos/cluster-state.ts";
 const LISTS = ["services", "tasks", "nodes", "secrets", "configs", "networks"] as const;
 const SHOWN_MAX = 5;
 
-/** Docker's API, as far as it is read. */
+/** The subset of Docker's API types that this file reads. */
 type Item = { ID?: string; Id?: string; Scope?: string; Spec?: unknown };
 export type Lists = Record<(typeof LISTS)[number], Record<string, Item>>;
 
-/** By id. @throws {Error} when the manager does not answer, or not from the newest state. */
+/**
+ * Returns each list, keyed by object ID.
+ * @throws {Error} when the manager does not respond, or its response is stale.
+ */
 export async function readLists(manager: Host): Promise<Lists> {
   const entries = LISTS.map(async (list) => {
     const items = await get<Item[]>(manager, `/${list}`);
-    // The engine's own networks are each host's.
+    // Skip local networks, which differ between hosts.
     const shared = items.filter(({ Scope }) => Scope === undefined || Scope === "swarm");
     return [list, Object.fromEntries(shared.map((item) => [item.ID ?? item.Id ?? "", item]))];
   });
-  // Each entry has a name of LISTS.
+  // The cast is safe: there is one entry for each name in LISTS.
   return Object.fromEntries(await Promise.all(entries)) as Lists;
 }
 
 /**
- * Where two answers differ, as paths with both values. `isSameVersion` false: a field that one of the two versions
- * does not tell is no difference.
+ * Returns the paths at which two responses differ, with both values. If `isSameVersion` is false, a field that only one
+ * version returns is ignored.
  */
 export function differences(one: unknown, other: unknown, isSameVersion: boolean): string[] {
   const found: string[] = [];
@@ -34,7 +37,7 @@ export function differences(one: unknown, other: unknown, isSameVersion: boolean
       if (a !== b) found.push(`${path}: ${JSON.stringify(a)} and ${JSON.stringify(b)}`);
       return;
     }
-    // The first two levels are lists and ids, of which none may be missing.
+    // The first two levels are list names and object IDs, which must never be missing.
     const isDeep = path.includes("/");
     for (const key of new Set([...Object.keys(a), ...Object.keys(b)])) {
       look(a[key], b[key], path === "" ? key : `${path}/${key}`, isDeep && !Array.isArray(a));
@@ -44,10 +47,10 @@ export function differences(one: unknown, other: unknown, isSameVersion: boolean
   return found;
 }
 
-/** What users asked for and have no more, or have otherwise, whatever became of nodes and tasks. */
+/** Returns the changes to the desired state: service specs, secrets, configs and networks. Ignores nodes and tasks. */
 export function lostWishes(before: Lists, after: Lists): string[] {
   const wishesOf = ({ services, secrets, configs, networks }: Lists) => {
-    // The rest of a service is what managers make of it.
+    // Compare only the spec, because the managers maintain the other service fields.
     const specs = Object.entries(services).map(([id, { Spec }]) => [id, { Spec }] as const);
     return { services: Object.fromEntries(specs), secrets, configs, networks };
   };
@@ -59,8 +62,8 @@ function isObject(value: unknown): value is Record<string, unknown> {
 }
 
 /**
- * Waits until all managers give the same lists, and returns them.
- * @throws {Error} naming the managers and what they say.
+ * Waits until all managers return the same lists, and returns them.
+ * @throws {Error} with the differences when the managers do not converge.
  */
 export async function waitEqualLists(
   managers: readonly { host: Host; version: string }[],

@@ -1,4 +1,4 @@
-/** An upgrade of three managers as a list of moves; after each, what steps.ts says must hold. */
+/** Describes an upgrade of three managers as a list of moves. The checks in steps.ts run after each move. */
 import { unreachable } from "../../../core/assert.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
@@ -10,22 +10,20 @@ import { changedBy, createAll, waitSettled, work } from "./work.ts";
 
 export type Versions = { old: Version; new: Version };
 
-/** The agent's API, as far as it is read. */
+/** The subset of the agent's status response that this file reads. */
 type Status = { level: { cluster: number; heldBackBy: string[] } };
 
 export type Move =
-  /** That host gets the agent of that version. */
+  /** Installs that version on that host. */
   | `h${1 | 2 | 3} ${keyof Versions}`
-  /** A manager of that version leads from now on. */
+  /** Makes a manager of that version the leader. */
   | `lead ${keyof Versions}`
-  /** Deployments, secrets, jobs, through all managers (work.ts). */
+  /** Runs deployments, secrets and jobs through all managers (work.ts). */
   | "work"
-  /** All hosts lose power at once, and come back. */
+  /** Cuts the power of all hosts at once, then restarts them. */
   | "power";
 
-/**
- * Forms a cluster of the old version on all hosts of the lab, and makes the moves. One that fails is the last.
- */
+/** Forms a cluster of the old version on all lab hosts and runs the moves, stopping at the first failure. */
 export async function runMoves(
   lab: Lab,
   versions: Versions,
@@ -54,7 +52,7 @@ export async function runMoves(
   return steps.reports;
 }
 
-/** False when nothing after it makes sense. */
+/** Runs one move. Returns false if it failed and the scenario cannot continue. */
 async function makeMove(
   move: Move,
   place: { cluster: MixedCluster; versions: Versions; steps: Steps; round: number },
@@ -96,7 +94,10 @@ async function makeMove(
   }
 }
 
-/** A label that the first release does not know waits for the last of its managers, each of which is named. */
+/**
+ * Checks that a label unknown to the first release is rejected while managers of that release remain, and that the
+ * error names those managers.
+ */
 async function newLabelProblems(cluster: MixedCluster, versions: Versions): Promise<string[]> {
   const manager = cluster.managers.find((host) => cluster.versionOf(host) === versions.new);
   if (!manager) return [];
@@ -114,7 +115,7 @@ async function newLabelProblems(cluster: MixedCluster, versions: Versions): Prom
   return code !== 0 && isNamed ? [] : [`a new label is not refused as it should be: "${stderr}"`];
 }
 
-/** Everything of the hosts is killed at once; gives what of the cluster's state is not as before. */
+/** Power-cycles all hosts at once, and returns any changes to the cluster's desired state. */
 async function cutPower(cluster: MixedCluster, steps: Steps): Promise<string[]> {
   const { hosts } = cluster.lab;
   const before = await steps.lists();

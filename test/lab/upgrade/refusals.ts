@@ -1,6 +1,6 @@
 /**
- * Hosts with the old version and a cluster of a higher feature level: a joiner is refused, a manager that comes back is
- * no part of the cluster; both are told what to do, and neither changes anything.
+ * Tests an old binary against a cluster with a higher feature level. A join is rejected, and a returning manager cannot
+ * participate. In both cases the error says how to fix it, and the cluster is unchanged.
  */
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
@@ -13,7 +13,7 @@ import { createAll, waitSettled } from "./work.ts";
 
 const CURE = /Install the cluster's version|install the cluster's version/;
 
-/** Gives what is wrong with a refusal; none: it names the cure. */
+/** Checks that `act` fails with an error that tells the user to upgrade. Returns the problems found. */
 async function refusalProblems(what: string, act: () => Promise<unknown>): Promise<string[]> {
   try {
     await act();
@@ -24,7 +24,7 @@ async function refusalProblems(what: string, act: () => Promise<unknown>): Promi
   }
 }
 
-/** The cluster has the new version's level from its first moment. */
+/** Creates the cluster with the new version, so that it starts at the new feature level. */
 export async function runRefusals(
   lab: Lab,
   versions: Versions,
@@ -61,7 +61,7 @@ export async function runRefusals(
     await join(third, first, "manager");
     managers = [...lab.hosts];
   };
-  /** As one that was off while the others were upgraded, and is started again. */
+  /** Simulates a manager that was offline while the others were upgraded, and returns with the old version. */
   const comeBack = async () => {
     const before = await steps.lists();
     const running = await runningContainers([third]);

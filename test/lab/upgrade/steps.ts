@@ -1,6 +1,6 @@
 /**
- * Steps of an upgrade under traffic, and what must hold after each: everything wanted runs, all managers list the
- * same, no request was lost, and no container was replaced but of services that the step itself changes.
+ * Runs upgrade steps under traffic. After each step it checks that all desired tasks run, all managers return the same
+ * lists, no request failed, and no container was replaced except in services that the step changes.
  */
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
@@ -15,34 +15,34 @@ export type StepReport = {
   requests: number;
   lost: number;
   replaced: number;
-  /** Everything that is not as it should be, in words. */
+  /** One message per failed check. */
   problems: string[];
 };
 
 export type StepOptions = {
-  /** Services whose containers may come and go. */
+  /** Services whose containers the step may replace. */
   changed?: readonly string[];
-  /** Containers end by it, and requests with them: neither is counted. */
+  /** The step stops containers on purpose, so replaced containers and failed requests are not counted. */
   isOutage?: boolean;
 };
 
 export type Steps = {
-  /** `act` may give what it found wrong. False: it failed, and nothing after it makes sense. */
+  /** Runs `act`, which may return problems, and then the checks. Returns false if the scenario cannot continue. */
   step(title: string, act: () => Promise<string[] | void>, options?: StepOptions): Promise<boolean>;
   lists(): Promise<Lists>;
-  /** Ends the traffic. */
+  /** Stops the traffic. */
   close(): void;
   reports: StepReport[];
 };
 
-/** Steady, and little enough that agents get the processor too. */
+/** Steady load that is light enough to leave CPU time for the agents. */
 const LOAD = { users: 8, pauseMs: 15, requestsMin: 0, requestsMax: Number.MAX_SAFE_INTEGER };
 
-/** Starts traffic to the published ports of work.ts through all of `hosts`, whose containers are watched. */
+/** Starts traffic to the published ports of work.ts through all `hosts`, and returns a runner for steps. */
 export function createSteps(options: {
   lab: Lab;
   hosts: readonly Host[];
-  /** With what they run: who are the same must say the same to the last field. */
+  /** Returns the managers and their versions. Managers of the same version must return identical lists. */
   managers(): { host: Host; version: string }[];
   onStep(report: StepReport): void;
 }): Steps {
@@ -87,7 +87,7 @@ export function createSteps(options: {
 
 type Traffic = {
   stop(): void;
-  /** What came since the last call. */
+  /** Returns the requests and failures since the previous call. */
   sinceLast(): Promise<{ requests: number; lost: number; texts: string[] }>;
 };
 
@@ -105,14 +105,14 @@ function startTraffic(lab: Lab, hosts: readonly Host[]): Traffic {
       counted = { requests: requestCount, lost: failureCount };
       const lost = failureCount - last.lost;
       const texts = failures.slice(last.lost);
-      // Only the first of all are told in words.
+      // load.ts keeps the messages of only the first few failures.
       if (lost > texts.length) texts.push(`${lost - texts.length} more requests failed`);
       return { requests: requestCount - last.requests, lost, texts };
     },
   };
 }
 
-/** A line, and one for each thing that was wrong. */
+/** Formats a step's report: a summary line, then one line per problem. */
 export function describeStep(report: StepReport): string {
   const time = `${report.seconds.toFixed(1).padStart(6)} s`;
   const counts = `${report.requests} requests, ${report.lost} lost, ${report.replaced} containers replaced`;

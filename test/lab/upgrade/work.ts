@@ -1,17 +1,17 @@
 /**
- * What people run and do while their cluster is upgraded: services under traffic, one with state, a global one, a
- * stack, jobs, secrets. Commands go to all managers in turn.
+ * The workload that runs during an upgrade: services under traffic, a stateful service, a global service, a stack, jobs
+ * and secrets. Commands are sent to the managers in round-robin order.
  */
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { get } from "../chaos/cluster-state.ts";
 import { bunMounts } from "../traffic/bun-container.ts";
 
-/** Nobody ever changes it. */
+/** Published port of the service that is never updated. */
 export const STEADY_PORT = 8_080;
-/** Updated in every round. */
+/** Published port of the service that is updated in every round. */
 export const CHANGING_PORT = 8_081;
-/** Of every service that is there from the start. */
+/** The secret that all initial services use. */
 export const PASSWORD = { name: "password", text: "swordfish" };
 
 const QUICK = "--detach --no-resolve-image --restart-delay 200ms".split(" ");
@@ -20,12 +20,13 @@ const SERVER = ["lab:latest", "/bin/bun", "/traffic/server.ts"];
 const create = (manager: Host, line: string, ...more: string[]) =>
   manager.docker("service", "create", ...QUICK, ...line.split(" "), ...more);
 
-/** What is there before the first step. */
+/** Creates the initial network, secret and services. */
 export async function createAll(manager: Host): Promise<void> {
   await manager.docker("network", "create", "-d", "overlay", "shop");
   await manager.run(["docker", "secret", "create", PASSWORD.name, "-"], { stdin: PASSWORD.text });
   const used = `--network shop --secret ${PASSWORD.name}`;
-  // A program that does not listen yet is not the upgrade's fault.
+  // The health check keeps traffic away from a server that is not listening yet, which would look like an upgrade
+  // failure.
   const health = ["--health-cmd", "wget -q -O /dev/null http://127.0.0.1/"];
   const web = (name: string, port: number, more: string) =>
     create(
@@ -45,15 +46,16 @@ export async function createAll(manager: Host): Promise<void> {
   );
 }
 
-/** The services that round `round` changes: their containers may come and go. */
+/** Returns the services that this round changes, whose containers may therefore be replaced. */
 export const changedBy = (round: number) => [
   "changing",
   ...[round - 1, round].flatMap((some) => [`app${some}`, `job${some}`, `stack_web${some}`]),
 ];
 
 /**
- * Deploys, updates, runs jobs, and removes what the round before has made. `managers` take turns.
- * @throws {Error} when a command fails, or a task does not see its secret.
+ * Runs one round: deploys, updates, runs jobs, and removes the previous round's objects. Commands rotate among
+ * `managers`.
+ * @throws {Error} when a command fails, or a task cannot read its secret.
  */
 export async function work(managers: readonly Host[], round: number): Promise<void> {
   let turn = round;
@@ -120,7 +122,7 @@ export async function mustRead(
   if (readerCount === 0) throw new Error(`No task of ${service} runs`);
 }
 
-// Docker's API, as far as it is read.
+// The subset of Docker's API types that this file reads.
 type ApiService = {
   ID: string;
   Spec: { Name: string; Mode: Record<string, unknown> };
@@ -147,7 +149,7 @@ async function waitUpdated(manager: Host, service: string, env: string): Promise
   });
 }
 
-/** Waits until all updates are through, all jobs complete, and what is wanted runs, and nothing else. */
+/** Waits until all updates and jobs are complete and exactly the desired tasks are running. */
 export async function waitSettled(manager: Host): Promise<void> {
   await waitFor(
     "all tasks to be as wanted",

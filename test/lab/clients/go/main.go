@@ -1,5 +1,5 @@
-// The Go client as tools use it, unchanged, against a swarm of one manager: prints what it saw as
-// JSON for scripts/go-client.ts. Any error ends it with its text.
+// Runs the unmodified Docker Go client against a single-manager swarm and prints the results as
+// JSON for scripts/go-client.ts. On any error it prints the message and exits.
 package main
 
 import (
@@ -33,7 +33,7 @@ func must(err error) {
 	}
 }
 
-// until asks again and again, for a bounded time, whether something is so.
+// until polls isSo until it returns true, for at most waitMax.
 func until(what string, isSo func() bool) {
 	for end := time.Now().Add(waitMax); !isSo(); time.Sleep(waitStep) {
 		if time.Now().After(end) {
@@ -94,7 +94,7 @@ func main() {
 	must(json.NewEncoder(os.Stdout).Encode(seen))
 }
 
-// watch gives "type action" of each event of the cluster.
+// watch streams each cluster event as "type action".
 func watch(ctx context.Context, cli *client.Client) (<-chan string, <-chan error) {
 	told := make(chan string, 1000)
 	messages, errors := cli.Events(ctx, types.EventsOptions{
@@ -202,7 +202,7 @@ func running(ctx context.Context, cli *client.Client, wanted int) {
 	})
 }
 
-// scale reads, changes and writes, as every tool does; a version that is old is refused.
+// scale does a read-modify-write of the service and reports whether a stale version is rejected.
 func scale(ctx context.Context, cli *client.Client, id string) bool {
 	service, _, err := cli.ServiceInspectWithRaw(ctx, id, types.ServiceInspectOptions{})
 	must(err)
@@ -251,7 +251,7 @@ func labelNode(ctx context.Context, cli *client.Client, id string) bool {
 	return len(nodes) == 1 && nodes[0].ManagerStatus.Leader && after.Spec.Labels["go"] == "yes"
 }
 
-// refusals are of the kinds that tools tell apart.
+// refusals checks that errors have the types that client tools distinguish.
 func refusals(ctx context.Context, cli *client.Client, secretID string) {
 	_, _, err := cli.ServiceInspectWithRaw(ctx, "nosuch", types.ServiceInspectOptions{})
 	seen["not found"] = client.IsErrNotFound(err)

@@ -1,4 +1,4 @@
-/** A program that says of itself what a shoal does, and whose agent does nothing, for ever, whoever asks it to end. */
+/** A broken upgrade binary: it reports a version like shoal, but its agent hangs forever and ignores SIGTERM. */
 if (process.argv.includes("--json")) {
   console.log(JSON.stringify({ version: "9.9.9", commit: "hangs", level: 99 }));
 } else {
