@@ -35,8 +35,9 @@ test("the package contains only the product's files", () => {
   expect(files).toContain("agent/main.ts");
   const strangers = files.filter(
     (path) =>
-      !/^(?:agent|core|net)\/.*\.tsx?$|^agent\/manual\/[a-z]+\.md$|^agent\/ui\/page\//.test(path) &&
-      !["agent/shoal.sh", "package.json", "README.md", "LICENSE"].includes(path),
+      !/^(?:agent|core|net)\/.*\.tsx?$|^agent\/manual\/[a-z-]+\.md$|^agent\/client\/console\/page\//.test(
+        path,
+      ) && !["agent/shoal.sh", "package.json", "README.md", "LICENSE"].includes(path),
   );
   expect(strangers).toEqual([]);
 });
