@@ -101,15 +101,6 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
     // Discard the exit event if the container has been started again since.
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) ends.delete(id);
   };
-  const containersByTask = () => {
-    const containers = new Map<string, ObservedContainer>();
-    for (const container of seen.values()) {
-      const { taskId, id } = container;
-      if (!containers.has(taskId) || isKnown(taskId, id)) containers.set(taskId, container);
-    }
-    return containers;
-  };
-
   /** Takes the stale containers, except those of busy tasks and those with an inspection in flight. */
   const takeStale = (busyTaskIds: ReadonlySet<string>) => {
     const refs: string[] = [];
@@ -199,7 +190,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
         throw error;
       }
       return {
-        containers: containersByTask(),
+        containers: containersByTask(seen, isKnown),
         networks,
         // An inspection may have started before its container's task was known.
         unansweredTaskIds: new Set(
@@ -208,6 +199,19 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
       };
     },
   };
+}
+
+/** Indexes the containers by task ID. If a task has several, prefers the container named in its last status. */
+function containersByTask(
+  seen: ReadonlyMap<string, ObservedContainer>,
+  isKnown: ObserverPorts["isKnown"],
+): Map<string, ObservedContainer> {
+  const containers = new Map<string, ObservedContainer>();
+  for (const container of seen.values()) {
+    const { taskId, id } = container;
+    if (!containers.has(taskId) || isKnown(taskId, id)) containers.set(taskId, container);
+  }
+  return containers;
 }
 
 /** An idle timer: `reached` resolves once `interrupt` has not been called for `durationMs`. */
