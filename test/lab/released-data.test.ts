@@ -172,6 +172,8 @@ async function expectContent(cluster: Cluster, registry: Registry): Promise<void
   expect(await readCredentials(host, autolock)).toEqual(written);
 
   const image = imageOf(host, registry);
+  // After a restore the task is rescheduled. Wait for it, or it could start late and be taken for the new one.
+  await runningContainer(host);
   await host.docker("service", "scale", "-d", "app=0");
   await waitFor("the old task to stop", async () => (await host.engine("ps", "-q")) === "");
   await host.engine("rmi", "--force", image);
