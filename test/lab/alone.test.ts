@@ -1,8 +1,8 @@
-/** A host that comes back after a power cut and finds no manager; one whose agent is older than its files. */
+/** A worker that reboots after a power cut while no manager is reachable, and agents whose data has a newer format. */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
-/** Prints the format of the database that is named first, and gives it the second one. */
+/** Takes a database path and a version. Prints the database's format version, then sets it to the given one. */
 const EXCHANGE_FORMAT = `
   const [path, version] = process.argv.slice(-2);
   const db = new (require("bun:sqlite").Database)(path);
@@ -10,7 +10,7 @@ const EXCHANGE_FORMAT = `
   db.run("PRAGMA user_version = " + version);
   db.close();`;
 
-describeLab("a worker on its own after a power cut", { hosts: 2, agents: true }, (made) => {
+describeLab("a worker without managers after a power cut", { hosts: 2, agents: true }, (made) => {
   let lab: Lab;
   const docker = (line: string, ...more: string[]) =>
     lab.host(1).docker(...line.split(" "), ...more);
@@ -27,8 +27,8 @@ describeLab("a worker on its own after a power cut", { hosts: 2, agents: true },
     );
   });
 
-  test("runs again what it had, with its secrets and ports, and the managers find it so", async () => {
-    // What it serves alone is what it was told last, and had the time to write down.
+  test("restarts its containers with their secrets and ports, and the manager keeps those tasks", async () => {
+    // Without managers the worker serves from its saved endpoint table, so wait until the table is on disk.
     await waitFor("the table on disk", async () => {
       const table = await lab.host(2).run(["cat", "/var/lib/shoal/mesh/mesh-table.json"]);
       return table.split('"isReady":true').length === 3;
@@ -59,12 +59,12 @@ describeLab("a worker on its own after a power cut", { hosts: 2, agents: true },
     expect((await containers()).split("\n").toSorted()).toEqual(before.split("\n").toSorted());
   });
 
-  // What an older program finds after a downgrade; of the manager the log, of the worker what its reconciler keeps.
+  // Simulates a downgrade by raising the format version of the manager's Raft log and of the worker's task store.
   test.each([
     [1, "raft/raft.db"],
     [2, "node/node.db"],
   ])(
-    "host %d does not start on a newer %s, says why, and what runs goes on",
+    "host %d refuses a newer format of %s, reports the reason, and keeps its containers running",
     async (index, file) => {
       const host = lab.host(index);
       const before = await containers();

@@ -1,4 +1,4 @@
-/** The API for another machine: docker CLI and curl over mutual TLS, with certificates that shoal makes. */
+/** Remote API access with the docker CLI and curl over mutual TLS, using certificates from `shoal api-certs`. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { describeLab, type Lab, waitFor } from "./lab.ts";
@@ -7,7 +7,7 @@ const PORT = 2_376;
 let lab: Lab;
 
 describeLab("the API over TLS", { hosts: 2 }, (made) => {
-  /** The CLI of the host that is in no cluster, with the certificates of `client`. */
+  /** Runs a command on h2, which is outside the cluster, with the certificates of `client`. */
   const remote = (client: string, ...args: string[]) =>
     lab
       .host(2)
@@ -43,7 +43,7 @@ describeLab("the API over TLS", { hosts: 2 }, (made) => {
     await h1.docker("swarm", "init", "--advertise-addr", h1.address);
   });
 
-  test("a CLI elsewhere runs services and containers, with their streams", async () => {
+  test("a remote CLI runs services and containers, including streaming commands", async () => {
     await docker("service create -d --name web --replicas 2 lab:latest sleep 1000");
     await waitFor("two tasks", async () => (await docker("service ls")).includes("2/2"));
     expect(await docker("node ls --format", "{{.Hostname}} {{.ManagerStatus}}")).toBe("h1 Leader");
@@ -52,13 +52,13 @@ describeLab("the API over TLS", { hosts: 2 }, (made) => {
     expect(echoed.stdout).toBe("over there\n");
     const task = (await docker("ps -q --filter name=web")).split("\n")[0] ?? "";
     expect(await docker(`exec ${task} hostname`)).toBe(task);
-    // 3 MiB by a connection that the engine has taken over.
+    // Transfer 3 MB over a hijacked connection.
     expect(await docker(`exec ${task} head -c 3000000 /dev/zero`)).toHaveLength(3_000_000);
     const events = await docker("events --since 5m --until 0s --filter type=service");
     expect(events).toContain("service create");
   });
 
-  test("a CLI goes as far as its user may, and the journal says who it was", async () => {
+  test("each user is limited to their role, and the event log records who acted", async () => {
     const as = async (user: string, ...args: string[]) => {
       const { stdout, stderr } = await remote(`api/client-${user}`, "docker", ...args);
       return `${stdout}${stderr}`.trim();
@@ -89,7 +89,7 @@ describeLab("the API over TLS", { hosts: 2 }, (made) => {
     expect(said).toMatch(/shop_db +Replicated\.Replicas 1 → 2 \(by carol\)/);
   });
 
-  test("whoever has no certificate of its CA gets nothing", async () => {
+  test("a client without a certificate from the API's CA is rejected", async () => {
     const stranger = await remote("others/client-mallory", "docker", "service", "ls");
     expect(stranger.code).not.toBe(0);
     expect(stranger.stderr).toContain("certificate");

@@ -1,4 +1,4 @@
-/** Containers that users put on overlay networks by hand, on a manager and on a worker. */
+/** Standalone containers on attachable overlay networks, on a manager and on a worker. */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
@@ -37,7 +37,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     }
   });
 
-  test("docker network connect gives a running container a leg", async () => {
+  test("docker network connect attaches a running container", async () => {
     await docker(2, "run -d --name late lab:latest");
     await docker(2, "network connect shop late");
     const web = await docker(1, "service inspect --format", "{{json .Endpoint.VirtualIPs}}", "web");
@@ -45,7 +45,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     expect(await fetchFrom(2, "late", `http://${vip}/`)).toContain("client=");
   });
 
-  test("names are found from an internal network, too, whatever the engine passes on from there", async () => {
+  test("names resolve on an internal network, regardless of the engine's DNS forwarding", async () => {
     await docker(1, "network create -d overlay --attachable --internal inside");
     await docker(1, "run -d --name inner1 --network inside lab:latest");
     await docker(2, "run -d --name inner2 --network inside lab:latest");
@@ -56,7 +56,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     await docker(2, "rm -f inner2");
   });
 
-  test("what cannot be is refused, in words", async () => {
+  test("invalid attachments are rejected with a clear error", async () => {
     for (const [flags, text] of [
       ["--network closed", "not manually attachable"],
       ["--network nowhere", "network nowhere not found"],
@@ -71,7 +71,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     expect(removal.stderr).toContain("in use by");
   });
 
-  test("a container keeps its address over a restart of itself and of the agent", async () => {
+  test("a container keeps its address when it and the agent restart", async () => {
     const format = "{{.NetworkSettings.Networks.shop.IPAddress}}";
     const before = await docker(2, "inspect --format", format, "tool");
     await lab.host(2).killAgent("SIGKILL");
@@ -81,7 +81,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     await waitFor("the container by its name", () => fetchFrom(1, "other", "http://tool/"));
   });
 
-  test("the network can go as soon as its containers have", async () => {
+  test("the network can be removed as soon as its containers are gone", async () => {
     await docker(2, "rm -f tool late");
     await docker(1, "rm -f other");
     await docker(1, "run --rm --network shop lab:latest true");
@@ -89,7 +89,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     await waitFor("the network to go", () => docker(1, "network rm shop"));
   });
 
-  test("its name is free at once, on each node, though its bridge stays for a while", async () => {
+  test("a removed network's name is reusable at once on every node, although its bridge lingers", async () => {
     const gone = "network shop not found";
     for (const host of [1, 2]) {
       const inspected = await lab.host(host).tryRun(["docker", "network", "inspect", "shop"]);
@@ -98,7 +98,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
       expect((await lab.host(host).tryRun(run)).stderr).toContain(gone);
     }
     await docker(1, "network create -d overlay --attachable shop");
-    // The worker has nothing on it yet, and knows it all the same.
+    // The worker can inspect the network even before it runs a container on it.
     const id = await docker(1, "network inspect --format {{.Id}} shop");
     expect(await docker(2, "network inspect --format {{.Id}} shop")).toBe(id);
     await docker(2, "run -d --name again --network shop lab:latest");

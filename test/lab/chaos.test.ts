@@ -1,6 +1,6 @@
 /**
- * The network under faults, in short and from a fixed seed; `bun scripts/chaos.ts` is the long form. See
- * chaos/run.ts for what must hold. Each kind of fault comes once; what people do goes on beside.
+ * Short form of the network chaos test, with a fixed seed; `bun scripts/chaos.ts` is the long form. Injects a few kinds
+ * of fault once each while services are scaled, updated and recreated. chaos/run.ts lists the invariants.
  */
 import { expect, test } from "bun:test";
 import { describeReport, runChaos } from "./chaos/run.ts";
@@ -9,7 +9,7 @@ import { describeLab } from "./lab.ts";
 const SEED = 7;
 
 describeLab("the network under faults", { hosts: 4 }, (lab) => {
-  test("answers are right, failures stay within their windows, and nothing stale is left", async () => {
+  test("responses are correct, failures stay within their windows, and no stale kernel state remains", async () => {
     const report = await runChaos({
       lab: lab(),
       seed: SEED,

@@ -1,4 +1,4 @@
-/** The clients that people use besides the CLI, unchanged, against shoal's socket: docker-py and dockerode. */
+/** The unmodified docker-py and dockerode clients against shoal's socket. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import Dockerode from "dockerode";
@@ -13,7 +13,7 @@ describeLab("clients", { hosts: 1, agents: true, tools: ["python3"] }, (made) =>
     await lab.host(1).docker("swarm", "init", "--advertise-addr", lab.host(1).address);
   });
 
-  test("docker-py creates, watches, changes and removes what a swarm has", async () => {
+  test("docker-py creates, watches, updates and removes swarm objects", async () => {
     const script = join(import.meta.dir, "clients/swarm.py");
     const printed = await run(["/usr/bin/python3", script], {
       env: { DOCKER_HOST: `unix://${lab.host(1).agentSocket()}`, PATH: "/usr/bin:/bin" },
@@ -33,7 +33,7 @@ describeLab("clients", { hosts: 1, agents: true, tools: ["python3"] }, (made) =>
     });
   });
 
-  test("dockerode does as well", async () => {
+  test("dockerode creates, updates and removes swarm objects", async () => {
     const docker = new Dockerode({ socketPath: lab.host(1).agentSocket() });
     const created = await docker.createService({
       Name: "node",

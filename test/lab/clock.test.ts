@@ -1,6 +1,6 @@
 /**
- * Hosts whose clocks are wrong by years or by a day: each keeps its containers, comes back by itself, and is said to be
- * the odd one. The clocks are faked for the agents alone.
+ * A host whose clock is wrong by a day or by years keeps its containers, rejoins by itself, and is reported as having
+ * the wrong time. Only the agents' clocks are faked.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { findFaketime } from "../../scripts/lab/host.ts";
@@ -8,7 +8,7 @@ import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const DAY_MS = 86_400_000;
 const RIGHT = "+0";
-/** 1970, as a host without a battery has it. */
+/** The clock offset to 1970, where a host without an RTC battery starts. */
 const EPOCH = `-${Math.floor(Date.now() / DAY_MS)}d`;
 
 let lab: Lab;
@@ -48,24 +48,27 @@ describeLab(
       ["+800d", "800 days ahead"],
       ["-1d", "1 day behind"],
       [EPOCH, "days behind"],
-    ])("a worker that starts %s off comes back, and is said to be %s", async (clock, words) => {
-      const before = await containersOf(3);
-      await restart(3, clock);
-      await waitFor("the node", async () => (await stateOf(3)).startsWith("ready:its clock is"));
-      expect(await stateOf(3)).toContain(`${words}: synchronize it`);
-      expect(await infoOf(3)).toMatch(
-        new RegExp(`Error: This host's clock is .*${words}, compared with the cluster's time`),
-      );
-      expect(await containersOf(3)).toEqual(before);
-    });
+    ])(
+      "a worker that starts with clock offset %s rejoins and is reported as %s",
+      async (clock, words) => {
+        const before = await containersOf(3);
+        await restart(3, clock);
+        await waitFor("the node", async () => (await stateOf(3)).startsWith("ready:its clock is"));
+        expect(await stateOf(3)).toContain(`${words}: synchronize it`);
+        expect(await infoOf(3)).toMatch(
+          new RegExp(`Error: This host's clock is .*${words}, compared with the cluster's time`),
+        );
+        expect(await containersOf(3)).toEqual(before);
+      },
+    );
 
-    test("a clock that is set right is so at once, without a restart", async () => {
+    test("correcting the clock clears the warning without a restart", async () => {
       lab.host(3).setClock(RIGHT);
       await waitFor("the node", async () => (await stateOf(3)) === "ready:");
       expect(await infoOf(3)).not.toContain("clock");
     });
 
-    test("a manager that starts two years ahead goes by the others' time", async () => {
+    test("a manager that starts two years ahead uses the cluster's time", async () => {
       await docker("node promote h3");
       await waitFor("three managers", async () =>
         (await docker("node ls --format {{.ManagerStatus}}"))

@@ -1,6 +1,6 @@
 /**
- * The first promise, end to end: three hosts with real engines and the compiled agent, driven by the
- * stock docker CLI. The tests build on each other, in order, in one lab.
+ * End-to-end test of the basic features: three hosts with real engines and the compiled agent, driven by the unmodified
+ * docker CLI. The tests share one lab and build on each other.
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { CommandError, waitFor } from "../../scripts/lab/command.ts";
@@ -25,7 +25,7 @@ const ask = async (host: number, port: number) =>
 
 const inspect = async <T>(...args: string[]) => JSON.parse(await lab.host(1).docker(...args)) as T;
 
-/** Running tasks of a service by node name, as the CLI lists them. */
+/** Returns the node name of each running task of a service, according to the CLI. */
 const runningTasks = async (service: string, from = 1) => {
   const text = await lab
     .host(from)
@@ -43,7 +43,7 @@ const runningTasks = async (service: string, from = 1) => {
     .filter((line) => line.includes(" Running "))
     .map((line) => line.split(" ")[1] ?? "");
 };
-/** Task containers that really run, over all hosts. */
+/** Returns the IDs of a service's running containers on each host, according to the engines. */
 const runningContainers = async (service: string, hosts: readonly number[] = HOSTS) => {
   const lists = await Promise.all(
     hosts.map((i) =>
@@ -60,7 +60,7 @@ const runningContainers = async (service: string, hosts: readonly number[] = HOS
   );
   return lists.map((text) => text.split("\n").filter((line) => line !== ""));
 };
-/** The host that leads; one that was cut off a moment ago may not know yet. */
+/** Returns the leader's host number. Polls, because a node that was just partitioned may not know the leader yet. */
 const leaderOf = async (from: number): Promise<number> =>
   waitFor("a leader in the list of nodes", async () => {
     const text = await lab
@@ -86,7 +86,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       expect(await refusal(1, "swarm", "leave")).toContain("This node is not part of a swarm");
     });
 
-    test("refuses a wrong token and a wrong CA digest, and nothing of the join stays", async () => {
+    test("rejects a wrong token and a wrong CA digest, and the failed join leaves no state", async () => {
       await lab.host(1).docker("swarm", "init");
       const token = await lab.host(1).docker("swarm", "join-token", "-q", "worker");
       const [, , digest = "", secret = ""] = token.split("-");
@@ -109,7 +109,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       expect(await lab.host(1).docker("node", "ls", "-q")).not.toContain("\n");
     });
 
-    test("forms of three managers by join", async () => {
+    test("three managers form a cluster by joining", async () => {
       const token = await lab.host(1).docker("swarm", "join-token", "-q", "manager");
       for (const i of [2, 3]) {
         await lab.host(i).docker("swarm", "join", "--token", token, `${lab.host(1).address}:2377`);
@@ -128,7 +128,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       await lab.host(1).docker("swarm", "update", ...heartbeatFlags());
     });
 
-    test("refuses what is wrong, with the reason, and changes nothing", async () => {
+    test("rejects invalid requests with a reason, and changes nothing", async () => {
       const token = await lab.host(1).docker("swarm", "join-token", "-q", "worker");
       expect(await refusal(1, "swarm", "init")).toContain("already part of a swarm");
       expect(
@@ -166,7 +166,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
   });
 
   describe("services", () => {
-    test("are created, and every entry host answers for tasks elsewhere, with the client's address", async () => {
+    test("are reachable through every host, with the client's address preserved", async () => {
       await lab.host(1).docker("network", "create", "-d", "overlay", "net1");
       for (const i of HOSTS) {
         await lab
@@ -219,7 +219,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       ).toContain("task=on1.1.");
     });
 
-    test("refuse a port already published, and an image that does not exist is said on the task", async () => {
+    test("reject a port that is already published, and report a missing image on the task", async () => {
       const text = await refusal(
         2,
         "service",
@@ -313,7 +313,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       let count = 0;
       const lost: string[] = [];
       const loop = (async () => {
-        // On a busy machine the cluster may be whole again before many requests were made.
+        // Send a minimum number of requests, because on a busy machine the cluster may recover after only a few.
         while (!isOver || count <= 20) {
           for (const host of HOSTS) {
             try {
@@ -331,7 +331,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       const killedAtMs = performance.now();
       await lab.host(survivor).docker("network", "create", "-d", "overlay", "after-leader");
       const tookMs = performance.now() - killedAtMs;
-      // By how busy the machine was then.
+      // Scale the limit by the machine's current load.
       const tookMsMax = promised(3_000);
       await lab.host(leader).startAgent();
       await waitFor("three ready nodes again", async () => {
@@ -352,7 +352,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       );
     });
 
-    test("a host cut off: its tasks run elsewhere; it returns: exactly the wanted count runs", async () => {
+    test("a partitioned host's tasks are rescheduled, and the replica count is exact after it returns", async () => {
       await lab.host(1).docker("service", "scale", "-d", "web=6");
       await waitFor("6 running tasks", async () =>
         (await runningContainers("web")).flat().length === 6 ? true : undefined,
@@ -390,34 +390,37 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       console.log(`host cut off: down after ${Math.round(tookMs)} ms`);
     });
 
-    fullTest("the leader's own host cut off: another leads, and finds it dead", async () => {
-      const leader = await leaderOf(1);
-      const watcher = (leader % 3) + 1;
-      await lab.host(leader).cutOff();
-      const cutAtMs = performance.now();
-      await waitFor("the old leader's node to be down", async () => {
-        const text = await lab
-          .host(watcher)
-          .docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}");
-        return text.includes(`h${leader} Down`) ? true : undefined;
-      });
-      const tookMs = performance.now() - cutAtMs;
-      await lab.host(leader).reconnect();
-      await waitFor("three ready nodes again, and 6 tasks", async () => {
-        // Not of the one that was cut off: until it knows the leader its answers are stale.
-        const text = await lab
-          .host(watcher)
-          .docker("node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}");
-        const isReady =
-          text.split("\n").filter((l) => /^Ready (Leader|Reachable)$/.test(l)).length === 3;
-        const count = (await runningContainers("web")).flat().length;
-        return isReady && count === 6 ? true : undefined;
-      });
-      expect(tookMs).toBeLessThan(promisedSilence(9_000));
-      console.log(`leader's host cut off: down after ${Math.round(tookMs)} ms`);
-    });
+    fullTest(
+      "when the leader's host is partitioned, a new leader is elected and marks it down",
+      async () => {
+        const leader = await leaderOf(1);
+        const watcher = (leader % 3) + 1;
+        await lab.host(leader).cutOff();
+        const cutAtMs = performance.now();
+        await waitFor("the old leader's node to be down", async () => {
+          const text = await lab
+            .host(watcher)
+            .docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}");
+          return text.includes(`h${leader} Down`) ? true : undefined;
+        });
+        const tookMs = performance.now() - cutAtMs;
+        await lab.host(leader).reconnect();
+        await waitFor("three ready nodes again, and 6 tasks", async () => {
+          // Do not query the partitioned node: its responses are stale until it learns of the new leader.
+          const text = await lab
+            .host(watcher)
+            .docker("node", "ls", "--format", "{{.Status}} {{.ManagerStatus}}");
+          const isReady =
+            text.split("\n").filter((l) => /^Ready (Leader|Reachable)$/.test(l)).length === 3;
+          const count = (await runningContainers("web")).flat().length;
+          return isReady && count === 6 ? true : undefined;
+        });
+        expect(tookMs).toBeLessThan(promisedSilence(9_000));
+        console.log(`leader's host cut off: down after ${Math.round(tookMs)} ms`);
+      },
+    );
 
-    test("a manager is demoted, promoted and the cluster still writes", async () => {
+    test("a manager can be demoted and promoted, and the cluster still accepts writes", async () => {
       const leader = await leaderOf(1);
       const other = (leader % 3) + 1;
       await lab.host(leader).docker("node", "demote", `h${other}`);
@@ -446,7 +449,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       await lab.host(other).docker("node", "update", "--label-add", "zone=a", `h${other}`);
     });
 
-    test("drain moves a node's tasks, active lets it be used again", async () => {
+    test("drain moves a node's tasks, and the node can be made active again", async () => {
       await lab.host(1).docker("node", "update", "--availability", "drain", "h2");
       await waitFor("no task on h2", async () => {
         const [a, b, c] = await runningContainers("web");
@@ -455,9 +458,9 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       await lab.host(1).docker("node", "update", "--availability", "active", "h2");
     });
 
-    test("leave removes a node's tasks and state, rm takes it off the list", async () => {
+    test("leave removes a node's tasks and state, and node rm removes it from the list", async () => {
       await lab.host(1).docker("service", "rm", "on1", "on2", "on3", "web");
-      // At once, as `docker stack rm` does, while the containers still stop.
+      // Remove the network while the containers are still stopping, as `docker stack rm` does.
       await lab.host(1).docker("network", "rm", "net1");
       await waitFor("no container of a service", async () => {
         const lists = await Promise.all(

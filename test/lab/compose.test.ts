@@ -1,7 +1,6 @@
 /**
- * Compose files deployed by the stock CLI, against what composeToModel() makes of the same files: the
- * cluster's services, networks, secrets and configs must be the model's. One host with an agent; no task
- * of the stacks is meant to run.
+ * Deploys Compose files with the unmodified Docker CLI, and checks that the resulting services, networks, secrets and
+ * configs equal the output of composeToModel() for the same files. The stacks' tasks are not expected to run.
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
@@ -46,7 +45,9 @@ function modelOf(stack: string, names: readonly string[]): StackModel {
   return composeToModel({ stack, files, env: ENV, contents }).model;
 }
 
-/** The spec in the form in which it is stored, with names in place of ids, and stock's names of data. */
+/**
+ * Normalises a spec for comparison: its stored form, names instead of IDs, and secret and config names without digests.
+ */
 function comparable(
   given: unknown,
   nameOf: ReadonlyMap<string, string>,
@@ -72,7 +73,7 @@ function comparable(
       ...spec.TaskTemplate,
       ContainerSpec: {
         ...container,
-        // What has the data's digest in its name is in another order.
+        // Sort the references, because the digest suffix in shoal's names changes their order.
         Secrets: byFile(container.Secrets),
         Configs: byFile(container.Configs),
       },
@@ -84,10 +85,10 @@ function comparable(
   };
 }
 
-/** What a part of a service or network is by the stock CLI and here, and why. */
+/** An intended difference in a service or network field: its value from the Docker CLI, its value in shoal, and why. */
 type Difference = { name: string; at: string[]; stock: unknown; here: unknown; why: string };
 
-/** Takes the differences away, each of which must be there. */
+/** Asserts that each listed difference is present, and returns the objects without those fields. */
 function withoutDifferences(
   objects: Record<string, unknown>,
   differences: readonly Difference[],
@@ -129,7 +130,7 @@ async function compare(
     Object.fromEntries(list.map((item) => [item.Name, item]));
   const services = (await ofStack("services")) as unknown as { Spec: ServiceSpec }[];
   for (const { Target } of services.flatMap(({ Spec }) => Spec.TaskTemplate.Networks ?? [])) {
-    // The cluster's own `host` is shown by no call: the engine's stands for it.
+    // No API call lists the cluster's `host` network, because the engine's network of that name is shown instead.
     if (!nameOf.has(Target)) nameOf.set(Target, "host");
   }
   const same = (here: { Name: string }[], stock: { Name: string }[]) =>
@@ -151,7 +152,7 @@ async function compare(
     const made = model[kind].map(({ Name, Data, ...rest }) => ({
       ...rest,
       Name: Name.replace(DIGEST, ""),
-      // Secrets are shown to nobody.
+      // The API never returns a secret's data.
       ...(kind === "configs" ? { Data } : {}),
     }));
     expect(byName(made)).toEqual(byName(stored));
@@ -163,14 +164,14 @@ function comparableNetwork(given: unknown) {
   const { "com.docker.network.driver.overlay.vxlanid_list": __, ...options } = network.Options;
   return {
     ...network,
-    // What the request does not say is chosen by the cluster, and shown.
+    // Ignore values that the cluster allocates when the request omits them.
     Options: options,
     Scope: "swarm",
     IPAM: IPAM.Config.map((pool) => pool.Subnet).filter((subnet) => subnet?.startsWith("10.77.")),
   };
 }
 
-/** Older ones know neither jobs in stacks nor `start_interval`. */
+/** Older CLIs support neither jobs in stacks nor `start_interval`. */
 const CLI_MAJOR_MIN = 28;
 
 function isCliKnown(): boolean {
@@ -179,7 +180,7 @@ function isCliKnown(): boolean {
   return Number(/version (\d+)/.exec(version)?.[1]) >= CLI_MAJOR_MIN;
 }
 
-const TITLE = "compose files as by the stock CLI";
+const TITLE = "Compose files are interpreted as by the Docker CLI";
 if (isCliKnown()) describeLab(TITLE, { hosts: 1, agents: true }, compareAll);
 else
   describe.skip(`${TITLE} (skipped: needs docker CLI ${CLI_MAJOR_MIN})`, () =>
@@ -195,7 +196,7 @@ function compareAll(made: () => Lab): void {
     await lab.host(1).run(["sh", "-c", "echo x | docker config create their-config -"]);
   });
 
-  test("a service with most of what compose has", () => compare("shop", ["shop.yml"]));
+  test("a service that uses most Compose keys", () => compare("shop", ["shop.yml"]));
 
   test("two files, of which the second overrides the first", async () => {
     await compare("shop", ["shop.yml", "shop.override.yml"]);
@@ -207,7 +208,7 @@ function compareAll(made: () => Lab): void {
 
   test("jobs", () => compare("jobs", ["job.yml"]));
 
-  test("what is read in another way on purpose", async () => {
+  test("intended differences from the Docker CLI", async () => {
     const container = (field: string) => ["TaskTemplate", "ContainerSpec", field];
     await compare(
       "other",
@@ -226,28 +227,28 @@ function compareAll(made: () => Lab): void {
             ShmSize: 64 * 1024 * 1024,
             Tmpfs: { "/run": "" },
           },
-          why: "Swarm has no fields for them, the cluster has",
+          why: "shoal supports these container options, which Swarm has no fields for",
         },
         {
           name: "other_once",
           at: ["TaskTemplate", "RestartPolicy"],
           stock: undefined,
           here: { Condition: "none", MaxAttempts: 0 },
-          why: "no policy means restarts, and the file says that there are none",
+          why: "the file disables restarts, but a missing policy would enable them",
         },
         {
           name: "other_nested",
           at: container("Env"),
           stock: ["NESTED=${UNSET_B:-inner}"],
           here: ["NESTED=inner"],
-          why: "the compose specification has variables in defaults",
+          why: "the Compose specification allows nested variables in default values",
         },
         {
           name: "other_checked",
           at: container("Healthcheck"),
           stock: { Test: ["CMD-SHELL", "first", "CMD", "second"] },
           here: { Test: ["CMD", "second"] },
-          why: "a test that is appended to another one is none",
+          why: "an override replaces the health check command, because appending would make it invalid",
         },
         {
           name: "other_default",

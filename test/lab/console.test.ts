@@ -1,4 +1,4 @@
-/** `shoal ui` in a real browser on one host, for a service that fails on another. */
+/** `shoal ui` in a real browser on one host, showing services that run on another host. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -15,12 +15,12 @@ let lab: Lab;
 let browser: Browser | undefined;
 let page: Page;
 let problems: string[] = [];
-/** When nothing had been changed yet. */
+/** The time before the first change, in Unix seconds. */
 let beforeS = 0;
 let served: Bun.Subprocess<"ignore", "pipe", "inherit"> | undefined;
 const dir = mkdtempSync(join(tmpdir(), "shoal-browser-"));
 
-/** The browser lives in the host's network, as that of somebody who sits there. */
+/** Starts `shoal ui` and a browser in h2's network namespace, like a user logged in to that host. */
 async function openConsole(): Promise<void> {
   const host = lab.host(2);
   served = Bun.spawn(host.enter([DEFAULT_BINARY, "ui"]), {
@@ -68,7 +68,7 @@ describeLab(
       rmSync(dir, { recursive: true, force: true });
     });
 
-    test("says that a service fails on another host, with its last words", async () => {
+    test("reports a service that fails on another host, with its last log lines", async () => {
       const need = page.locator(".needs > li").filter({ hasText: "orders" });
       await need.getByText("no database").first().waitFor({ timeout: 120_000 });
       expect(await need.innerText()).toContain("on h3: task: non-zero exit (3)");
@@ -87,7 +87,7 @@ describeLab(
       expect(problems).toEqual([]);
     });
 
-    test("scales, updates and undoes", async () => {
+    test("scales, updates and rolls back a service", async () => {
       beforeS = Math.floor(Date.now() / 1_000);
       await page.getByRole("link", { name: "web", exact: true }).click();
       await page.getByLabel("Tasks").fill("3");
@@ -106,7 +106,7 @@ describeLab(
       await waitFor("the old image", async () => (await image()).trim() === "lab:latest");
     });
 
-    test("says what has happened, as the command line does", async () => {
+    test("shows the same event history as shoal events", async () => {
       await page.getByText("Image lab:latest → lab:2").first().waitFor();
       const said = await lab.host(1).run([DEFAULT_BINARY, "events", "--since", "1h", "web"]);
       expect(said).toContain("Replicated.Replicas 1 → 3");
@@ -118,7 +118,7 @@ describeLab(
       expect(missing).toContain("No data for that time");
     });
 
-    test("deploys a compose file with its plan before it", async () => {
+    test("previews and deploys a Compose file", async () => {
       await page.keyboard.press("3");
       await page.getByRole("link", { name: "Deploy a stack" }).click();
       await page.getByLabel("Name", { exact: true }).fill("echo");
@@ -134,7 +134,7 @@ describeLab(
       await page.getByText("1 of 1").waitFor({ timeout: 120_000 });
     });
 
-    test("says which host a connection came to, and which task answers it", async () => {
+    test("shows a connection's entry host and the task that serves it", async () => {
       const command = lab.client.enter(["busybox", "nc", lab.host(2).address, "8080"]);
       const talk = Bun.spawn(command, { stdin: "pipe", stdout: "pipe", stderr: "ignore" });
       await talk.stdin.write("hello\n");
@@ -160,13 +160,13 @@ describeLab(
       expect(problems).toEqual([]);
     });
 
-    test("says what a task on another host uses, and that host, now and since", async () => {
+    test("shows current and past resource usage of a remote task and its host", async () => {
       await page.keyboard.press("3");
       await page.getByRole("link", { name: "busy" }).click();
       await page.getByRole("link", { name: "busy.1" }).click();
       const figure = (name: string) => page.locator("figure").filter({ hasText: name });
       await figure("Memory").getByText("of 64 MiB").waitFor();
-      // A tenth of a processor is allowed, which is a part of all there are.
+      // The task is limited to 0.1 CPU, and the figure is a percentage of all the host's CPUs.
       const share = async () => Number.parseFloat(await figure("CPU").locator("b").innerText());
       await waitFor("the task's use", async () => (await share()) > 0);
       expect(await share()).toBeLessThan(20);

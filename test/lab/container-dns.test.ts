@@ -60,7 +60,7 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
   });
   const vip = (service: string) => vips.get(service) ?? "no VIP";
 
-  // First, while no other container of the node needs special handling.
+  // This test must run first, while no other container on the node needs special DNS handling.
   test("an internal network hides outside names only while the container has no other network", async () => {
     await docker(2, "run -d --init --name inner --network inside lab:latest");
     expect([await resolve("inner", "vault"), await resolve("inner", "a.example")]).toEqual([
@@ -97,7 +97,7 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     }
   });
 
-  test("its neighbours on a local network win over a service of the same name", async () => {
+  test("a container on the same local network takes precedence over a service of the same name", async () => {
     await docker(2, "create --init --name app --network project lab:latest");
     await docker(2, "network connect back app");
     await docker(2, "start app");
@@ -109,7 +109,7 @@ describeLab("DNS of containers", { hosts: 2, agents: true }, (made) => {
     expect(await resolve("app", "db")).toBe(vip("db"));
   });
 
-  test("it still resolves them after a restart of the agent and of itself", async () => {
+  test("a container still resolves services after it and the agent restart", async () => {
     await lab.host(2).killAgent("SIGKILL");
     await lab.host(2).engine("restart", "-t", "0", "app");
     await lab.host(2).startAgent();

@@ -1,6 +1,6 @@
 /**
- * The differential run as tests: every case of test/differential against stock swarm and against shoal, one
- * test for each group of cases, in their order. `bun scripts/differential.ts` shows more of it.
+ * Runs the cases of test/differential against Docker Swarm and shoal, and reports one test per group of cases. `bun
+ * scripts/differential.ts` prints more detail.
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 import {
@@ -13,7 +13,7 @@ import {
 import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { labObstacle } from "./lab.ts";
 
-/** The first group may have its last case at the very end: seven minutes, on a machine with nothing else to do. */
+/** A group's test may have to wait for the whole suite, which takes seven minutes on an idle machine. */
 const SUITE_MS_MAX = 45 * 60_000;
 /** The manual states the number of cases. A table that lost its cases would otherwise pass. */
 const CASE_COUNT_MIN = 1_325;
@@ -33,7 +33,7 @@ for (const { case: one } of selected) {
 }
 
 describe.skipIf(obstacle !== undefined)(
-  `stock swarm and shoal give the same answers, but for the accepted differences${obstacle ? ` (skipped: ${obstacle})` : ""}`,
+  `Docker Swarm and shoal respond identically, except for the accepted differences${obstacle ? ` (skipped: ${obstacle})` : ""}`,
   () => {
     let suite: Promise<SuiteResult>;
     beforeAll(() => {

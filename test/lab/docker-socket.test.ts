@@ -1,11 +1,11 @@
 /**
- * Tools that run as containers and mount the host's Docker socket, as they do on a stock manager. Their
- * side of the socket is looked at through /proc: the same file, by the same mount.
+ * Tools that run in containers and mount the host's Docker socket must see the cluster, as on a Swarm manager. The
+ * tests connect to each container's mounted socket through /proc/PID/root.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, type Lab, waitFor } from "./lab.ts";
 
-/** What people write, and where the tool then looks. */
+/** Common ways to mount the socket: the mount options, and the socket's resulting path in the container. */
 const MOUNTS = {
   usual: [
     "source=/var/run/docker.sock,target=/var/run/docker.sock,readonly",
@@ -23,7 +23,7 @@ const docker = (line: string) => lab.host(1).docker(...line.split(" "));
 
 type Answer = { status: number; body: unknown };
 
-/** The container's path of a socket, as seen from here. */
+/** Returns the path through which this process reaches a socket inside a container. */
 async function socketIn(hostIndex: number, container: string, path: string): Promise<string> {
   const format = "{{.State.Pid}}";
   const pid = await lab.host(hostIndex).engine("inspect", "-f", format, container);
@@ -33,7 +33,8 @@ async function socketIn(hostIndex: number, container: string, path: string): Pro
 async function call(socket: string, path: string): Promise<Answer> {
   const answer = await fetch(`http://tool${path}`, {
     unix: socket,
-    // Of a kept connection that its server closes just now, a client must try a GET again, as Go's does.
+    // Avoid keep-alive: the server may close an idle connection at any time, and unlike Go's client this one does not
+    // retry.
     headers: { connection: "close" },
     signal: AbortSignal.timeout(60_000),
   });
@@ -84,7 +85,7 @@ describeLab("sockets in containers", { hosts: 2, agents: true }, (made) => {
     },
   );
 
-  test("on a worker it gets a worker's answers", async () => {
+  test("a service on a worker gets the worker's responses", async () => {
     const socket = await socketIn(2, await containerOf(2, "all"), "/var/run/docker.sock");
     expect(await call(socket, "/services")).toEqual({
       status: 503,
@@ -93,7 +94,7 @@ describeLab("sockets in containers", { hosts: 2, agents: true }, (made) => {
     expect((await call(socket, "/containers/json")).status).toBe(200);
   });
 
-  test("a container of `docker run` sees it by the agent's own path", async () => {
+  test("a `docker run` container sees the cluster by mounting the agent's socket", async () => {
     const mount = ["-v", "/run/shoal/docker.sock:/var/run/docker.sock"];
     await lab.host(1).engine("run", "-d", "--name", "tool", ...mount, "lab");
     expect(await serviceNames(await socketIn(1, "tool", "/var/run/docker.sock"))).toEqual(names);
@@ -133,16 +134,16 @@ describeLab("sockets in containers", { hosts: 2, agents: true }, (made) => {
   });
 });
 
-describeLab("the host's own socket", { hosts: 1, agents: true }, (made) => {
+describeLab("shoal host-socket", { hosts: 1, agents: true }, (made) => {
   const names = async () => (await lab.host(1).engine("service", "ls", "-q")).split("\n").length;
   const take = (...more: string[]) => lab.host(1).run(["shoal", "host-socket", ...more]);
 
-  test("is the cluster's, also for containers, and leads to the engine whatever happens to shoal", async () => {
+  test("makes the default socket serve the cluster, also in containers, and reach the engine while shoal is down", async () => {
     lab = made();
     const host = lab.host(1);
     await docker(`swarm init --advertise-addr ${host.address}`);
     await take();
-    // The agent asks its engine by that very path.
+    // The agent itself reaches the engine through this path, so this also checks that it does not loop.
     await host.engine("service", "create", "--name", "one", "lab");
     expect(await names()).toBe(1);
     const mount = ["-v", "/var/run/docker.sock:/var/run/docker.sock"];

@@ -1,6 +1,6 @@
 /**
- * `shoal net doctor` on three hosts: a healthy cluster has no errors; then one thing at a time is broken,
- * and the report says which, where, and what to do.
+ * `shoal net doctor` on three hosts. A healthy cluster has no errors. The tests then inject faults and check that the
+ * report names each fault, its node and its fix.
  */
 import { beforeAll, expect, test } from "bun:test";
 import type { NetFinding, NetReport } from "../../net/rpc/methods.ts";
@@ -13,11 +13,11 @@ let lab: Lab;
 
 const doctor = (host: number, ...flags: string[]) =>
   lab.host(host).tryRun(["shoal", "net", "doctor", ...flags]);
-/** What is wrong, as `node check about`, with the findings themselves. */
+/** Runs the doctor and returns its report, with the warnings and errors keyed by `node check about`. */
 async function examine(host = 1, ...flags: string[]) {
   const { stdout, stderr, code } = await doctor(host, "--json", ...flags);
   if (stdout === "") throw new Error(stderr);
-  // Printed by the binary under test.
+  // The cast follows the JSON output of the binary under test.
   const report = JSON.parse(stdout) as NetReport;
   const wrong = new Map<string, NetFinding>();
   const groups = [{ hostname: "cluster", findings: report.cluster }, ...report.nodes];
@@ -49,7 +49,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     await lab.host(1).docker(...service, ...on);
   });
 
-  test("a healthy cluster has no errors, by each manager; a worker speaks for itself", async () => {
+  test("a healthy cluster has no errors from either manager, and a worker checks only itself", async () => {
     const report = await untilHealthy();
     expect(report.scope).toBe("cluster");
     for (const { hostname, findings } of report.nodes) {
@@ -76,12 +76,12 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     expect([unknown.code, unknown.stderr]).toEqual([1, "node h9 not found\n"]);
   });
 
-  test("what is broken on hosts is named, with what to do", async () => {
+  test("reports blocked tunnels, blocked DNS and port conflicts, each with a fix", async () => {
     const drop = ["PREROUTING", "-p", "udp", "-j", "DROP", "--dport"];
     const tunnel = [...drop, "4789", "-s", lab.host(2).address];
     // The host's own queries arrive on loopback with the port already redirected.
     const dns = [...drop, "61053"];
-    // The host's own questions take another way: only a container notices.
+    // This rule affects only containers, because the host's own queries do not arrive on a bridge.
     const inside = [...drop, "53", "-i", "sh+"];
     await lab.host(1).run(["iptables", "-t", "raw", "-I", ...tunnel]);
     await lab.host(2).run(["iptables", "-t", "raw", "-I", ...inside]);
@@ -95,7 +95,7 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
       throw new Error([...seen.wrong.keys()].join(", "));
     });
     expect(code).toBe(1);
-    // By turns the published port leads to the task that is behind the broken tunnel.
+    // Ignore the port check: it fails only when the load balancer picks the task behind the broken tunnel.
     const sure = [...wrong.keys()].filter((key) => !/^h[12] ports 8080/.test(key));
     expect(sure.toSorted()).toEqual([
       "h1 endpoints web on h2",
@@ -134,13 +134,13 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     await untilHealthy();
   });
 
-  test("a host that lacks what the mesh works best with is told so, and why", async () => {
+  test("warns when a host falls back from the nftables backend, and gives the reason", async () => {
     const start = async () => {
       await lab.host(3).killAgent();
       await lab.host(3).startAgent();
     };
     const nft = Bun.which("nft") ?? "";
-    // In the host's own mounts: nobody can run it there.
+    // Make nft unusable on this host only, by masking it in the host's mount namespace.
     await lab.host(3).run(["mount", "--bind", "/dev/null", nft]);
     await start();
     const why =
@@ -162,9 +162,9 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     await untilHealthy();
   });
 
-  // The program is not on every machine; without it the report says that this was not checked.
+  // ping is not installed everywhere. Without it, the doctor reports that the MTU was not checked.
   test.skipIf(Bun.which("ping") === null)(
-    "a network that carries smaller packets than the others is named",
+    "reports a host whose MTU is smaller than the others'",
     async () => {
       await lab.host(3).run(["ip", "link", "set", "eth0", "mtu", "1400"]);
       const { wrong } = await waitFor("the MTU to be seen", async () => {
@@ -179,25 +179,28 @@ describeLab("shoal net doctor", { agents: true }, (made) => {
     },
   );
 
-  fullTest("a node that is cut off is named, and the others say that it is silent", async () => {
-    await lab.host(3).cutOff();
-    try {
-      const { wrong } = await waitFor("the node's session to end", async () => {
-        const seen = await examine(2);
-        if (seen.wrong.get("h3 node h3")?.seen.includes("docker node ls: down")) return seen;
-        throw new Error([...seen.wrong.values()].map((one) => one.seen).join(", "));
-      });
-      expect(wrong.get("h3 node h3")?.seen).toBe(
-        "h3 did not respond: the node is not connected to the leader (docker node ls: down)",
-      );
-      expect(wrong.get("h1 tunnel h3")?.severity).toBe("error");
-      expect(wrong.has("h1 tunnel h2")).toBeFalse();
-    } finally {
-      await lab.host(3).reconnect();
-    }
-  });
+  fullTest(
+    "reports a partitioned node, and the other nodes report its tunnel as broken",
+    async () => {
+      await lab.host(3).cutOff();
+      try {
+        const { wrong } = await waitFor("the node's session to end", async () => {
+          const seen = await examine(2);
+          if (seen.wrong.get("h3 node h3")?.seen.includes("docker node ls: down")) return seen;
+          throw new Error([...seen.wrong.values()].map((one) => one.seen).join(", "));
+        });
+        expect(wrong.get("h3 node h3")?.seen).toBe(
+          "h3 did not respond: the node is not connected to the leader (docker node ls: down)",
+        );
+        expect(wrong.get("h1 tunnel h3")?.severity).toBe("error");
+        expect(wrong.has("h1 tunnel h2")).toBeFalse();
+      } finally {
+        await lab.host(3).reconnect();
+      }
+    },
+  );
 
-  test("without a leader a manager speaks for itself, and says so", async () => {
+  test("without a leader, a manager checks only itself and says so", async () => {
     await lab.host(1).killAgent();
     const said = await waitFor("the leader to be missed", async () => {
       const { stdout } = await doctor(2);

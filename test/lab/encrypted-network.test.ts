@@ -1,8 +1,7 @@
 /**
- * A cluster with an encrypted network, as far as it goes without the kernel's part: who makes the keys, who is
- * told, what each node programs, and that nothing goes in clear. The kernel of the machine that runs tests may
- * have no ESP; `ip xfrm` is a stand-in here that keeps what it is told. What the kernel makes of it is tested in
- * mesh-encryption.test.ts.
+ * Tests the control plane of encrypted networks: key generation and distribution, what each node programs, and that no
+ * plaintext is sent. The test machine's kernel may lack ESP, so `ip xfrm` is a fake that only records its input.
+ * mesh-encryption.test.ts tests the data path on a real kernel.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { copyFileSync } from "node:fs";
@@ -19,7 +18,7 @@ const read = async (host: number, ...path: string[]) =>
 const associations = async (host: number) => [
   ...parseAssociations(await read(host, "states")).values(),
 ];
-/** What one sends by and the other receives by, in both directions. */
+/** Returns the security associations once both nodes have the same two, one per direction. */
 const agreed = async () => {
   const [one = [], two = []] = await Promise.all(HOSTS.map(associations));
   return one.length === 2 && JSON.stringify(sorted(one)) === JSON.stringify(sorted(two))
@@ -50,7 +49,7 @@ describeLab("encrypted network", { hosts: 2 }, (made) => {
     for (const host of HOSTS) await lab.host(host).startAgent();
     await formSwarm(lab, "worker");
     const create = "docker network create -d overlay --ipv6 --opt encrypted secret".split(" ");
-    // The nodes have to say that they can, a moment after they joined.
+    // Retry until the nodes have reported encryption support, which happens shortly after they join.
     await waitFor(
       "the network",
       async () => (await lab.host(1).tryRun(create)).code === 0 || undefined,
@@ -64,12 +63,12 @@ describeLab("encrypted network", { hosts: 2 }, (made) => {
       HOSTS.map((host) => lab.host(host).address),
     );
     for (const host of HOSTS) {
-      // Towards and from the other, and what drops everything else.
+      // Policies for traffic to and from the peer, and for dropping all other traffic.
       expect((await read(host, "policies")).trim().split("\n")).toHaveLength(4);
     }
   });
 
-  test("tasks have the smaller MTU and routes over the encrypted device; nothing of theirs goes in clear", async () => {
+  test("tasks get the smaller MTU and routes over the encrypted device, and send no plaintext", async () => {
     const flags = ["--detach", "--no-resolve-image", "--mode", "global", "--network", "secret"];
     await lab
       .host(1)
@@ -102,12 +101,12 @@ describeLab("encrypted network", { hosts: 2 }, (made) => {
       const refused = await lab.host(1).tryRun(ping, { engine: true });
       expect(refused.stdout).toContain("2 packets transmitted, 0 packets received");
     }
-    // This kernel does not encrypt: the packets came to the device, and no further.
+    // Nothing encrypts here, so the packets must have reached the device and been dropped there.
     expect(await stopped()).toBeGreaterThanOrEqual(before + 4);
     expect([await counter(1, "tx_packets"), await counter(2, "rx_packets")]).toEqual([0, came]);
   });
 
-  test("an association that somebody removes is not made again: another generation takes its place", async () => {
+  test("a deleted security association is replaced by one with a new key", async () => {
     const before = await agreed();
     const own = before?.find(({ source }) => source === lab.host(1).address);
     const name = `src ${own?.source} dst ${own?.target} proto esp spi 0x${own?.spi.toString(16)}`;
@@ -122,7 +121,7 @@ describeLab("encrypted network", { hosts: 2 }, (made) => {
     expect(before?.map(({ key }) => key)).not.toContain(after.key);
   });
 
-  test("with the network goes all of it, and no key is on a node's disk", async () => {
+  test("no key is stored on the worker's disk, and removing the network removes all IPsec state", async () => {
     const kept = "grep -rl mesh-keys/ /var/lib/shoal/node /var/lib/shoal/mesh";
     // Exit code 1: nothing was found, and everything could be read.
     expect(await lab.host(2).tryRun(kept.split(" "))).toMatchObject({ code: 1, stdout: "" });

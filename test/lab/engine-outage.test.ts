@@ -66,7 +66,7 @@ function pidOf(task: ApiTask | undefined): number {
 const signalOnWorker = (signal: string, task: ApiTask | undefined) =>
   worker().run(["kill", `-${signal}`, String(pidOf(task))]);
 
-/** Sends one request at a time. `stop` returns when each failed request began, and the bodies of the others. */
+/** Sends one request at a time. `stop` returns the start times of the failed requests and the last response bodies. */
 function startTraffic() {
   const failedAtMs: number[] = [];
   const bodies: string[] = [];
@@ -209,33 +209,36 @@ describeLab("a node whose engine is down", { hosts: 2, agents: true }, (made) =>
     expect(await runningOf("web")).toEqual(before);
   });
 
-  fullTest("a hung engine hides no exit, and its unstarted tasks move", async () => {
-    const dockerd = worker().pid("dockerd");
-    if (dockerd === undefined) throw new Error("The worker's dockerd is not running");
-    const traffic = startTraffic();
-    process.kill(dockerd, "SIGSTOP");
-    try {
-      await create("fresh", "--replicas 2 --stop-grace-period 0s");
-      await signalOnWorker("KILL", (await onWorker("web"))[0]);
-      await expectWithdrawn(traffic, performance.now());
-      await untilWorkerIs("unknown", "Docker Engine is unresponsive");
-      await untilRunning("fresh", 2, 0);
-      await untilRunning("web", 4, 0);
-      const [givenUp] = (await tasksOf("fresh")).filter(isOnWorker);
-      expect(givenUp?.Status).toMatchObject({
-        State: "shutdown",
-        Err: expect.stringContaining("the Docker Engine is down"),
-      });
-    } finally {
-      process.kill(dockerd, "SIGCONT");
-    }
-    await untilWorkerIs("ready");
-    expect(await worker().engine("ps", "-q", "--filter", "name=fresh")).toBe("");
-    await docker("service rm fresh");
-  });
+  fullTest(
+    "container exits are detected while the engine hangs, and unstarted tasks are rescheduled",
+    async () => {
+      const dockerd = worker().pid("dockerd");
+      if (dockerd === undefined) throw new Error("The worker's dockerd is not running");
+      const traffic = startTraffic();
+      process.kill(dockerd, "SIGSTOP");
+      try {
+        await create("fresh", "--replicas 2 --stop-grace-period 0s");
+        await signalOnWorker("KILL", (await onWorker("web"))[0]);
+        await expectWithdrawn(traffic, performance.now());
+        await untilWorkerIs("unknown", "Docker Engine is unresponsive");
+        await untilRunning("fresh", 2, 0);
+        await untilRunning("web", 4, 0);
+        const [givenUp] = (await tasksOf("fresh")).filter(isOnWorker);
+        expect(givenUp?.Status).toMatchObject({
+          State: "shutdown",
+          Err: expect.stringContaining("the Docker Engine is down"),
+        });
+      } finally {
+        process.kill(dockerd, "SIGCONT");
+      }
+      await untilWorkerIs("ready");
+      expect(await worker().engine("ps", "-q", "--filter", "name=fresh")).toBe("");
+      await docker("service rm fresh");
+    },
+  );
 
   fullTest(
-    "without live-restore, tasks are replaced as their services allow, and pinned ones return",
+    "without live-restore, tasks are replaced according to their policies, and pinned tasks restart with the engine",
     async () => {
       // Turns live-restore off by a reload, which keeps the containers running.
       await allowSwarm(lab);

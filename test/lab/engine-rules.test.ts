@@ -1,6 +1,6 @@
 /**
- * With the real engines: plain containers reach published ports and no task address, and `shoal net doctor` finds
- * missing rules of the engine, whose repair works, without a false alarm.
+ * Tests the engine's firewall rules with real engines. Standalone containers reach published ports but not task
+ * addresses. `shoal net doctor` detects missing engine rules without false alarms, and its suggested fix works.
  */
 import { beforeAll, expect, test } from "bun:test";
 import type { NetReport } from "../../net/rpc/methods.ts";
@@ -12,7 +12,7 @@ import { newestEngine } from "./newest-engine.ts";
 function untilFindings(host: Host, wanted: string[]) {
   return waitFor(`the findings ${wanted.join(", ")}`, async () => {
     const { stdout } = await host.tryRun(["shoal", "net", "doctor", "--json", "--node", host.name]);
-    // Printed by the binary under test.
+    // The cast follows the JSON output of the binary under test.
     const findings = (JSON.parse(stdout) as NetReport).nodes[0]?.findings ?? [];
     const firewall = findings.filter(({ check }) => check === "firewall");
     expect(firewall.map(({ severity, about }) => `${severity} ${about}`).sort()).toEqual(wanted);
@@ -139,41 +139,46 @@ describeEngineRules("rules of the engine", {});
 const newest = await newestEngine();
 describeEngineRules("rules of the newest engine", { ...newest, isFullOnly: true });
 
-describeLab("an engine that filters by nftables", { hosts: 1, agents: true, ...newest }, (made) => {
-  test("is refused with what to set, also in docker info, and taken once that is done", async () => {
-    const host = made().host(1);
-    const version = await host.engine("version", "--format", "{{.Server.Version}}");
-    const useNftables = async () => {
-      await host.stopDockerd();
-      if (Number.parseInt(version, 10) >= 29) {
-        await host.startDockerd({ "firewall-backend": "nftables" });
-      } else {
-        // It only says so, and makes no table.
-        await host.run(["nft", "add", "table", "ip", "docker-bridges"]);
-        await host.startDockerd({}, { DOCKER_FIREWALL_BACKEND: "nftables" });
-      }
-    };
-    const useIptables = async () => {
-      await host.stopDockerd();
-      await host.run(["nft", "delete", "table", "ip", "docker-bridges"]);
-      await host.startDockerd();
-    };
-    await useNftables();
-    const cure = '"firewall-backend": "iptables"';
-    const refused = await host.tryRun(["docker", "swarm", "init"]);
-    expect([refused.code, refused.stderr]).toEqual([1, expect.stringContaining(cure)]);
-    const info = await host.tryRun(["docker", "info"]);
-    expect(info.stdout + info.stderr).toContain(cure);
-    await useIptables();
-    await host.docker("swarm", "init");
+describeLab(
+  "an engine with the nftables firewall backend",
+  { hosts: 1, agents: true, ...newest },
+  (made) => {
+    test("is rejected with the setting to change, also in docker info, and accepted after the change", async () => {
+      const host = made().host(1);
+      const version = await host.engine("version", "--format", "{{.Server.Version}}");
+      const useNftables = async () => {
+        await host.stopDockerd();
+        if (Number.parseInt(version, 10) >= 29) {
+          await host.startDockerd({ "firewall-backend": "nftables" });
+        } else {
+          // This version only reports the nftables backend and creates no table, so create the table here.
+          await host.run(["nft", "add", "table", "ip", "docker-bridges"]);
+          await host.startDockerd({}, { DOCKER_FIREWALL_BACKEND: "nftables" });
+        }
+      };
+      const useIptables = async () => {
+        await host.stopDockerd();
+        await host.run(["nft", "delete", "table", "ip", "docker-bridges"]);
+        await host.startDockerd();
+      };
+      await useNftables();
+      const cure = '"firewall-backend": "iptables"';
+      const refused = await host.tryRun(["docker", "swarm", "init"]);
+      expect([refused.code, refused.stderr]).toEqual([1, expect.stringContaining(cure)]);
+      const info = await host.tryRun(["docker", "info"]);
+      expect(info.stdout + info.stderr).toContain(cure);
+      await useIptables();
+      await host.docker("swarm", "init");
 
-    // On a node that is in already the cluster tells it, for as long as it is so.
-    const message = () => host.docker("node", "inspect", "self", "--format", "{{.Status.Message}}");
-    expect(await message()).not.toContain(cure);
-    await useNftables();
-    await waitFor("the node to say so", async () => (await message()).includes(cure));
-    expect(host.agentLog()).toContain("uses its nftables firewall backend");
-    await useIptables();
-    await waitFor("the node to be well", async () => !(await message()).includes(cure));
-  });
-});
+      // On a node that has already joined, the node's status shows the problem for as long as it lasts.
+      const message = () =>
+        host.docker("node", "inspect", "self", "--format", "{{.Status.Message}}");
+      expect(await message()).not.toContain(cure);
+      await useNftables();
+      await waitFor("the node to say so", async () => (await message()).includes(cure));
+      expect(host.agentLog()).toContain("uses its nftables firewall backend");
+      await useIptables();
+      await waitFor("the node to be well", async () => !(await message()).includes(cure));
+    });
+  },
+);

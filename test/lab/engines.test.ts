@@ -1,6 +1,6 @@
 /**
- * An engine that is upgraded in place, from this machine's to the newest that Debian has, while clients ask for a
- * service through every host.
+ * Upgrades an engine in place, from this machine's version to Debian's newest, while clients send requests to a service
+ * through every host.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { CLIENT_ADDRESS6, hostAddress6 } from "../../scripts/lab/fabric.ts";
@@ -12,7 +12,7 @@ import { bunMounts } from "./traffic/bun-container.ts";
 import { type Load, LOAD_COMMAND, startLoad } from "./traffic/start-load.ts";
 
 const PORT = 8_080;
-/** Enough that each task is asked by each way many times over. */
+/** Enough requests to reach every task many times through every host. */
 const REQUESTS = 600;
 const newest = await newestEngine();
 
@@ -76,7 +76,7 @@ describeLab(
       for (const each of loads) each.kill();
     });
 
-    test("no request through any host is lost, and its containers live on", async () => {
+    test("no request through any host is lost, and the engine's containers keep running", async () => {
       const [first, second, third] = [lab.host(1), lab.host(2), lab.host(3)];
       const before = await taskIds(third);
       const others = load(first, second);
@@ -94,18 +94,18 @@ describeLab(
       expect(await taskIds(third)).toBe(before);
     });
 
-    test("its containers on an old network with IPv6 answer through another host", async () => {
+    test("containers on an IPv6 network created before the upgrade respond through another host", async () => {
       await waitFor("the answer", async () => {
         const answer = await client6(`http://[${hostAddress6(1)}]:8093/`);
         return answer.includes(`client=${CLIENT_ADDRESS6} `);
       });
     });
 
-    test("every task reaches every other by the service's name, old networks and new tasks alike", async () => {
+    test("new tasks on a network created before the upgrade reach each other by service name", async () => {
       const filter = "label=com.docker.swarm.service.name=inner";
       const idsOf = (host: Host) => host.engine("ps", "-q", "--filter", filter);
       const before = await Promise.all(lab.hosts.map(idsOf));
-      // Of a global service the CLI waits for some of the tasks only.
+      // For a global service the CLI waits for only some of the tasks, so wait for each new task below.
       await docker("service update --quiet --force inner");
       const ids = await Promise.all(
         lab.hosts.map((host, place) =>
@@ -126,64 +126,68 @@ describeLab(
       }
     });
 
-    fullTest("what people do with services works on it", async () => {
-      const third = lab.host(3);
-      const create = (what: "secret" | "config", text: string) =>
-        lab.host(1).run(["docker", what, "create", what, "-"], { stdin: text });
-      await Promise.all([create("secret", "quiet"), create("config", "plain")]);
-      await docker(
-        "service create --quiet --update-monitor 100ms --name used --constraint node.hostname==h3 --network six",
-        ..."--secret secret --config config --publish 8092:80".split(" "),
-        "--publish=mode=host,published=8091,target=80",
-        "lab:latest",
-      );
-      const container = () =>
-        third.engine("ps", "-q", "--filter", "label=com.docker.swarm.service.name=used");
-      const files = ["exec", await container(), "cat", "/run/secrets/secret", "/config"];
-      expect(await docker(files.join(" "))).toBe("quietplain");
+    fullTest(
+      "secrets, ports, updates, rollbacks, drains and stacks work on the upgraded engine",
+      async () => {
+        const third = lab.host(3);
+        const create = (what: "secret" | "config", text: string) =>
+          lab.host(1).run(["docker", what, "create", what, "-"], { stdin: text });
+        await Promise.all([create("secret", "quiet"), create("config", "plain")]);
+        await docker(
+          "service create --quiet --update-monitor 100ms --name used --constraint node.hostname==h3 --network six",
+          ..."--secret secret --config config --publish 8092:80".split(" "),
+          "--publish=mode=host,published=8091,target=80",
+          "lab:latest",
+        );
+        const container = () =>
+          third.engine("ps", "-q", "--filter", "label=com.docker.swarm.service.name=used");
+        const files = ["exec", await container(), "cat", "/run/secrets/secret", "/config"];
+        expect(await docker(files.join(" "))).toBe("quietplain");
 
-      const answersOf = async (version: number) => {
-        const said = `version=${version}`;
-        const host = await waitFor("the port of the host", async () => {
-          const answer = await lab.client.curl(`http://${third.address}:8091/`);
-          // While a container starts, the engine's own proxy may answer, by an address of this host.
-          const isProxied = !answer.includes(lab.client.address);
-          return answer.endsWith(said) && !isProxied && answer;
-        });
-        const far = await waitFor("the port through another host", async () => {
-          const answer = await client6(`http://[${hostAddress6(1)}]:8092/`);
-          return answer.endsWith(said) && answer;
-        });
-        expect([host, far].map((answer) => answer.split(" ")[1])).toEqual([
-          `client=${lab.client.address}`,
-          `client=${CLIENT_ADDRESS6}`,
-        ]);
-      };
-      await answersOf(1);
-      await docker("service update --quiet --image lab:2 used");
-      await answersOf(2);
-      await docker("service rollback --quiet used");
-      await answersOf(1);
-      await docker("node update --availability drain h3");
-      await waitFor("the host to be empty", async () => (await container()) === "");
-      await docker("node update --availability active h3");
-      await answersOf(1);
+        const answersOf = async (version: number) => {
+          const said = `version=${version}`;
+          const host = await waitFor("the port of the host", async () => {
+            const answer = await lab.client.curl(`http://${third.address}:8091/`);
+            // While a container starts, the engine's userland proxy may handle the request, which hides the client's
+            // address.
+            const isProxied = !answer.includes(lab.client.address);
+            return answer.endsWith(said) && !isProxied && answer;
+          });
+          const far = await waitFor("the port through another host", async () => {
+            const answer = await client6(`http://[${hostAddress6(1)}]:8092/`);
+            return answer.endsWith(said) && answer;
+          });
+          expect([host, far].map((answer) => answer.split(" ")[1])).toEqual([
+            `client=${lab.client.address}`,
+            `client=${CLIENT_ADDRESS6}`,
+          ]);
+        };
+        await answersOf(1);
+        await docker("service update --quiet --image lab:2 used");
+        await answersOf(2);
+        await docker("service rollback --quiet used");
+        await answersOf(1);
+        await docker("node update --availability drain h3");
+        await waitFor("the host to be empty", async () => (await container()) === "");
+        await docker("node update --availability active h3");
+        await answersOf(1);
 
-      const file = `services:
+        const file = `services:
   talker:
     image: lab:latest
     command: ["sh", "-c", "echo said by $$(hostname); exec sleep 1000"]
     hostname: talker
     deploy: { placement: { constraints: ["node.hostname==h3"] } }
 `;
-      await lab.host(1).run(["docker", "stack", "deploy", "-c", "-", "shop"], { stdin: file });
-      await waitFor("its log", async () =>
-        (await docker("service logs --raw shop_talker")).includes("said by talker"),
-      );
-      await docker("stack rm shop");
-    });
+        await lab.host(1).run(["docker", "stack", "deploy", "-c", "-", "shop"], { stdin: file });
+        await waitFor("its log", async () =>
+          (await docker("service logs --raw shop_talker")).includes("said by talker"),
+        );
+        await docker("stack rm shop");
+      },
+    );
 
-    fullTest("no request is lost while it and the agent beside it are restarted", async () => {
+    fullTest("no request is lost while the upgraded engine and its agent restart", async () => {
       const third = lab.host(3);
       const traffic = load(third);
       await someMore(traffic);
@@ -198,7 +202,7 @@ describeLab(
       expect((await traffic.stop()).failures).toEqual([]);
     });
 
-    test("options of a service's network reach its containers, where the engine knows them", async () => {
+    test("a service's network driver options reach its containers if the engine supports them", async () => {
       const sysctl = "com.docker.network.endpoint.sysctls=net.ipv4.conf.IFNAME.log_martians=1";
       await docker(
         "service create --quiet --update-monitor 100ms --name tuned --constraint node.hostname==h3",

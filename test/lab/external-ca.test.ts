@@ -1,4 +1,4 @@
-/** Nodes' certificates from an external CA: Debian's cfssl. The tests build on each other. */
+/** Node certificates signed by an external CA, using Debian's cfssl. The tests build on each other. */
 import "reflect-metadata";
 import { readFileSync, writeFileSync } from "node:fs";
 import { createPrivateKey, X509Certificate } from "node:crypto";
@@ -39,7 +39,10 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
   const statusOf = (host: number) => callOf<Status>(host, "/shoal/v1/status");
   const stateOf = (host: number) =>
     docker(`node inspect --format {{.Status.State}} ${lab.host(host).name}`);
-  /** The host's certificate, as if it had been signed so long ago, for a day. Its agent is off. */
+  /**
+   * Replaces a host's certificate with one that was issued `ageMs` ago and is valid for a day. The agent must be
+   * stopped.
+   */
   const age = async (host: number, ageMs: number) => {
     const x509 = await import("@peculiar/x509");
     const now = new x509.X509Certificate(readFileSync(pkiPath(host, "node.pem"), "utf8"));
@@ -59,7 +62,10 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     });
     writeFileSync(pkiPath(host, "node.pem"), `${aged.toString("pem")}\n`);
   };
-  /** The cluster remembers the certificate that a node has shown last, and renews no older one that has expired. */
+  /**
+   * Restarts the agent so that it presents its current certificate. The cluster records the last certificate that a
+   * node presented, and does not renew an expired one that is older.
+   */
   const show = async (host: number) => {
     await lab.host(host).killAgent("SIGTERM");
     const before = lab.host(host).agentLog().length;
@@ -96,7 +102,7 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     ca = await makeExternalCa(lab);
   });
 
-  test("that does not sign is refused as the root's, with the reason", async () => {
+  test("rotation to an unreachable external CA is rejected with the reason", async () => {
     const refused = await rotate();
     expect(refused.stderr).toContain(
       "there must be at least one valid, reachable external CA corresponding to the desired CA certificate",
@@ -109,7 +115,7 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     expect(await docker("swarm ca")).toBe(oldRoot);
   });
 
-  test("takes the cluster's place: every certificate is of its root, nobody has its key", async () => {
+  test("after rotation, every node certificate is signed by the external root", async () => {
     await ca.start(`${oldRoot}\n${ca.root.certificatePem}`);
     expect(await rotate()).toMatchObject({ code: 0 });
     expect(await docker("swarm ca")).toBe(ca.root.certificatePem.trim());
@@ -123,9 +129,9 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     expect(await docker("service ls --format {{.Replicas}}")).toBe("2/2");
   });
 
-  test("signs for nodes that join, and its certificates' life counts", async () => {
+  test("signs certificates for joining nodes, and its certificate lifetime applies", async () => {
     await ca.stop();
-    // From now on it needs to know its own root only.
+    // After the rotation, the external CA only needs to trust its own root.
     await ca.start(ca.root.certificatePem);
     await join(3, "worker");
     await waitFor("host 3 to be ready", async () => (await stateOf(3)) === "ready");
@@ -135,9 +141,9 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     expect(Date.parse(validTo) - Date.parse(validFrom)).toBe(86_400_000);
   });
 
-  test("that cannot be reached breaks nothing; the node says so, and renews when it is back", async () => {
+  test("while it is unreachable, a node keeps working and reports the failed renewal, then renews once it is back", async () => {
     await ca.stop();
-    // Most of its life is over.
+    // Age the certificate to 23 of its 24 hours, so that renewal is due.
     await restartWith(3, 23 * HOUR_MS);
     await waitFor("host 3 to be ready", async () => (await stateOf(3)) === "ready");
     await waitFor("host 3 to say so", async () => {
@@ -157,7 +163,7 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     await waitFor("host 3 to be ready", async () => (await stateOf(3)) === "ready");
   });
 
-  test("is left for the cluster's own CA though it is gone", async () => {
+  test("the cluster can rotate back to its own CA while the external CA is down", async () => {
     await ca.stop();
     await docker("swarm ca --rotate --quiet");
     expect(await docker("swarm ca")).not.toBe(ca.root.certificatePem.trim());
@@ -167,12 +173,12 @@ describeLab("an external CA", { hosts: 3, agents: true, tools: ["cfssl"] }, (mad
     }
   });
 
-  fullTest("a cluster that was off past the end of all its certificates comes back", async () => {
+  fullTest("a cluster recovers after all its certificates expired while it was off", async () => {
     await docker(
       `swarm ca --rotate --quiet --ca-cert ${ca.rootPath} --ca-key ${ca.rootPath.replace("pem", "key")}`,
     );
     for (const host of [1, 2, 3]) await show(host);
-    // The leader notes what was shown before it has replaced these.
+    // By the time this update completes, the leader has recorded the presented certificates.
     await docker("service update --force --quiet web");
     await Promise.all([1, 2, 3].map((host) => lab.host(host).killAgent("SIGTERM")));
     await Promise.all([1, 2, 3].map((host) => age(host, 10 * DAY_MS)));

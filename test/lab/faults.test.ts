@@ -1,8 +1,8 @@
 /**
- * Real faults on a real cluster, in short; `bun scripts/soak.ts` is the long form. Three managers,
- * each with a disk of its own, under write load through every host. After each fault: nothing that was
- * acknowledged is lost, the history is linearizable, the states are equal, the service's tasks run,
- * and the cluster was writable within 3 s of a majority being there.
+ * Short form of the fault injection tests; `bun scripts/soak.ts` is the long form. Three managers, each with its own
+ * disk, run under write load through every host. After each fault, no acknowledged write is lost, the history is
+ * linearizable, the managers' states are equal, the service's tasks run, and the cluster accepted writes within 3 s of
+ * having a quorum.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { fullTest, IS_FULL } from "../fixtures/full.ts";
@@ -42,12 +42,12 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
   });
   afterAll(() => cluster?.close());
 
-  /** Injects under load, then checks everything. */
+  /** Injects the faults under load, then runs all checks. */
   const survive = async (
     faults: readonly ((options: FaultOptions) => Promise<FaultReport>)[],
     options: { holdMs?: number } = {},
   ) => {
-    // A test that failed has left its fault where it was.
+    // Clean up first, because a failed test may have left its fault in place.
     await healNetwork(cluster);
     for (const host of cluster.hosts) if (!host.isAgentAlive()) await cluster.start(host);
     loadCount += 1;
@@ -71,27 +71,27 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
       `  ${found.operationCount} operations, ${found.acknowledgedCount} writes acknowledged, ${found.unknownCount} unknown, slowest write ${found.slowestWriteMs.toFixed(0)} ms`,
     );
     expect([...violations, ...found.violations]).toEqual([]);
-    // A load that hardly wrote anything shows nothing.
+    // Guard against a vacuous pass with almost no writes.
     expect(found.acknowledgedCount).toBeGreaterThan(20);
   };
 
-  describe("nothing is lost and writes go on", () => {
+  describe("no write is lost and the cluster stays writable", () => {
     test(`when managers are killed, ${KILLS} times`, () =>
       survive(Array.from({ length: KILLS }, () => killOne)));
 
     fullTest("when two of three are killed at once", () => survive([killTwo]));
 
-    test("when the leader is cut off", () => survive([partitionBothWays]));
+    test("when the leader is partitioned", () => survive([partitionBothWays]));
 
-    fullTest("when the leader hears nobody, or nobody hears it", () =>
+    fullTest("when the leader is partitioned in one direction only", () =>
       survive([partitionDeaf, partitionMute]),
     );
 
-    fullTest("when the leader's network comes and goes", () =>
+    fullTest("when the leader's network flaps", () =>
       survive([partitionFlapping], { holdMs: FREEZE_MS }),
     );
 
-    fullTest("when the leader stands still and wakes up", () =>
+    fullTest("when the leader is suspended and resumed", () =>
       survive([freeze], { holdMs: FREEZE_MS }),
     );
 
@@ -101,10 +101,10 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
       () => survive([slowDisk]),
     );
 
-    // Filled in one moment, the log may be caught in the middle of a write: nothing ends for that.
-    fullTest("when the leader's disk is full, and has room again", () => survive([fillDisk]));
+    // The disk may fill up in the middle of a log write, which must not crash the agent.
+    fullTest("when the leader's disk fills up and is freed again", () => survive([fillDisk]));
 
-    test("when a stopped manager's log rots", () =>
+    test("when a stopped manager's log is corrupted", () =>
       survive([
         (options) => flipBytes(options, "raft.db"),
         (options) => flipBytes(options, "raft.db-wal"),

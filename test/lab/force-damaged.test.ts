@@ -1,10 +1,13 @@
-/** --force-new-cluster on managers whose logs are damaged, when the others are gone. The tests build on each other. */
+/**
+ * --force-new-cluster on a manager with a corrupt Raft log, when the other managers are gone. The tests build on each
+ * other.
+ */
 import { beforeAll, expect, test } from "bun:test";
 import { closeSync, openSync, readdirSync, statSync, writeSync } from "node:fs";
 import { join as joinPath } from "node:path";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
-describeLab("a new cluster by force, from a damaged log", { hosts: 3, agents: true }, (made) => {
+describeLab("--force-new-cluster with a corrupt Raft log", { hosts: 3, agents: true }, (made) => {
   let lab: Lab;
   const docker = (host: number, ...args: string[]) => lab.host(host).docker(...args);
   const raftDir = (host: number) => `/proc/${lab.host(host).pid("holder")}/root/var/lib/shoal/raft`;
@@ -46,7 +49,7 @@ describeLab("a new cluster by force, from a damaged log", { hosts: 3, agents: tr
     await Promise.all([1, 2, 3].map((host) => lab.host(host).killAgent("SIGTERM")));
   });
 
-  test("is made of state.db where nothing of the log can be read", async () => {
+  test("recovers from state.db when the whole log is unreadable", async () => {
     for (const name of readdirSync(raftDir(1)).filter((name) => name.startsWith("raft.db"))) {
       const path = joinPath(raftDir(1), name);
       overwrite(path, 0, statSync(path).size);
@@ -66,8 +69,8 @@ describeLab("a new cluster by force, from a damaged log", { hosts: 3, agents: tr
     await lab.host(1).killAgent("SIGTERM");
   });
 
-  test("is made of what can be read of the log", async () => {
-    // The end of the file: entries, or the snapshot's pieces.
+  test("recovers from the readable part of the log", async () => {
+    // Corrupt the end of the file, which holds log entries or snapshot chunks.
     const path = joinPath(raftDir(2), "raft.db");
     overwrite(path, statSync(path).size - 300, 200);
     await lab.host(2).startAgent();

@@ -1,4 +1,4 @@
-/** A cluster that forms by itself: the same options on every host, no init, no token, no join. */
+/** Automatic bootstrap: hosts with the same options form a cluster without `swarm init`, tokens or `swarm join`. */
 import { beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -8,7 +8,7 @@ const MANAGERS = [1, 2, 3];
 const DATA_DIR = "/var/lib/shoal";
 let lab: Lab;
 
-describeLab("formation", { hosts: 4 }, (made) => {
+describeLab("automatic bootstrap", { hosts: 4 }, (made) => {
   const start = (host: number, secret = "secret") =>
     lab
       .host(host)
@@ -18,7 +18,7 @@ describeLab("formation", { hosts: 4 }, (made) => {
       ]);
   const swarmOf = async (host: number) => {
     const info = await lab.host(host).docker("info", "--format", "{{json .Swarm}}");
-    // As the CLI prints it.
+    // The cast follows the output of `docker info`.
     return JSON.parse(info) as { LocalNodeState: string; Error: string };
   };
   const ready = (host: number) => `h${host} Ready Reachable`;
@@ -37,7 +37,7 @@ describeLab("formation", { hosts: 4 }, (made) => {
     writeFileSync(join(lab.dir, "other"), `${"0ddc".repeat(8)}\n`);
   });
 
-  test("nothing is founded while one of the managers is missing, or has another secret", async () => {
+  test("no cluster is created while a listed manager is missing or has a different secret", async () => {
     await Promise.all([start(1), start(2)]);
     await waitFor("h1 to say that it waits for h3 only", async () => {
       const { Error: error, LocalNodeState } = await swarmOf(1);
@@ -54,7 +54,7 @@ describeLab("formation", { hosts: 4 }, (made) => {
     await lab.host(3).killAgent();
   });
 
-  test("the hosts of the list become managers, another host a worker", async () => {
+  test("the listed hosts become managers, and an unlisted host becomes a worker", async () => {
     await Promise.all([start(3), start(4)]);
     await waitFor(
       "three managers and a worker",
@@ -69,7 +69,7 @@ describeLab("formation", { hosts: 4 }, (made) => {
     expect(await swarmOf(4)).toMatchObject({ LocalNodeState: "active", Error: "" });
   });
 
-  test("a founder that lost its disk joins as a new manager in the place of the old one", async () => {
+  test("a bootstrap node that lost its disk rejoins as a new manager and replaces its old entry", async () => {
     const [h1] = lab.hosts;
     const idOfH1 = () => lab.host(2).docker("node", "ls", "-q", "--filter", "name=h1");
     const before = await idOfH1();
@@ -78,7 +78,7 @@ describeLab("formation", { hosts: 4 }, (made) => {
     await start(1);
     await waitFor("the old one to be gone", async () => !(await idOfH1()).includes(before));
     expect(await nodes(2)).toEqual([...MANAGERS.map(ready), "h4 Ready"]);
-    // What ran there for the node that was goes with it.
+    // The containers of the host's previous node identity must be removed.
     await waitFor("one task of the service on each host", async () => {
       const mine = await lab.host(1).engine("ps", "-q", "--filter", "name=web");
       const tasks = await lab.host(1).docker("node", "ps", "-q", "self");
@@ -86,14 +86,14 @@ describeLab("formation", { hosts: 4 }, (made) => {
     });
   });
 
-  test("who leaves stays out, also after a restart", async () => {
+  test("a node that leaves does not rejoin automatically, even after a restart", async () => {
     const h4 = lab.host(4);
     await h4.docker("swarm", "leave");
     await h4.killAgent();
     await start(4);
     await waitFor("h4 down at the managers", async () => (await nodes(2)).includes("h4 Down"));
     expect(await swarmOf(4)).toMatchObject({ LocalNodeState: "inactive", Error: "" });
-    // And comes back when told to.
+    // An explicit join still works.
     const token = await lab.host(2).docker("swarm", "join-token", "-q", "worker");
     await h4.docker("swarm", "join", "--token", token, `${lab.host(2).address}:2377`);
     expect((await swarmOf(4)).LocalNodeState).toBe("active");

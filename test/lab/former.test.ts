@@ -1,4 +1,4 @@
-/** A manager that was demoted or removed, and goes on by an old copy of its disk. The tests build on each other. */
+/** A demoted or removed manager that connects with an old copy of its disk. The tests build on each other. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -35,7 +35,7 @@ describeLab("a former manager", { hosts: 3, agents: true }, (made) => {
       cpSync(join(dataDir(host), "pki"), join(copyOf(host), "pki"), { recursive: true });
   });
 
-  test("that was demoted is not heard in whatever term, and its connections end", async () => {
+  test("a demoted manager's Raft messages are ignored in any term, and its connections are closed", async () => {
     await docker("node demote h2");
     await waitFor("host 2 to keep nothing of a manager", () =>
       ["raft", "pki/data-keys.json", "pki/storage-key"].every(
@@ -60,7 +60,7 @@ describeLab("a former manager", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("whose node was removed is refused at the door", async () => {
+  test("a removed manager's connections are rejected", async () => {
     await docker("node rm --force h2");
     for (const target of [1, 3]) {
       await waitFor(`host ${target} to refuse it`, async () =>
@@ -69,7 +69,7 @@ describeLab("a former manager", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("a root that is rotated away ends what its certificates hold open", async () => {
+  test("rotating the root CA closes connections that use certificates of the old root", async () => {
     const held = speak(3, 1);
     await docker("swarm ca --rotate");
     expect(await held).toMatch(/^open\nThe cluster's root CA has changed/);

@@ -1,4 +1,4 @@
-/** install.sh on a host with an engine, without systemd: what an uninstall refuses, and what it leaves. */
+/** install.sh on a host with an engine but no systemd: when --uninstall refuses to run, and what it leaves behind. */
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
@@ -19,14 +19,14 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
   const engine = (line: string) => lab.host(1).engine(...line.split(" "));
   const has = async (path: string) => (await lab.host(1).tryRun(["test", "-e", path])).code === 0;
 
-  /** All that shoal makes outside of its own files; a list each, so that a difference says what is left. */
+  /** Lists the engine and kernel state that shoal can create, by kind, so that a diff shows what was left behind. */
   const look = async () => {
     const commands = {
       containers: "docker -H unix:///run/docker.sock ps -aq",
       networks: "docker -H unix:///run/docker.sock network ls --format '{{.Name}}'",
       links: "ip -o link | cut -d: -f2 | cut -d@ -f1",
       rules: "ip rule; ip -6 rule",
-      // Links get their own addresses some seconds after they are made.
+      // Ignore link-local IPv6 routes, which appear a few seconds after a link is created.
       routes: "ip route show table all | grep -v '^fe80\\|^ff00\\|^multicast\\|^local fe80'",
       nftables: "nft list tables | grep shoal || true",
       iptables: "iptables -S; iptables -t nat -S; ip6tables -S",
@@ -40,7 +40,7 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
     return found;
   };
 
-  /** A cluster of this host with a service that answers. */
+  /** Creates a single-node cluster and waits until its service responds. */
   const form = async () => {
     await lab.host(1).startAgent();
     await docker(`swarm init --advertise-addr ${lab.host(1).address}`);
@@ -51,7 +51,7 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
 
   beforeAll(async () => {
     lab = made();
-    // The machine's own folder, but for this host.
+    // Give this host a private /usr/local/bin, so that the machine's is not modified.
     const programs = join(lab.dir, "programs");
     mkdirSync(programs);
     await lab.host(1).run(["mount", "--bind", programs, "/usr/local/bin"]);
@@ -91,7 +91,7 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
       expect(await has(path)).toBe(false);
   });
 
-  test("after a leave it leaves nothing, but for what is the user's", async () => {
+  test("after swarm leave, --uninstall leaves only the user's configuration", async () => {
     await install("--binary", DEFAULT_BINARY);
     await form();
     await lab.host(1).run(["sh", "-c", "mkdir /etc/shoal; echo A=b > /etc/shoal/agent.env"]);
@@ -104,10 +104,10 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
     expect(await has("/etc/shoal")).toBe(false);
   });
 
-  test("an agent finishes a leave that was cut off", async () => {
+  test("an agent completes an interrupted swarm leave", async () => {
     await form();
     await lab.host(1).killAgent("SIGKILL");
-    // The lock may be gone before the keys that it opens.
+    // Simulate an interrupted leave, which may delete the lock file before the keys that it protects.
     const gone = ["node.json", "pki/lock.json"].map((name) => `/var/lib/shoal/${name}`);
     await lab.host(1).run(["rm", ...gone]);
     await lab.host(1).startAgent();
@@ -116,7 +116,7 @@ describeLab("install.sh on a host", { hosts: 1 }, (made) => {
     await lab.host(1).killAgent();
   });
 
-  test("containers of a state that is lost are removed only by --force", async () => {
+  test("if the data directory is lost, task containers are removed only with --force", async () => {
     await install("--binary", DEFAULT_BINARY);
     await form();
     await lab.host(1).killAgent();

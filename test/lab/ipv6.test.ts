@@ -1,6 +1,6 @@
 /**
- * Networks with IPv6 on real engines: addresses, names, service addresses, published ports and users'
- * own containers. The rows of the data path themselves: test/net/mesh/ipv6.test.ts.
+ * IPv6 networks on real engines: addresses, DNS, VIPs, published ports and standalone containers.
+ * test/net/mesh/ipv6.test.ts covers the data path in detail.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { CLIENT_ADDRESS, CLIENT_ADDRESS6, hostAddress6 } from "../../scripts/lab/fabric.ts";
@@ -10,7 +10,7 @@ const HOSTS = [1, 2, 3] as const;
 let lab: Lab;
 const docker = (host: number, line: string, ...more: string[]) =>
   lab.host(host).docker(...line.split(" "), ...more);
-/** Id of the task's container on this host, as the engine knows it. */
+/** Returns the ID of the service's container on this host. */
 const taskOn = (host: number, service: string) =>
   lab
     .host(host)
@@ -28,7 +28,7 @@ const inspectLeg = (host: number, container: string, network: string, field: str
     `{{(index .NetworkSettings.Networks "${network}").${field}}}`,
     container,
   );
-/** Addresses that a name has for a container, by its own resolver. */
+/** Returns the AAAA records for a name, as resolved inside a container. */
 async function lookUp(host: number, container: string, name: string): Promise<string[]> {
   const text = await docker(host, `exec ${container} nslookup -type=aaaa ${name} 127.0.0.11`);
   const answers = text
@@ -47,10 +47,10 @@ let vip6 = "";
 describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
   beforeAll(async () => {
     lab = made();
-    // One engine that filters IPv6, as newer ones do unasked.
+    // Enable ip6tables on one engine, as newer engines do by default.
     await lab.host(2).stopDockerd();
     await lab.host(2).startDockerd({ experimental: true, ip6tables: true });
-    // Engines from 28 on leave the policy alone and drop in chains of their own.
+    // Engines from 28 on keep the FORWARD policy and drop packets in their own chains instead.
     expect(await lab.host(2).run(["ip6tables", "-S"])).toMatch(/-P FORWARD DROP|-N DOCKER-FORWARD/);
     await formSwarm(lab, "worker", "worker");
     await docker(1, "network create -d overlay --attachable --ipv6 shop");
@@ -65,9 +65,9 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     for (const host of HOSTS) await waitFor("a task of web", () => taskOn(host, "web"));
   });
 
-  test("a network gets a subnet of the cluster's own, or the user's", async () => {
+  test("a network gets an allocated IPv6 subnet or the subnet that the user specifies", async () => {
     const inspect = async (name: string) => {
-      // What the CLI prints of one network.
+      // The cast follows the output of `docker network inspect`.
       const [found] = JSON.parse(await docker(1, `network inspect ${name}`)) as NetworkJson[];
       return { isSix: found?.EnableIPv6, six: found?.IPAM.Config[1] };
     };
@@ -94,7 +94,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     await docker(1, "network rm mine");
   });
 
-  test("a service has one address a family, and its tasks, too", async () => {
+  test("a service and its tasks have one address per family", async () => {
     const text = await docker(
       1,
       "service inspect --format",
@@ -102,7 +102,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
       "web",
     );
     const addresses = [...text.matchAll(/"Addr":"([^"]+)"/g)].map((match) => match[1] ?? "");
-    // On shop both, on the ingress network one.
+    // An IPv4 and an IPv6 VIP on shop, and an IPv4 VIP on the ingress network.
     expect(addresses).toHaveLength(3);
     vip6 = addresses.find((address) => address.includes(":"))?.replace("/64", "") ?? "";
     expect(vip6).toMatch(/^fd.*::2$/);
@@ -114,7 +114,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     expect(six).toBe(vip6.replace(/2$/, Number(four.split(".")[3]).toString(16)));
   });
 
-  test("AAAA records: a service is its address, tasks are theirs; a name of no IPv6 has none", async () => {
+  test("AAAA queries return a service's VIP and its tasks' addresses", async () => {
     const tool = await taskOn(2, "web");
     expect(await lookUp(2, tool, "web")).toEqual([vip6]);
     const tasks = await waitFor("the tasks", async () => {
@@ -126,7 +126,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     expect(byName).toContain("client=");
   });
 
-  test("tasks reach each other and the service address, on one and on other hosts", async () => {
+  test("tasks reach each other and the VIP, on the same host and across hosts", async () => {
     const tool = await taskOn(1, "web");
     const own = await inspectLeg(1, tool, "shop", "GlobalIPv6Address");
     for (const host of HOSTS) {
@@ -142,7 +142,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     });
   });
 
-  test("a published port answers at every host by IPv6 and keeps the client's address", async () => {
+  test("a published port responds over IPv6 on every host and preserves the client's address", async () => {
     for (const host of HOSTS) {
       const url = `http://[${hostAddress6(host)}]:8081/`;
       const answer = await waitFor(`port 8081 of h${host}`, () =>
@@ -150,7 +150,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
       );
       expect([host, clientOf(answer)]).toEqual([host, CLIENT_ADDRESS6]);
     }
-    // Of the host that has the task, over another: its own address would never come back to it.
+    // Hairpin: the task's own host connects through another host. Without source NAT the reply would bypass that host.
     const looped = await lab
       .host(3)
       .run(["curl", "-sS", "--max-time", "30", `http://[${hostAddress6(1)}]:8081/`]);
@@ -161,8 +161,8 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     expect(local).toContain("client=");
   });
 
-  test("a published port answers for a task that has an older network, too, whatever its name", async () => {
-    // Engines lead a container out by its network with both families, not by the first name.
+  test("a published port works for a task that also has an IPv4-only network, regardless of network names", async () => {
+    // The engine takes the default route from a container's dual-stack network, not from the first network by name.
     await docker(1, "network create -d overlay another");
     await docker(
       1,
@@ -194,7 +194,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     await docker(3, "rm -f late");
   });
 
-  test("no route and no proxy was repaired, and IPv6 goes with its network", async () => {
+  test("the mesh needed no repairs, and removing the network removes its IPv6 routes", async () => {
     for (const host of HOSTS) {
       const lines = lab.host(host).agentLog().split("\n");
       const wrong = lines.filter(
@@ -212,7 +212,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
     });
   });
 
-  test("an ingress network made again with IPv6 publishes services of no network in it", async () => {
+  test("an ingress network recreated with IPv6 publishes services that have no other network", async () => {
     const ask = "curl -sS --unix-socket /run/shoal/docker.sock -X DELETE http://docker/networks/";
     await waitFor("the ingress network to go", async () => {
       const answer = await lab.host(1).run(`${ask}ingress`.split(" "));

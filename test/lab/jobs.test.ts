@@ -1,6 +1,6 @@
 /**
- * Jobs on real engines, by the stock docker CLI. The tests build on each other, in order, in one
- * lab: h1 is the manager, h2 a worker from the first, h3 joins in between.
+ * Jobs on real engines, driven by the unmodified docker CLI. The tests share one lab and build on each other. h1 is the
+ * manager, h2 is a worker from the start, and h3 joins later.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
@@ -15,7 +15,7 @@ const shell = (script: string) => ["lab:latest", "sh", "-c", script];
 const create = (name: string, mode: string, ...rest: string[]) =>
   docker("service", "create", "--no-resolve-image", "--name", name, "--mode", mode, ...rest);
 
-/** What is shown under REPLICAS. */
+/** Returns the REPLICAS column of `docker service ls`. */
 const replicas = (name: string) =>
   docker("service", "ls", "--filter", `name=${name}`, "--format", "{{.Replicas}}");
 const untilReplicas = (name: string, wanted: string | RegExp) =>
@@ -38,7 +38,7 @@ async function tasksOf(service: string): Promise<Task[]> {
   const answer = await fetch(`http://lab/tasks?filters=${filters}`, {
     unix: lab.host(1).agentSocket(),
   });
-  // The agent's own answer, whose form the API tests check.
+  // The cast is safe: the API tests check the shape of this response.
   return (await answer.json()) as Task[];
 }
 const idsOf = async (service: string) => (await tasksOf(service)).map((task) => task.ID).sort();
@@ -125,7 +125,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect(runs.every((run, i) => i === 0 || (runs[i - 1]?.to ?? "") <= run.from)).toBe(true);
   });
 
-  test("any update and a scale run it again, with new tasks only", async () => {
+  test("any update, scale or rollback reruns the job with new tasks", async () => {
     const first = await idsOf("count");
     const updated = await docker("service", "update", "--label-add", "a=b", "count");
     expect(updated).toContain("job complete");
@@ -139,7 +139,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect([await iteration("count"), await replicas("count")]).toEqual([3, "0/1 (3/3 completed)"]);
   });
 
-  test("an update while it runs stops the run before", async () => {
+  test("updating a running job stops the previous run", async () => {
     const grace = ["--stop-grace-period", "1s"];
     await create(
       "long",
@@ -161,7 +161,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     await docker("service", "rm", "long");
   });
 
-  test("failing tasks are tried again as the policy says, in each slot and on each node", async () => {
+  test("failed tasks are retried according to the restart policy, per slot and per node", async () => {
     const policy = ["--restart-max-attempts", "2", "--restart-delay", "200ms"];
     await create("bad", "replicated-job", "-d", "--replicas", "2", ...policy, ...shell("exit 3"));
     await create("everybad", "global-job", "-d", ...policy, ...shell("exit 4"));
@@ -174,14 +174,14 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     const once = ["--restart-condition", "none"];
     await create("once", "replicated-job", "-d", ...once, ...shell("exit 5"));
     await waitFor("the one try", async () => (await statesOf("once")).includes("failed"));
-    // Long after the delay: nothing was added.
+    // Wait well beyond the restart delay, then check that no further attempt was made.
     await Bun.sleep(3_000);
     expect(await statesOf("bad")).toEqual(Array(6).fill("failed"));
     expect(await statesOf("everybad")).toEqual(Array(6).fill("failed"));
     expect(await statesOf("once")).toEqual(["failed"]);
     expect(await replicas("bad")).toBe("0/2 (0/2 completed)");
     expect(await replicas("everybad")).toBe("0/2 (0/2 completed)");
-    // An update gives it another chance.
+    // An update resets the attempt count.
     expect(await docker("service", "update", "--args", "true", "bad")).toContain("job complete");
     await docker("service", "rm", "bad", "everybad", "once");
   });
@@ -199,7 +199,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     expect(await replicas("each")).toBe("0/0 (3/3 completed)");
   });
 
-  test("refuses what jobs cannot have", async () => {
+  test("rejects an update config for a job, and scaling a global job", async () => {
     const post = async (path: string, body: unknown) => {
       const answer = await fetch(`http://lab${path}`, {
         method: "POST",
@@ -256,7 +256,7 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
       await Bun.sleep(3_000);
       expect(await replicas("count")).toBe("0/1 (3/3 completed)");
       expect(await idsOf("count")).toEqual(before[0] ?? []);
-      // A global job's completions go with their node.
+      // A global job's completions are removed along with their node.
       expect(await replicas("each")).toBe("0/0 (2/2 completed)");
       const left = await idsOf("each");
       expect(left.every((id) => before[1]?.includes(id))).toBe(true);
@@ -264,8 +264,8 @@ describeLab("jobs", { hosts: 3, agents: true }, (made) => {
     },
   );
 
-  test("a job with a schedule has run by itself, and runs at once when it is forced", async () => {
-    // The minutes since it was made are over but for the rest of one.
+  test("a cron job runs on its schedule, and immediately when forced", async () => {
+    // The job was created during setup, so its first run is at most a minute away.
     await waitFor("a run", async () => (await iteration("tick")) > 0);
     await untilReplicas("tick", "0/1 (1/1 completed)");
     const runs = await iteration("tick");

@@ -1,6 +1,6 @@
 /**
- * A plugin for the engine, of what every Debian has: Perl, which listens on the plugin's socket. The
- * engine asks no more of a plugin than that somebody does.
+ * A minimal engine plugin, written in Perl because every Debian system has it. The engine only requires that a plugin
+ * listens on its socket.
  */
 import { cpSync, mkdirSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -16,7 +16,7 @@ listen($server, 5) or die;
 while (accept(my $client, $server)) { close $client; }
 `;
 
-/** Writes it below `dir`, for \`docker plugin create\`; `version` is the default of its variable VERSION. */
+/** Writes the plugin under `dir` for `docker plugin create`. `version` is the default of its VERSION variable. */
 export function writePlugin(dir: string, version: string): void {
   const root = join(dir, "rootfs");
   const listed = Bun.spawnSync(["ldd", "/usr/bin/perl"]).stdout.toString();

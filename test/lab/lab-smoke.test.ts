@@ -1,4 +1,4 @@
-/** The lab itself: if one of these fails, the other lab tests say nothing about shoal. */
+/** Tests the lab itself. If these fail, the results of the other lab tests are meaningless. */
 import { describe, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { createLab, findTraces, openLab, removeLab } from "../../scripts/lab/lab.ts";
@@ -26,13 +26,13 @@ describeLab("lab", { hosts: 3 }, (lab) => {
     expect(await lab().client.curl("http://192.168.77.2/")).toContain("client=203.0.113.9 ");
   });
 
-  test("hosts are strict: reverse paths are checked, forwarding is dropped unless allowed", async () => {
+  test("hosts use strict reverse path filtering and a FORWARD policy of DROP", async () => {
     const host = lab().host(3);
     expect(await host.run(["cat", "/proc/sys/net/ipv4/conf/eth0/rp_filter"])).toBe("1");
     expect(await host.run(["iptables", "-S", "FORWARD"])).toContain("-P FORWARD DROP");
   });
 
-  test("nothing leads out of the lab", async () => {
+  test("the lab has no route to the outside", async () => {
     const route = await lab().host(1).run(["ip", "route", "get", "198.51.100.1"]);
     expect(route).toContain("via 192.168.77.254");
     const beyond = await lab()
@@ -41,7 +41,7 @@ describeLab("lab", { hosts: 3 }, (lab) => {
     expect(beyond).not.toContain("default");
   });
 
-  test("what a host writes to /etc, /run and /var/lib stays in it", async () => {
+  test("a host's writes to /etc, /run and /var/lib are private to it", async () => {
     const paths = ["/etc/shoal-lab-probe", "/run/shoal-lab-probe", "/var/lib/shoal-lab-probe"];
     await lab()
       .host(1)
@@ -52,7 +52,7 @@ describeLab("lab", { hosts: 3 }, (lab) => {
     }
   });
 
-  test("containers live on while the engine is killed and started again", async () => {
+  test("containers keep running while the engine is killed and restarted", async () => {
     const host = lab().host(2);
     await host.killDockerd();
     expect(await lab().client.curl("http://192.168.77.2/")).toContain("client=");
@@ -73,7 +73,7 @@ const obstacle = labObstacle();
 describe.skipIf(obstacle !== undefined)(
   `removeLab()${obstacle ? ` (skipped: ${obstacle})` : ""}`,
   () => {
-    test("leaves nothing of a lab with running containers, even without its state file", async () => {
+    test("removes all traces of a lab with running containers, even without its state file", async () => {
       const lab = await createLab({ hosts: 1 });
       const host = lab.host(1);
       await host.engine("run", "-d", "lab:latest");

@@ -1,6 +1,6 @@
 /**
- * Labs for tests: one per `describeLab`, made before its first test and removed after its last. A
- * lab whose test process was killed is removed by the next one (scripts/lab/lab.ts).
+ * Creates one lab per `describeLab`, before its first test, and removes it after the last. If the test process is
+ * killed, the next process that creates a lab removes the leftovers (scripts/lab/lab.ts).
  */
 import { afterAll, beforeAll, describe } from "bun:test";
 import { copyFileSync, existsSync, mkdirSync } from "node:fs";
@@ -17,11 +17,11 @@ export type LabTestOptions = {
   hosts?: number;
   /** Every host starts with an agent. Needs dist/shoal. @default false */
   agents?: boolean;
-  /** See LabOptions. */
+  /** Directory of an alternative Docker Engine; see LabOptions. */
   engine?: string;
-  /** Programs that this lab needs beside those that all do. */
+  /** Commands that this lab needs in addition to TOOLS. */
   tools?: readonly string[];
-  /** Why these tests cannot run here, whatever a lab needs. */
+  /** If set, the tests are skipped with this reason. */
   obstacle?: string;
   /** The lab and all its tests run only with --full. @default false */
   isFullOnly?: boolean;
@@ -29,7 +29,7 @@ export type LabTestOptions = {
 
 const TOOLS = ["ip", "nsenter", "unshare", "setsid", "dockerd", "containerd", "docker", "iptables"];
 
-/** Why no lab can be made here; undefined when it can. */
+/** Returns why a lab cannot be created on this machine, or undefined if it can. */
 export function labObstacle(options: LabTestOptions = {}): string | undefined {
   if (process.getuid?.() !== 0) return "needs root";
   const wanted = [...TOOLS, ...(options.tools ?? [])];
@@ -42,7 +42,7 @@ export function labObstacle(options: LabTestOptions = {}): string | undefined {
 }
 
 /**
- * A `describe` with a lab; `lab()` gives it inside of tests. Where none can be made, the tests are
+ * Like `describe`, but with a lab that `lab()` returns inside hooks and tests. If no lab can be created, the tests are
  * skipped with the reason in the title.
  */
 export function describeLab(
@@ -83,7 +83,7 @@ function noLab(): never {
   throw new Error("lab() is there only while a test runs");
 }
 
-/** The gate shows them when a test fails (scripts/check.ts). */
+/** Copies the agent and engine logs to SHOAL_LAB_LOGS, so that the gate can show them when a test fails. */
 function keepLogs(lab: Lab, title: string): void {
   const keepDir = process.env["SHOAL_LAB_LOGS"];
   if (keepDir === undefined) return;

@@ -1,6 +1,6 @@
 /**
- * `docker service logs` and `docker events`, on three hosts: two managers, of which the one that
- * does not lead is asked, and a worker. The tests build on each other, in order.
+ * `docker service logs` and `docker events` with two managers and a worker. Commands go to the manager that is not the
+ * leader. The tests build on each other.
  */
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
@@ -9,7 +9,7 @@ import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
-/** The manager that does not lead. */
+/** The manager that is not the leader. */
 const asked = () => lab.host(2);
 const docker = (...args: string[]) => asked().docker(...args);
 const create = (name: string, flags: string[], script: string) =>
@@ -22,13 +22,13 @@ const create = (name: string, flags: string[], script: string) =>
   );
 const words = (text: string) => text.split(" ");
 const lines = (text: string) => text.split("\n").filter((line) => line !== "");
-/** `name.slot.task@host    | text` */
+/** Extracts the host from a log line of the form `name.slot.task@host    | text`. */
 const hostOf = (line: string) => /@(\S+) +\| /.exec(line)?.[1] ?? "";
 
 type Watched = { out(): string[]; err(): string[]; stop(): Promise<void> };
 let watched: Watched[] = [];
 
-/** A CLI that goes on until it is stopped. */
+/** Starts a long-running docker command and collects its output until it is stopped. */
 function watch(host: number, ...args: string[]): Watched {
   const child = Bun.spawn(lab.host(host).enter(["docker", ...args]), {
     stdout: "pipe",
@@ -77,7 +77,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     watched = [];
   });
 
-  test("service logs come from the tasks of all hosts, in the order of their times", async () => {
+  test("service logs merge the tasks of all hosts in timestamp order", async () => {
     await create(
       "all",
       ["--mode", "global"],
@@ -116,9 +116,9 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     await docker("service", "rm", "long", "long-tty");
   });
 
-  test("--tail is per task, --since cuts off what is older", async () => {
+  test("--tail applies per task, and --since omits older lines", async () => {
     const { stdout, stderr } = await asked().tryRun(words("docker service logs --tail 2 all"));
-    // Lines of both streams count.
+    // --tail counts stdout and stderr lines together.
     const tail = [...lines(stdout), ...lines(stderr)];
     expect(tail.map(hostOf).sort()).toEqual(["h1", "h1", "h2", "h2", "h3", "h3"]);
     expect(tail.every((line) => line.endsWith(" 3"))).toBe(true);
@@ -129,7 +129,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     expect(lines(await docker("service", "logs", "--tail", "0", "all"))).toEqual([]);
   });
 
-  test("a task's log is its own, and wrong requests are refused", async () => {
+  test("a task's log has only that task's lines, and invalid requests are rejected", async () => {
     const [task = ""] = lines(
       await docker("service", "ps", "-q", "--no-trunc", "--filter", "node=h3", "all"),
     );
@@ -146,7 +146,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("a terminal's log is given raw", async () => {
+  test("the log of a TTY task is returned raw", async () => {
     await create(
       "tty",
       ["--tty", "--constraint", "node.hostname==h3"],
@@ -158,7 +158,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     });
   });
 
-  test("--follow takes in tasks that begin later, on other hosts", async () => {
+  test("--follow includes tasks that start later on other hosts", async () => {
     await create(
       "some",
       ["--replicas-max-per-node", "1", "--replicas", "1"],
@@ -171,7 +171,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     await waitFor("lines from all hosts", () => new Set(log.out().map(hostOf)).size === 3);
     for (const host of ["h1", "h2", "h3"]) {
       const said = log.out().filter((line) => hostOf(line) === host);
-      // From the first line on, none twice, none left out.
+      // Every line arrives exactly once, starting with the first.
       expect(said.map((line) => line.split(" | ")[1])).toEqual(
         said.map((_, at) => `line ${at + 1}`),
       );
@@ -179,7 +179,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     expect(log.err()).toEqual([]);
   });
 
-  test("events of the cluster and of the engine come in one stream", async () => {
+  test("cluster events and engine events arrive in one stream", async () => {
     const [all, ofContainer, ofWorker] = [
       watch(2, "events", "--format", "{{json .}}"),
       watch(2, "events", "--filter", "type=container", "--format", "{{json .}}"),
@@ -199,7 +199,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
           event.Action === action &&
           Object.entries(attributes).every(([key, value]) => event.Actor.Attributes[key] === value),
       );
-    // The CLI says nothing when its stream is open.
+    // The CLI prints nothing when its stream opens, so generate events until one arrives.
     const beganAtMs = await waitFor("the streams", async () => {
       const atMs = Date.now();
       await docker("node", "update", "--availability", "pause", "h3");
@@ -227,27 +227,30 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     expect(lines(past).at(-1)).toBe("remove ev");
   });
 
-  fullTest("a node that is away is named, and its lines come when it is back", async () => {
-    await lab.host(3).cutOff();
-    await waitFor("the node to be down", async () =>
-      (await docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}")).includes("h3 Down"),
-    );
-    const id = await docker("node", "inspect", "h3", "--format", "{{.ID}}");
-    const sentence = `warning: incomplete log stream. some logs could not be retrieved for the following reasons: node ${id} is not available`;
-    const whole = await asked().tryRun(["docker", "service", "logs", "all"]);
-    expect(whole.code).not.toBe(0);
-    expect(whole.stderr).toContain(sentence);
-    expect(new Set(lines(whole.stdout).map(hostOf))).toEqual(new Set(["h1", "h2"]));
+  fullTest(
+    "an unreachable node is named in a warning, and its lines arrive when it returns",
+    async () => {
+      await lab.host(3).cutOff();
+      await waitFor("the node to be down", async () =>
+        (await docker("node", "ls", "--format", "{{.Hostname}} {{.Status}}")).includes("h3 Down"),
+      );
+      const id = await docker("node", "inspect", "h3", "--format", "{{.ID}}");
+      const sentence = `warning: incomplete log stream. some logs could not be retrieved for the following reasons: node ${id} is not available`;
+      const whole = await asked().tryRun(["docker", "service", "logs", "all"]);
+      expect(whole.code).not.toBe(0);
+      expect(whole.stderr).toContain(sentence);
+      expect(new Set(lines(whole.stdout).map(hostOf))).toEqual(new Set(["h1", "h2"]));
 
-    const log = watch(2, "service", "logs", "--follow", "some");
-    await waitFor("the node to be named", () => log.err().some((l) => l.endsWith(sentence)));
-    await waitFor("the others' lines", () => new Set(log.out().map(hostOf)).size >= 2);
-    expect(log.out().some((line) => hostOf(line) === "h3")).toBe(false);
-    await lab.host(3).reconnect();
-    await waitFor("the node's lines", () => log.out().some((line) => hostOf(line) === "h3"));
-  });
+      const log = watch(2, "service", "logs", "--follow", "some");
+      await waitFor("the node to be named", () => log.err().some((l) => l.endsWith(sentence)));
+      await waitFor("the others' lines", () => new Set(log.out().map(hostOf)).size >= 2);
+      expect(log.out().some((line) => hostOf(line) === "h3")).toBe(false);
+      await lab.host(3).reconnect();
+      await waitFor("the node's lines", () => log.out().some((line) => hostOf(line) === "h3"));
+    },
+  );
 
-  test("--follow goes on after its leader is gone, no line twice and none left out", async () => {
+  test("--follow survives the loss of the leader without duplicate or missing lines", async () => {
     await docker("node", "promote", "h3");
     await waitFor("three managers", async () => {
       const text = await docker("node", "ls", "--format", "{{.ManagerStatus}}");

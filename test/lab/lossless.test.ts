@@ -1,6 +1,6 @@
 /**
- * Updates, scaling and drains under load: no request is lost. SHOAL_LOAD_REQUESTS sets how many are
- * sent at least; more rounds of updates follow until then.
+ * Updates, scaling and drains under load must lose no request. SHOAL_LOAD_REQUESTS sets the minimum number of requests;
+ * a higher value also adds rounds of updates.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
@@ -12,7 +12,7 @@ const ROUNDS_MAX = 40;
 const PORT = 8_080;
 let lab: Lab;
 
-/** The words of `line`, then `more` as they are. */
+/** Runs docker on h1 with `line` split at spaces, followed by `more` unsplit. */
 const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.split(" "), ...more);
 
 const runningCount = async (service: string) => {
@@ -60,7 +60,7 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
       const left = await docker(`node ps --filter desired-state=running -q ${emptied}`);
       return count === 10 && left === "";
     });
-    // A drain goes by the update's rules: two at a time.
+    // A drain follows the service's update config, so it moves at most two tasks at a time.
     expect(fewest).toBeGreaterThanOrEqual(8);
     await docker(`node update --availability active ${lab.host(3).name}`);
     const result = await load.stop();
@@ -70,7 +70,7 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     expect(result.failures).toEqual([]);
     expect(result.requestCount).toBeGreaterThanOrEqual(REQUESTS_MIN);
     const texts = Object.keys(result.answers);
-    // Each version answered, and every answer saw the client's own address.
+    // Every version responded, and every task saw the client's real address.
     expect(new Set(texts.map((text) => text.split(" ")[0])).size).toBe(rounds + 1);
     expect(new Set(texts.map((text) => text.split(" ")[1]))).toEqual(new Set([lab.client.address]));
   });

@@ -1,6 +1,7 @@
 /**
- * A real host in a cluster of many, most of them simulated: its session goes through another manager than the leader,
- * and all is as with the leader itself. One after the other goes; nothing of the host's is touched.
+ * A real worker in a large cluster of mostly simulated nodes. Its session is relayed through a follower and must work
+ * like a direct session with the leader. The follower and then the leader fail, without affecting the worker's
+ * containers.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -22,13 +23,13 @@ const leader = async () => {
   const text = await docker(anyManager(), "node ls --format {{.Hostname}}:{{.ManagerStatus}}");
   return Number(/^h(\d):Leader$/m.exec(text)?.[1]);
 };
-/** The managers that the worker's agent has connections to. */
+/** Returns the managers to which the worker's agent is connected. */
 const peers = async () => {
   const command = ["ss", "-tnH", "state", "established", "dport", "=", "2377"];
   const text = await lab.host(WORKER).run(command);
   return new Set([...text.matchAll(/192\.168\.77\.(\d+):2377/g)].map(([, host]) => Number(host)));
 };
-/** Of the agent that runs now: on its way there it may ask managers that send it on. */
+/** Returns true once the current agent process has a session. Before that, it may contact managers that redirect it. */
 const hasSession = () => {
   const log = lab.host(WORKER).agentLog();
   return log.slice(log.lastIndexOf('"Listening"')).includes('"state":"connected"');
@@ -57,7 +58,7 @@ describeLab("many nodes", { hosts: 4, agents: true }, (made) => {
     const script = join(import.meta.dir, "../../scripts/bench/scale-agents.ts");
     simulated = Bun.spawn(lab.host(1).enter([process.execPath, script]), {
       stdio: ["ignore", "inherit", "inherit"],
-      // Only that script writes there.
+      // The message type is safe: only scale-agents.ts writes to this channel.
       ipc: (message: AgentsReport) => {
         report = message;
       },
@@ -77,9 +78,9 @@ describeLab("many nodes", { hosts: 4, agents: true }, (made) => {
     await simulated?.exited;
   });
 
-  test("a host that comes back speaks with the leader through another manager", async () => {
+  test("a restarted worker's session is relayed through a follower", async () => {
     const before = await container();
-    // The managers look every few seconds whether the cluster is large.
+    // Restart until the session is relayed, because managers check the cluster's size only every few seconds.
     await waitFor("a session through another manager", async () => {
       await lab.host(WORKER).killAgent();
       await lab.host(WORKER).startAgent();
@@ -88,7 +89,7 @@ describeLab("many nodes", { hosts: 4, agents: true }, (made) => {
     });
     await relayed();
     expect(await container()).toBe(before);
-    // What the leader asks of it, what it is sent, and what it says.
+    // Check that assignments, status updates and log requests all pass through the relay.
     await docker(1, "service update -d --no-resolve-image --env-add NEW=yes web");
     await waitFor("the update", async () => {
       const id = await container();
@@ -104,7 +105,7 @@ describeLab("many nodes", { hosts: 4, agents: true }, (made) => {
     );
   });
 
-  test("its manager ends, then the leader: the host stays, and its containers", async () => {
+  test("the worker stays ready and keeps its containers when its relay and then the leader fail", async () => {
     const before = await container();
     const states = new Set<string>();
     const gone = await relayed();

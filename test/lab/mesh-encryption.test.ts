@@ -1,4 +1,4 @@
-/** Encrypted networks on a kernel that has ESP, each row with packets through namespaces. */
+/** Runs the data path tests of encrypted networks in User-Mode Linux, whose kernel has ESP. */
 import { describeUmlRows } from "./uml-rows.ts";
 
 await describeUmlRows({

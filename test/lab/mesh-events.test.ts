@@ -1,6 +1,6 @@
 /**
- * What happens around the mesh while it carries connections: rows 17, 21, 26, 29 and 30 of the design's
- * matrix, with real engines. The tests build on each other, in order, in one lab.
+ * Restarts, port conflicts and address moves while the mesh carries connections, with real engines. The tests share one
+ * lab and build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -12,7 +12,7 @@ import type { HoldResult } from "./traffic/hold.ts";
 
 const PORT = 8_080;
 const LATE_PORT = 9_100;
-/** Of half-closed connections: longer than a moment, shorter than a test. */
+/** How long the server waits before it answers a half-closed connection. */
 const LATE_S = 4;
 const DAY_S = 86_400;
 const HOSTS = [1, 2, 3] as const;
@@ -40,7 +40,7 @@ const addressOn = (
   lab
     .host(host)
     .engine("inspect", "-f", `{{(index .NetworkSettings.Networks "${network}").${field}}}`, id);
-/** The command line that runs in the network namespace of a container. */
+/** Wraps a command so that it runs in a container's network namespace. */
 const inContainer = async (id: string, host: number, command: string[]) => {
   const pid = await lab.host(host).engine("inspect", "-f", "{{.State.Pid}}", id);
   return ["nsenter", `--net=/proc/${pid}/ns/net`, ...command];
@@ -50,7 +50,7 @@ const virtualIpOf = async (service: string) =>
     .split(" ")[0]
     ?.split("/")[0] ?? "";
 
-/** Starts holding a connection; the function that is returned ends it and tells how it was. */
+/** Starts hold.ts and waits for its first response. The returned function stops it and returns its result. */
 async function hold(command: string[]): Promise<() => Promise<HoldResult>> {
   const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
   let output = "";
@@ -62,7 +62,7 @@ async function hold(command: string[]): Promise<() => Promise<HoldResult>> {
     await child.stdin.write("\n");
     await child.stdin.end();
     await reading;
-    // Printed by hold.ts.
+    // The cast follows the output of hold.ts.
     return JSON.parse(output.replace("ready\n", "")) as HoldResult;
   };
 }
@@ -73,7 +73,7 @@ const holdCommand = (host: string, port: number) => [
   String(port),
 ];
 
-describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
+describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (made) => {
   beforeAll(async () => {
     lab = made();
     await formSwarm(lab, "worker", "worker");
@@ -87,7 +87,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
       ...bunMounts(),
       ..."lab:latest /bin/bun /traffic/server.ts".split(" "),
     );
-    // Answers after the other side has said that it sends no more.
+    // This server responds only after the client has closed its sending side.
     await docker(
       `${create} --name late --constraint node.hostname==h2 --publish ${LATE_PORT}:${LATE_PORT} lab:latest`,
       "nc",
@@ -108,7 +108,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     await containerOf("client", 1);
   });
 
-  test("open streams go on while agents are killed and engines restart", async () => {
+  test("open connections survive killed agents and engine restarts", async () => {
     const client = await containerOf("client", 1);
     const streams = await Promise.all([
       hold(await inContainer(client, 1, holdCommand(await virtualIpOf("web"), 80))),
@@ -123,9 +123,9 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     await lab.host(2).startDockerd();
     await lab.host(1).stopDockerd();
     await lab.host(1).startDockerd();
-    // By how busy the machine was then.
+    // Scale the limit by the machine's current load.
     const gapMsMax = promised(1_000);
-    // Two checks of the mesh after what the engines did to the rules.
+    // Keep the connections open while the mesh's drift check reacts to the engines' rule changes.
     await Bun.sleep(6_000);
     const results = await Promise.all(streams.map((end) => end()));
     for (const { failure, answers, answerCount, longestGapMs } of results) {
@@ -139,7 +139,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     expect(answer).toBe(`1 ${lab.client.address}`);
   });
 
-  test("one client port through three hosts makes three connections to one task", async () => {
+  test("connections from one client port through three hosts all reach the same task", async () => {
     const targets = HOSTS.map((host) => `${lab.host(host).address}:${PORT}`);
     const command = ["python3", join(traffic, "sockets.py"), "collide", ...targets];
     const answers: unknown = JSON.parse(await lab.client.run(command));
@@ -147,7 +147,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     expect(answers).toEqual(HOSTS.map(() => [fine, fine]));
   });
 
-  test("a half-closed connection gets its late answer, and flows are kept for long", async () => {
+  test("a half-closed connection gets its late response, and conntrack timeouts are long", async () => {
     const command = ["python3", join(traffic, "sockets.py"), "halfclose"];
     const asked = lab.client.run([...command, lab.host(3).address, String(LATE_PORT)]);
     const client = await containerOf("client", 1);
@@ -155,7 +155,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     const inside = await inContainer(client, 1, [...command, vip, String(LATE_PORT)]);
     const askedInside = lab.host(1).run(inside);
     const idle = await hold(lab.client.enter(holdCommand(lab.host(3).address, PORT)));
-    // What is left of each flow: half-closed ones an hour, open ones a day, on both hosts of the way.
+    // Returns the flows' remaining conntrack timeouts. On both hosts, expect an hour if half-closed and a day if open.
     const leftOf = async (host: number, port: number, state: string) => {
       const flows = await lab.host(host).run(["conntrack", "-L", "-p", "tcp", "--state", state]);
       const found = flows.split("\n").filter((line) => line.includes(`dport=${port} `));
@@ -176,7 +176,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     }
     expect(JSON.parse(await asked)).toBe("late");
     expect(JSON.parse(await askedInside)).toBe("late");
-    // Somebody sets the time-outs down, as tuning guides say: it does not last.
+    // Lower the timeout, as tuning guides suggest. The mesh must restore it.
     await lab
       .host(3)
       .run(["sysctl", "-qw", "net.netfilter.nf_conntrack_tcp_timeout_established=30"]);
@@ -191,7 +191,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     expect((await idle()).failure).toBeUndefined();
   });
 
-  test("a task's container restarted by hand: its address and its port answer afterwards", async () => {
+  test("after a manual docker restart of a task's container, its VIP and published port respond", async () => {
     const client = await containerOf("client", 1);
     await lab.host(2).engine("restart", "-t", "1", await containerOf("web", 2));
     const startMs = performance.now();
@@ -209,7 +209,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     expect(performance.now() - startMs).toBeLessThan(promised(15_000));
   });
 
-  test("a program on a host that listens on a published port is named, and the service has the port", async () => {
+  test("shoal why reports a host process that listens on a published port, and the service keeps the port", async () => {
     const listen = `import socket, time; s = socket.create_server(("0.0.0.0", ${PORT})); print("ready", flush=True); time.sleep(600)`;
     const program = Bun.spawn(lab.host(3).enter(["python3", "-c", listen]), { stdout: "pipe" });
     try {
@@ -227,8 +227,9 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("an address that moves to another node is answered there at once, for those who used it before", async () => {
-    // Six addresses: gateway, two askers, two that only hold one, so that what moves has to get its own again.
+  test("an address that moves to another node is reachable at once, even for earlier clients", async () => {
+    // The subnet has six addresses. The gateway, two clients and two fillers take five, so the moving task must reuse
+    // the sixth.
     const create =
       "service create -d --no-resolve-image --network narrow --endpoint-mode dnsrr --restart-condition none";
     await docker(`${create} --name asks1 --constraint node.hostname==h1 lab:latest`);
@@ -242,7 +243,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
       { host: 1, id: await containerOf("asks1", 1) },
       { host: 2, id: await containerOf("asks2", 2) },
     ];
-    /** Short tries one after the other until one is answered. */
+    /** Retries short requests until one succeeds, and returns the elapsed milliseconds. */
     const reachBy = async (name: string, { host, id }: { host: number; id: string }) => {
       const pid = await lab.host(host).engine("inspect", "-f", "{{.State.Pid}}", id);
       const ask = ["nsenter", `--net=/proc/${pid}/ns/net`, "curl", "-s", "-m", "0.3"];
@@ -266,7 +267,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
       await docker(
         `service update -d --constraint-rm node.hostname==h${at} --constraint-add node.hostname==h${to} moves`,
       );
-      // Its address is free once the managers know of the end.
+      // The address is released once the managers know that the task has stopped.
       await waitFor("the task's end", async () => {
         const states = await docker("service ps --format {{.CurrentState}} moves");
         return !/^(Running|Starting|Ready|Preparing)/m.test(states);
@@ -279,7 +280,7 @@ describeLab("events around the mesh", { hosts: 3, agents: true }, (made) => {
       at = to;
     }
     console.log(`${names.join(" and ")} answered ${took.join(", ")} ms after it had moved`);
-    // Until the entries of neighbours are old, it would be half a minute.
+    // Waiting for stale neighbour entries to expire would take about 30 s.
     expect(Math.max(...took)).toBeLessThan(promised(3_000));
   });
 });

@@ -1,4 +1,4 @@
-/** The matrix of the data path by IPVS, each row with packets through namespaces. */
+/** Runs the mesh connectivity matrix with the IPVS backend in User-Mode Linux. */
 import { describeUmlRows } from "./uml-rows.ts";
 
 await describeUmlRows({

@@ -1,7 +1,7 @@
 /**
- * The mesh with real engines, by each back-end that this machine's kernel has: the rows of the design's
- * matrix that need containers. The agents are moved from one back-end to the other while clients ask,
- * and no answer may be missing. The finer rows run without Docker: test/net/mesh/kernel.test.ts.
+ * Tests the mesh with real engines and containers, using the nftables and iptables backends. The agents also switch
+ * backends under traffic, which must lose no request. test/net/mesh/kernel.test.ts has the detailed cases, without
+ * Docker.
  */
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type CommandResult, run } from "../../scripts/lab/command.ts";
@@ -11,7 +11,7 @@ import { describeLab, formSwarm, type Lab, type LabTestOptions, waitFor } from "
 import { newestEngine } from "./newest-engine.ts";
 
 const HOSTS = [1, 2, 3] as const;
-/** The image has no program for UDP: a server of ours is put into a container's network namespace. */
+/** The lab's image has no UDP server, so this script runs in a container's network namespace instead. */
 const UDP_SERVER = `
   const [name, hostname] = process.argv.slice(-2);
   await Bun.udpSocket({ hostname, port: 9000, socket: {
@@ -20,7 +20,7 @@ const UDP_SERVER = `
   console.log("ready");
 `;
 let lab: Lab;
-/** Container ids by service and host, and the services' addresses. */
+/** The containers of each service, with their hosts. */
 const containers = new Map<string, { host: number; id: string }[]>();
 let webVip = "";
 let farVip = "";
@@ -32,7 +32,7 @@ const isSameSet = (seen: Set<string | undefined>, wanted: string[]) =>
 const idsOf = (service: string) =>
   (containers.get(service) ?? []).map(({ id }) => id.slice(0, 12)).sort();
 
-/** "<container's short id> <client it saw>", or what went wrong. */
+/** Returns "<container's short ID> <client address that it saw>", "refused" or "no answer". */
 function answerOf({ stdout, stderr }: CommandResult): string {
   const match = /^(\S+) client=([\d.]+)/m.exec(stdout);
   if (match) return `${match[1]} ${match[2]}`;
@@ -102,10 +102,10 @@ async function start(service: string, replicas: number, ...flags: string[]): Pro
   containers.set(service, found);
 }
 
-/** All rows by the back-end that runs now. */
+/** Declares the connectivity tests for the backend that the agents currently use. */
 function describeRows(backend: "nftables" | "iptables"): void {
-  describe(`rows by ${backend}`, () => {
-    test("the agents say that they use it, and the other left nothing", async () => {
+  describe(`with ${backend}`, () => {
+    test("the agents report this backend, and the other backend's rules are gone", async () => {
       for (const host of HOSTS) {
         const lines = lab.host(host).agentLog().trim().split("\n");
         const ready = lines.findLast((line) => line.includes('"Mesh ready"'));
@@ -117,13 +117,13 @@ function describeRows(backend: "nftables" | "iptables"): void {
       }
     });
 
-    test("a network and a service come", async () => {
+    test("a new network and service can be created", async () => {
       const network = `late-${backend}`;
       await lab.host(1).docker("network", "create", "-d", "overlay", network);
       await start(network, 3, "--mode", "global", "--network", network);
     });
 
-    test("a service address spreads over all tasks and keeps the client's address", async () => {
+    test("a VIP balances over all tasks and preserves the client's address", async () => {
       const own = await addressOf("far", 3, "front");
       await waitFor("all tasks of web to answer", async () => {
         const answers = await Promise.all(
@@ -135,7 +135,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       });
     });
 
-    test("a published port answers at every host, with or without a task, and keeps the client's address", async () => {
+    test("a published port responds on every host, with or without a task, and preserves the client's address", async () => {
       const [far = ""] = idsOf("far");
       for (const host of HOSTS) {
         const answer = await fromClient(lab.host(host).address, 8081);
@@ -152,7 +152,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       });
     });
 
-    test("hosts, containers and a task itself reach published ports and service addresses", async () => {
+    test("hosts, containers and the task itself reach published ports and VIPs", async () => {
       const [far = ""] = idsOf("far");
       const rows: [string, Promise<string>][] = [
         ["host by its loopback", fromHost(1, "127.0.0.1", 8081)],
@@ -170,7 +170,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       expect(wrong).toEqual([]);
     });
 
-    test("labels of a service say where its connections go, and they are counted", async () => {
+    test("service labels control how connections are routed, and connections are counted", async () => {
       const label = (service: string, ...flags: string[]) =>
         lab.host(1).docker("service", "update", "--detach", "--quiet", ...flags, service);
       const [far = ""] = idsOf("far");
@@ -210,7 +210,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
         return byHost.size === 1 && byOther.size === 1;
       });
       await label("web", "--label-rm", "shoal.balance.affinity");
-      // On the host whose rules the next row throws away: a change under way would make them again.
+      // Wait on h1, whose rules a later test flushes: a pending update would restore them before the drift check does.
       const byFirst = () => fromClient(lab.host(1).address, 8080);
       await waitFor("any task again", async () => (await askedOf(byFirst)).size > 1);
 
@@ -225,7 +225,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       expect(await fromClient(lab.host(1).address, 8090)).toBe("refused");
     });
 
-    test("rules that somebody flushed are there again without a human", async () => {
+    test("flushed rules are restored automatically", async () => {
       const flush = {
         nftables: ["nft", "delete", "table", "ip", "shoal"],
         iptables: ["iptables", "-t", "nat", "-F"],
@@ -239,7 +239,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       const socket = ["--unix-socket", lab.host(1).agentSocket()];
       const kind = { nftables: "nft-table", iptables: "iptables-chains" }[backend];
       const isCounted = new RegExp(`shoal_mesh_repairs_total\\{kind="${kind}"\\} [1-9]`);
-      // The rules stand a moment before the round that made them is over, and counted.
+      // The repair is counted only after the rules have been restored, so poll for the metric.
       await waitFor("the repair to be counted", async () =>
         isCounted.test(await run(["curl", "-sS", ...socket, "http://shoal/shoal/v1/metrics"])),
       );
@@ -247,7 +247,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
   });
 }
 
-/** Agents start again with another back-end, one after the other, while clients ask. */
+/** Restarts the agents one by one with another backend while clients send requests. Returns the failures. */
 async function move(backend: "nftables" | "iptables"): Promise<{ asked: number; lost: string[] }> {
   const result = { asked: 0, lost: new Array<string>() };
   const state = { isMoving: true };
@@ -338,7 +338,7 @@ function describeMesh(title: string, options: LabTestOptions): void {
 
     describeRows("nftables");
 
-    test("the agents move to iptables while clients ask, and no answer is lost", async () => {
+    test("switching to iptables under traffic loses no request", async () => {
       const { asked, lost } = await move("iptables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);
@@ -346,13 +346,13 @@ function describeMesh(title: string, options: LabTestOptions): void {
 
     describeRows("iptables");
 
-    test("and back to nftables", async () => {
+    test("switching back to nftables loses no request", async () => {
       const { asked, lost } = await move("nftables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);
     });
 
-    test("where nobody touched the rules nothing had to be mended", () => {
+    test("hosts whose rules were not touched needed no repair", () => {
       for (const host of [2, 3]) {
         const lines = lab.host(host).agentLog().split("\n");
         const mended = lines.filter((line) => line.includes("Repaired drift"));

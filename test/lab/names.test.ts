@@ -1,11 +1,13 @@
-/** The names that containers find across two hosts. test/differential compares those that Docker Swarm has too. */
+/**
+ * DNS names that containers resolve across two hosts. test/differential covers the names that Docker Swarm also has.
+ */
 import { beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 let lab: Lab;
-/** The words of `line`, then `more` as they are. */
+/** Runs docker on h1 with `line` split at spaces, followed by `more` unsplit. */
 const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.split(" "), ...more);
 
 const on = (host: number) => ({ placement: { constraints: [`node.hostname==h${host}`] } });

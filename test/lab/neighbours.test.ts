@@ -1,6 +1,7 @@
 /**
- * Hosts that run other software: its rules are there before shoal comes, its traffic goes on while shoal joins, serves
- * and leaves, and its rules are the same afterwards. Rules and marks are those that each of them makes.
+ * Hosts that also run VPNs and other network software. Their rules exist before shoal starts, their traffic must
+ * continue while shoal joins, serves and leaves, and their rules must be unchanged afterwards. The rules and marks
+ * below are the ones that each product creates.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -9,17 +10,21 @@ import { namespacePath, ROUTER_ADDRESS } from "../../scripts/lab/fabric.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
 
-/** Behind the VPN only; for documentation, so nothing of it is anywhere else. */
+/**
+ * An address that is reachable only through the VPN. It is in a documentation range, so it cannot clash with a real
+ * one.
+ */
 const FAR = "198.51.100.9";
-/** Of the host with two uplinks, on the second one. */
+/** The address of h3 on its second uplink. */
 const SECOND = "192.0.2.3";
 const HOSTS = [1, 2, 3] as const;
-/** Behind a host's NetBird. */
+/** Returns an address in a host's NetBird network. */
 const netbird = (host: number, end: number) => `100.92.${host}.${end}`;
 
 /**
- * A subnet router of Tailscale, by which its devices reach the host's network. Source: tailscale, util/linuxfw. Its
- * mark is that of node 8; one more rule does the same to node 2, since there is no eighth here.
+ * A Tailscale subnet router, through which Tailscale devices reach the host's network. Source: tailscale, util/linuxfw.
+ * Tailscale's mark equals the mesh's mark for node 8. The lab has no eighth node, so an extra rule reproduces the clash
+ * for node 2.
  */
 const TAILSCALE = `
 ip addr add 100.64.0.1/10 dev tailscale0 && ip link set tailscale0 mtu 1280 up
@@ -52,15 +57,18 @@ table ip wg-quick-wg0 {
 }
 RULES`;
 
-/** Traffic is shaped by marks of connections, which have other bits than ours. */
+/** Traffic shaping by connection marks, in bits that the mesh does not use. */
 const SHAPING = `iptables -t mangle -A FORWARD -p tcp --dport 80 -j CONNMARK --set-xmark 0x5/0xff`;
 
-/** What it does to the marks of all UDP where there is no nft. */
+/** wg-quick's rules on a host without nft. They overwrite the mark of every UDP packet. */
 const WG_QUICK_IPTABLES = `
 iptables -t mangle -I PREROUTING -p udp -j CONNMARK --restore-mark
 iptables -t mangle -I POSTROUTING -p udp -m mark --mark 51820 -j CONNMARK --save-mark`;
 
-/** Answers leave by the uplink whose address was asked, whose provider takes no others; containers' by a mark. */
+/**
+ * Policy routing for a second uplink. Replies must leave through the uplink that received the request, because each
+ * provider drops foreign source addresses. Replies from containers are routed by a connection mark.
+ */
 const SECOND_UPLINK = `
 ip addr add ${SECOND}/24 dev eth1 && ip link set eth1 up
 ip route add default via 192.0.2.254 dev eth1 table 100
@@ -76,8 +84,8 @@ table ip providers {
 RULES`;
 
 /**
- * NetBird, which lets in from its device what it has marked itself, and marks connections that come by it. These rules
- * are for hosts whose iptables is of nf_tables. Source: netbird, client/firewall/nftables.
+ * NetBird's nftables rules. They mark connections that arrive on its device, and forward only packets with its own
+ * mark. Source: netbird, client/firewall/nftables.
  */
 const NETBIRD_NFT = `
 nft -f - <<'RULES'
@@ -93,7 +101,7 @@ RULES
 iptables -I FORWARD -i wt0 -j ACCEPT
 iptables -I FORWARD -o wt0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`;
 
-/** The same where it takes iptables. Source: netbird, client/firewall/iptables. */
+/** NetBird's equivalent iptables rules. Source: netbird, client/firewall/iptables. */
 const NETBIRD_IPTABLES = `
 iptables -t mangle -N netbird-rt-pre && iptables -t mangle -I PREROUTING -j netbird-rt-pre
 iptables -t mangle -A netbird-rt-pre -i wt0 -m addrtype --dst-type LOCAL -j MARK --set-xmark 0x1bd20
@@ -104,32 +112,32 @@ iptables -t mangle -A FORWARD -i wt0 -m conntrack --ctstate DNAT -m mark ! --mar
 iptables -I FORWARD -i wt0 -j DROP
 iptables -I FORWARD -m mark --mark 0x1bd20 -j ACCEPT`;
 
-/** As other clusters' networks do it: a tunnel of their own, by the port that VXLAN has. */
+/** Creates a foreign VXLAN tunnel on the standard port 4789, as other cluster networks do. */
 const vxlan = (host: number, device: string, remote: string, end: number) => [
   `link add vx${host} type vxlan id 4${host} dev ${device} remote ${remote} dstport 4789`,
   `addr add 10.42.${host}.${end}/24 dev vx${host}`,
   `link set vx${host} up`,
 ];
 
-describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
+describeLab("alongside other network software", { hosts: 3, agents: true }, (made) => {
   let lab: Lab;
   const sh = (host: number, line: string) => lab.host(host).run(["sh", "-ec", line]);
   const docker = (line: string) => lab.host(1).docker(...line.split(" "));
   const within = (part: string) => ["nsenter", `--net=${namespacePath(lab.name, part)}`];
-  /** What each of the others sends all the time, with the answers in a file. */
+  /** A continuous ping through each of the other products, with its output in a file. */
   const flows = new Map<string, { sender: Bun.Subprocess; path: string }>();
   const startFlow = (name: string, enter: string[], target: string) => {
     const path = join(lab.dir, `flow-${flows.size}`);
     const command = [...enter, "ping", "-i", "0.2", target];
     flows.set(name, { sender: Bun.spawn(command, { stdout: Bun.file(path) }), path });
   };
-  /** Numbers of the packets that were answered. */
+  /** Returns the sequence numbers of the pings that were answered. */
   const answeredOf = async (path: string) => {
     const answers = (await Bun.file(path).text()).matchAll(/icmp_seq=(\d+) ttl/g);
     return [...answers].map(([, number]) => Number(number));
   };
 
-  /** Everything in the kernel that steers packets, but for the engine's own, which it puts first again and again. */
+  /** Lists a host's routes, routing rules and firewall rules, except the engine's, which it keeps reordering. */
   const rulesOf = async (host: number) => {
     const lines = await sh(
       host,
@@ -178,7 +186,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
       await ip("rtr", ...vxlan(host, "r0", lab.host(host).address, 254));
       await ip(`h${host}`, ...vxlan(host, "eth0", ROUTER_ADDRESS, 1));
     }
-    // Each of the ways in which the data path is made.
+    // Run h3 with iptables, so that both mesh backends are tested.
     await lab.host(3).killAgent();
     await lab.host(3).startAgent(["--mesh-backend", "iptables"]);
     for (const host of [1, 3]) await sh(host, SHAPING);
@@ -202,11 +210,11 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     for (const { sender } of flows.values()) sender.kill();
   });
 
-  test("services answer through each host, and each other by name", async () => {
+  test("services respond through every host and reach each other by name", async () => {
     const addresses = [...HOSTS.map((host) => lab.host(host).address), SECOND];
     for (const address of addresses) {
       const seen = new Set<string>();
-      // What is sent to the VPN's host from elsewhere it answers by the VPN: neighbours ask it.
+      // h2 routes replies to external clients through its VPN, so send its requests from a host on the same LAN.
       const asker = address === lab.host(2).address ? lab.host(1) : lab.client;
       await waitFor(`all tasks through ${address}`, async () => {
         const url = `http://${address}:8080/`;
@@ -227,7 +235,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("a host that asks another one by its second uplink reaches each task, its own too", async () => {
+  test("a host that connects from its second uplink to another host reaches every task, including its own", async () => {
     const seen = new Set<string>();
     await waitFor("all tasks", async () => {
       const ask = `curl -sS --interface ${SECOND} --max-time 30 http://${lab.host(1).address}:8080/`;
@@ -236,7 +244,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     });
   });
 
-  test.each([2, 3])("clients behind the NetBird of h%d reach each task by it", async (host) => {
+  test.each([2, 3])("NetBird clients of h%d reach every task through that host", async (host) => {
     const seen = new Set<string>();
     await waitFor("all tasks", async () => {
       const ask = ["curl", "-sS", "--max-time", "30", `http://${netbird(host, 1)}:8080/`];
@@ -246,7 +254,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
   });
 
   test.each([2, 3])(
-    "a task on h%d answers UDP clients by the host that they asked",
+    "a task on h%d replies to UDP clients through the host that they contacted",
     async (host) => {
       const port = 9_000 + host;
       const create = `service create --quiet --update-monitor 100ms --name udp${host} --constraint node.hostname==h${host}`;
@@ -261,8 +269,8 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     },
   );
 
-  test("a published port answers though the engine drops what does not come by the container's bridge", async () => {
-    // The rules that engines from 28 on make for each container.
+  test("a published port responds even if the engine drops packets that bypass the container's bridge", async () => {
+    // Add the rules that engines from 28 on create for each container.
     const id = await lab
       .host(3)
       .engine("ps", "-q", "--filter", "label=com.docker.swarm.service.name=web");
@@ -270,7 +278,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     const addresses = (await lab.host(3).engine("inspect", "-f", format, id)).trim().split(/\s+/);
     const made: string[] = [];
     for (const address of addresses) {
-      // A newer engine has made it.
+      // A newer engine has already created this rule.
       if ((await sh(3, "iptables -t raw -S PREROUTING")).includes(`-d ${address}/32`)) continue;
       const bridge = /dev (\S+)/.exec(await sh(3, `ip route get ${address}`))?.[1] ?? "";
       made.push(`PREROUTING -d ${address} ! -i ${bridge} -j DROP`);
@@ -284,7 +292,7 @@ describeLab("beside other software", { hosts: 3, agents: true }, (made) => {
     for (const rule of made) await sh(3, `iptables -t raw -D ${rule}`);
   });
 
-  test("all rules are as before once shoal has left, and no packet of the others was lost", async () => {
+  test("after shoal leaves, all rules are unchanged and the other software has lost no packet", async () => {
     await docker("service rm web udp2 udp3");
     for (const host of [3, 2, 1]) await lab.host(host).docker("swarm", "leave", "--force");
     expect(await Promise.all(HOSTS.map(rulesOf))).toEqual(before);

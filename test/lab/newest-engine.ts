@@ -1,16 +1,19 @@
-/** The newest Docker Engine that Debian has, for tests on it: loaded once, kept below .tools. */
+/** Provides Debian's newest Docker Engine for tests. It is downloaded once and cached under .tools. */
 import { join } from "node:path";
 import { LONG_HANG_MS, tryRun } from "../../scripts/lab/command.ts";
 import { labObstacle } from "./lab.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
-/** SHOAL_NEWEST_ENGINE: a folder that scripts/engine.sh has made, or is to make. */
+/** SHOAL_NEWEST_ENGINE overrides the directory into which scripts/engine.sh installs the engine. */
 const DIR = process.env["SHOAL_NEWEST_ENGINE"] ?? join(ROOT, ".tools/engine-newest");
 
 export type NewestEngine = { engine: string; obstacle?: string };
 
-/** Its folder, or why it cannot be had here; asked before the tests are named. */
+/**
+ * Returns the engine's directory, and the reason if it is unavailable. Call it before declaring tests, for their skip
+ * reason.
+ */
 export async function newestEngine(): Promise<NewestEngine> {
   const needed = labObstacle({ agents: true });
   if (needed !== undefined) return { engine: DIR, obstacle: needed };

@@ -1,7 +1,6 @@
 /**
- * Every option of a container, seen in `docker inspect` of the real container: those of Docker's own
- * ContainerSpec, and ours (agent/specs/options/container-options.ts), as labels by the stock CLI and as
- * fields by curl. One host.
+ * Checks every container option in `docker inspect` of a real container: the fields of Docker's ContainerSpec, and
+ * shoal's extra options (agent/specs/options/container-options.ts), set both as labels and as API fields.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
@@ -23,7 +22,7 @@ const MIB = 1024 * 1024;
 const DISK =
   ["/dev/vda", "/dev/sda", "/dev/nvme0n1", "/dev/loop0"].find((path) => existsSync(path)) ?? "";
 
-/** What the engine is to have of each option's example. */
+/** The value that `docker inspect` must show for each option's example. */
 const EXPECTED: { [K in keyof Required<ContainerOptions>]?: unknown } = {
   Privileged: true,
   Devices: [
@@ -81,7 +80,7 @@ const EXPECTED: { [K in keyof Required<ContainerOptions>]?: unknown } = {
   StdinOnce: true,
   Shell: ["/bin/sh", "-ec"],
 };
-/** A kernel without I/O weights, real-time groups, swap accounting and so on: the engine sets these. */
+/** The values that the engine substitutes when the kernel lacks a feature, such as I/O weights or swap accounting. */
 const DISCARDED: { [K in keyof ContainerOptions]?: unknown } = {
   BlkioWeight: 0,
   BlkioWeightDevice: [],
@@ -89,7 +88,7 @@ const DISCARDED: { [K in keyof ContainerOptions]?: unknown } = {
   OomKillDisable: false,
 };
 type OptionName = keyof typeof CONTAINER_OPTIONS;
-/** Options that no container of this machine can have, or that could end the task at once: one service each. */
+/** Options that this machine rejects, with the expected task error. Each gets its own service. */
 const REFUSED_BY: { [K in keyof ContainerOptions]?: RegExp } = {
   Annotations: /option Annotations \(shoal\.annotation\): it requires Docker Engine 24/,
   StorageOpt: /storage-opt/,
@@ -101,7 +100,7 @@ const ALONE: readonly OptionName[] = [
   "CpuRealtimeRuntime",
   "Addresses",
 ];
-/** They do not go together with those of the first service. */
+/** Options that conflict with those of the first service, and so go into a second service. */
 const SECOND: readonly OptionName[] = [
   "Privileged",
   "UTSMode",
@@ -117,7 +116,9 @@ const FIRST = NAMES.filter((name) => !ALONE.includes(name) && !SECOND.includes(n
 );
 const engineMajor = async () =>
   Number.parseInt(await host().engine("version", "--format", "{{.Server.Version}}"), 10);
-/** Containers stay below the lab's control group; the disk is one that this machine has. */
+/**
+ * Returns an option's example, adjusted to stay under the lab's cgroup and to use a disk that exists on this machine.
+ */
 const exampleOf = (name: OptionName) =>
   name === "CgroupParent"
     ? `/${lab.name}-lab/batch`
@@ -151,7 +152,7 @@ const create = (
     "600",
   );
 
-/** The task's container; also one that could not be started. */
+/** Returns `docker inspect` of the service's container, even if it failed to start. */
 async function containerOf(service: string): Promise<Json> {
   const filter = `label=com.docker.swarm.service.name=${service}`;
   const id = await waitFor(`a container of ${service}`, async () => {
@@ -160,7 +161,7 @@ async function containerOf(service: string): Promise<Json> {
     const error = await errorOf(service);
     throw new Error(error || "There is none yet");
   });
-  // docker inspect's answer, an array with one object.
+  // docker inspect prints an array with one object.
   const [container] = JSON.parse(await host().engine("inspect", id)) as [Json];
   return container;
 }
@@ -169,7 +170,7 @@ const errorOf = (service: string) =>
 
 function at(container: Json, path: string): unknown {
   let value: unknown = container;
-  for (const key of path.split(".")) value = (value as Json)[key]; // a path that inspect has
+  for (const key of path.split(".")) value = (value as Json)[key]; // The path exists in inspect output.
   return value;
 }
 
@@ -217,13 +218,13 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
     }
   });
 
-  test("labels reach the container, each in its place", async () => {
+  test("each option label sets its container field", async () => {
     const first = await containerOf("first");
     for (const name of FIRST) expectOption(first, name);
     const second = await containerOf("second");
     for (const name of SECOND) expectOption(second, name);
     for (const name of ALONE) expectOption(await containerOf(name), name);
-    // And it runs: in the node's pids, with its devices.
+    // The container also runs, with its devices and its shared memory size.
     const id = String(first["Id"]);
     await waitFor(
       "the first service to run",
@@ -237,7 +238,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
     );
   });
 
-  test("what this engine cannot have fails the task, by name", async () => {
+  test("an option that the engine does not support fails the task with an error that names it", async () => {
     for (const [name, text] of Object.entries(REFUSED_BY)) {
       if (name === "Annotations" && (await engineMajor()) >= 24) {
         const seen = await containerOf(name);
@@ -277,7 +278,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
     expect((await call("/services/create", spec(options))).status).toBe(201);
     const before = await containerOf("fields");
     expect(before["HostConfig"]).toMatchObject(options);
-    // The Go client drops the field that it does not know.
+    // The CLI drops the unknown `Shoal` field when it sends the spec back, but the options must survive.
     await host().docker(
       "service",
       "update",
@@ -291,13 +292,13 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
       const filter = "label=com.docker.swarm.service.name=fields";
       const id = (await host().engine("ps", "-q", "--no-trunc", "--filter", filter)).split("\n")[0];
       if (!id || id === before["Id"]) return undefined;
-      const [container] = JSON.parse(await host().engine("inspect", id)) as [Json]; // as above
+      const [container] = JSON.parse(await host().engine("inspect", id)) as [Json]; // One object.
       return container;
     });
     expect(after["HostConfig"]).toMatchObject({ ...options, PidMode: "host" });
   });
 
-  test("a compose file carries them as labels, of the service and of its containers", async () => {
+  test("a Compose file sets options through service labels and container labels", async () => {
     const compose = {
       services: {
         app: {
@@ -471,7 +472,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
       LogConfig: { Type: "json-file", Config: { "max-size": "1m" } },
       PortBindings: { "80/tcp": [{ HostPort: "8888" }] },
       RestartPolicy: { Name: "no" },
-      // Engines from 23 on make the source of a mount, too.
+      // Engines from 23 on create a mount's source themselves; older engines need a legacy bind for that.
       ...((await engineMajor()) < 23 ? { Binds: ["/var/lib/made:/made:rw,rprivate"] } : {}),
     });
     const mounts = (seen["Mounts"] as Json[]).map((mount) => [mount["Destination"], mount]);
@@ -488,7 +489,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
       (one) => one["Target"] === "/bound",
     );
     expect(bound).toMatchObject({ BindOptions: { NonRecursive: true } });
-    const volume = JSON.parse(await host().engine("volume", "inspect", "data-1")) as [Json]; // one object
+    const volume = JSON.parse(await host().engine("volume", "inspect", "data-1")) as [Json]; // One object.
     expect(volume[0]).toMatchObject({ Labels: { of: "all" }, Options: { type: "tmpfs" } });
     const id = String(seen["Id"]);
     await waitFor("the service with everything to be healthy", async () => {

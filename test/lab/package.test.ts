@@ -1,4 +1,6 @@
-/** The package as people install it: in an empty folder, by npm and by bun, from a file and from git. */
+/**
+ * Installs the package into an empty folder with npm and bun, from a tarball and from git, and runs a cluster with it.
+ */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -19,7 +21,7 @@ describeLab("the package", { hosts: 1, tools: ["npm", "git"] }, (lab) => {
 
   beforeAll(async () => {
     const packed = await run(["npm", "pack", ROOT, "--json", "--pack-destination", workDir]);
-    // As npm's documentation says.
+    // The cast follows the documented output of `npm pack --json`.
     const [made] = JSON.parse(packed) as { filename: string }[];
     tarball = join(workDir, made?.filename ?? "");
   });
@@ -29,7 +31,7 @@ describeLab("the package", { hosts: 1, tools: ["npm", "git"] }, (lab) => {
     const source = from === "git" ? `git+file://${ROOT}` : tarball;
     const [program = "", verb = ""] = command.split(" ");
     const installer = program === "bun" ? process.execPath : program;
-    // bun makes the folder's manifest by itself where there is one to find.
+    // Without a package.json here, bun could install into a parent folder that has one.
     writeFileSync(join(folder, "package.json"), "{}");
     await run([
       "sh",
@@ -65,7 +67,7 @@ describeLab("the package", { hosts: 1, tools: ["npm", "git"] }, (lab) => {
     [fullTest, "npm install", "a file"],
     [fullTest, "npm install", "git"],
   ] as const) {
-    declare(`by ${command} from ${from}: its agent serves a cluster`, () =>
+    declare(`installed with ${command} from ${from}, the agent runs a cluster`, () =>
       installAndServe(command, from),
     );
   }

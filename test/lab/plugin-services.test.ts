@@ -1,4 +1,4 @@
-/** Services of runtime plugin: the engine's plugin, from a registry with credentials, on every node. */
+/** Services with the plugin runtime, which install an engine plugin on every node from an authenticated registry. */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { type Registry, startRegistry } from "../../scripts/lab/registry.ts";
@@ -9,10 +9,10 @@ let lab: Lab;
 let registry: Registry;
 let auth = "";
 const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.split(" "), ...more);
-/** `name enabled from variables` of the plugins of a host. */
+/** Lists a host's plugins, each as `name enabled reference variables`. */
 async function pluginsOf(host: number): Promise<string[]> {
   const answer = await fetch("http://d/plugins", { unix: lab.host(host).engineSocket() });
-  // The engine's own answer.
+  // The cast follows the engine's API.
   const listed = (await answer.json()) as {
     Name: string;
     Enabled: boolean;
@@ -51,7 +51,7 @@ const service = (set: Record<string, unknown>, more: Record<string, unknown> = {
   ...more,
 });
 async function update(set: Record<string, unknown>): Promise<void> {
-  // The API's own answer.
+  // The cast follows Docker's API.
   const found = (await call("/services/driver")).body as { Version: { Index: number } };
   const answer = await call(`/services/driver/update?version=${found.Version.Index}`, service(set));
   expect(answer.status).toBe(200);
@@ -77,7 +77,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     await formSwarm(lab, "worker");
   });
 
-  test("privileges that are not granted are told, and none are taken", async () => {
+  test("a missing privilege is reported, and the plugin is not installed", async () => {
     const body = service({ privileges: [{ name: "network", value: ["host"] }] });
     expect((await call("/services/create", body)).status).toBe(201);
     const error = await waitFor("the refusal", async () => {
@@ -89,7 +89,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     await docker("service rm driver");
   });
 
-  test("every node has it, enabled, with its settings", async () => {
+  test("the plugin is installed and enabled on every node, with its settings", async () => {
     const answer = await call("/services/create", service({ env: ["COLOUR=blue"] }));
     expect(answer.status).toBe(201);
     const wanted = `driver:latest true ${registry.address}/lab:1 COLOUR=blue VERSION=1`;
@@ -97,7 +97,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     await waitFor("both tasks to run", async () =>
       (await docker("service ls --format", "{{.Mode}} {{.Replicas}}")).includes("global 2/2"),
     );
-    // So tasks that want the driver find these nodes.
+    // The nodes advertise the driver, so that tasks that need it can be scheduled there.
     const drivers = "{{range .Description.Engine.Plugins}}{{.Type}}/{{.Name}} {{end}}";
     for (const node of ["h1", "h2"]) {
       await waitFor(`the driver of ${node}`, async () =>
@@ -112,7 +112,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     expect(logs.stderr).toContain("only supported on container tasks");
   });
 
-  test("an agent that restarts, and a plugin disabled by hand, end as wanted", async () => {
+  test("an agent restart keeps the task, and a manually disabled plugin is enabled again", async () => {
     await lab.host(2).killAgent("SIGKILL");
     await lab.host(2).startAgent();
     const ids = await docker("service ps driver -q --filter node=h2");
@@ -120,7 +120,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     await lab.host(1).engine("plugin", "disable", "-f", "driver");
     await untilPlugins(1, [/^driver:latest false/]);
     await untilPlugins(1, [/^driver:latest true/]);
-    // Nobody remembers the task that installed it: the plugin is that of the next one.
+    // Once the task that installed the plugin is deleted, the plugin belongs to the replacement task.
     await waitFor(
       "the ended task to be gone",
       async () => (await docker("service ps driver -q")).split("\n").length === 2,
@@ -128,7 +128,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     expect(await docker("service ps driver -q --filter node=h2")).toBe(ids);
   });
 
-  test("an update gives another version and other settings, or leaves it disabled", async () => {
+  test("an update changes the plugin's version and settings, or disables it", async () => {
     await update({ remote: `${registry.address}/lab:2`, env: ["COLOUR=red"] });
     for (const host of [1, 2]) {
       await untilPlugins(host, [/^driver:latest true .*lab:2 COLOUR=red VERSION=[12]$/]);
@@ -140,7 +140,7 @@ describeLab("plugin services", { hosts: 2, agents: true, tools: ["docker-registr
     );
   });
 
-  test("what a user has installed is left alone, and what a service has goes with it", async () => {
+  test("removing a service removes its plugin, but not a plugin that the user installed", async () => {
     await docker("service rm driver");
     for (const host of [1, 2]) await untilPlugins(host, []);
     await docker(`plugin install --grant-all-permissions --alias driver ${registry.address}/lab:1`);

@@ -1,6 +1,6 @@
 /**
- * Hosts behind poor lines: one that is to be quiet, and one that loses packets. The latter for an hour, with
- * SHOAL_POOR_LINE=long.
+ * Workers on poor WAN links: one that must use little bandwidth, and one with latency and packet loss.
+ * SHOAL_POOR_LINE=long runs the lossy link for an hour.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -10,7 +10,7 @@ import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const QUIET_BYTES_PER_MINUTE = 1_000;
 const MINUTE_MS = 60_000;
-/** Of each hundred packets, in both directions. */
+/** Packet loss in percent, in each direction. */
 const LOST = 5;
 const DELAY_MS = 300;
 const DEFAULT_LOOKS = IS_FULL ? 60 : 20;
@@ -21,7 +21,10 @@ let lab: Lab;
 const docker = (line: string) => lab.host(1).docker(...line.split(" "));
 const nodeStates = () => docker("node ls --format {{.Status}}");
 const isAllReady = async () => (await nodeStates()) === "Ready\nReady\nReady";
-/** Counts what goes over a line behind a router, both ways: neither ARP nor IPv6's search for neighbours does. */
+/**
+ * Counts IPv4 traffic in both directions. ARP and IPv6 neighbour discovery are excluded, as they would not cross a WAN
+ * link.
+ */
 const COUNTERS = `table ip line {
   chain in { type filter hook input priority -300; iif != lo counter; }
   chain out { type filter hook output priority 300; oif != lo counter; }
@@ -31,7 +34,7 @@ const bytesOf = async (host: number) => {
   return [...text.matchAll(/bytes (\d+)/g)].reduce((sum, [, bytes]) => sum + Number(bytes), 0);
 };
 
-describeLab("poor lines", { hosts: 3, agents: true }, (made) => {
+describeLab("poor WAN links", { hosts: 3, agents: true }, (made) => {
   beforeAll(async () => {
     lab = made();
     await formSwarm(lab, "worker", "worker");
@@ -42,9 +45,9 @@ describeLab("poor lines", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("a worker that may be silent for minutes has less than 1 kB a minute to say", async () => {
+  test("an idle worker with shoal.down-after=5m uses less than 1 kB a minute", async () => {
     await lab.host(2).run(["nft", "-f", "-"], { stdin: COUNTERS });
-    // What a start brings along comes to its end.
+    // Wait until the startup traffic has ended.
     await waitFor("quiet", async () => {
       const before = await bytesOf(2);
       await Bun.sleep(10_000);
@@ -78,7 +81,7 @@ describeLab("poor lines", { hosts: 3, agents: true }, (made) => {
           chain out { type filter hook output priority -300; oif != lo ${drop}; }
         }`,
         });
-        // Connections that there are go on as they were.
+        // Restart the agent, because the redirect applies only to new connections.
         await host.killAgent();
         await host.startAgent();
         await waitFor("the node", isAllReady);

@@ -1,7 +1,6 @@
 /**
- * Debian's Prometheus as people run it on a swarm: a service that mounts the manager's Docker socket and finds
- * its targets there. Its program and libraries are this machine's. What it finds on shoal is held against what
- * it finds in the engines' own swarm mode.
+ * Runs Debian's Prometheus as a service that mounts the manager's Docker socket for service discovery. Its binary and
+ * libraries are mounted from this machine. The targets that it finds on shoal must equal those on Docker Swarm.
  */
 import { expect, test } from "bun:test";
 import { copyFileSync, renameSync } from "node:fs";
@@ -17,7 +16,7 @@ ${ROLES.map(
   - { host: "unix:///var/run/docker.sock", role: ${role}, refresh_interval: 1s }
 `,
 ).join("")}`;
-/** Source, target, option: its program from the host, and the socket as every stack file has it. */
+/** Bind mounts as [source, target, option]: Prometheus from the host, and the Docker socket at its usual path. */
 const MOUNTS = [
   ["/usr", "/usr", ",readonly"],
   ["/usr/lib", "/lib", ",readonly"],
@@ -28,7 +27,7 @@ const MOUNTS = [
 type Labels = Record<string, string>;
 type Docker = (...args: string[]) => Promise<string>;
 
-/** A swarm with services of several kinds, Prometheus being one of them. */
+/** Creates a swarm with several kinds of service, including Prometheus. */
 async function fill(lab: Lab, docker: Docker): Promise<void> {
   await docker("swarm", "init", "--advertise-addr", lab.host(1).address);
   await docker("network", "create", "-d", "overlay", "--label", "of=shop", "shop");
@@ -55,10 +54,10 @@ async function fill(lab: Lab, docker: Docker): Promise<void> {
   );
 }
 
-/** One line for each target, without ids and addresses, which are each swarm's own. */
+/** Returns one line per discovered target, without the IDs and addresses, which differ between clusters. */
 async function found(lab: Lab): Promise<string[]> {
   const url = `http://${lab.host(1).address}:9090/api/v1/targets?state=active`;
-  // Prometheus's own answer.
+  // The cast follows Prometheus's API.
   const { data } = JSON.parse(await lab.client.curl(url)) as {
     data: { activeTargets: { discoveredLabels: Labels }[] };
   };
@@ -87,7 +86,7 @@ const allUp = (lab: Lab) =>
 
 let onStock: string[] = [];
 
-describeLab("Prometheus on a stock swarm", { hosts: 1, tools: ["prometheus"] }, (made) => {
+describeLab("Prometheus on Docker Swarm", { hosts: 1, tools: ["prometheus"] }, (made) => {
   test("finds services, tasks and nodes", async () => {
     const lab = made();
     await allowSwarm(lab);
@@ -105,7 +104,7 @@ describeLab("Prometheus on a stock swarm", { hosts: 1, tools: ["prometheus"] }, 
 });
 
 describeLab("Prometheus", { hosts: 1, agents: true, tools: ["prometheus"] }, (made) => {
-  test("finds the same here, also after the agent was restarted and upgraded", async () => {
+  test("finds the same targets on shoal, also after the agent is restarted and upgraded", async () => {
     const lab = made();
     const host = lab.host(1);
     await fill(lab, host.docker);
@@ -116,7 +115,7 @@ describeLab("Prometheus", { hosts: 1, agents: true, tools: ["prometheus"] }, (ma
     expect(container).toMatch(/^[0-9a-f]{64}$/);
     await host.killAgent();
     await host.startAgent();
-    // As an upgrade does it: another file of the same name.
+    // Replace the binary by renaming a new file over it, as an upgrade does.
     const program = join(lab.dir, "bin", "shoal");
     copyFileSync(program, `${program}.new`);
     renameSync(`${program}.new`, program);

@@ -1,4 +1,4 @@
-/** The README's first command, as a reader runs it. */
+/** Runs the README's quickstart command as a user would. */
 import { afterAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { LONG_HANG_MS, tryRun } from "../../scripts/lab/command.ts";
@@ -15,7 +15,7 @@ const obstacle = labObstacle({ agents: true });
 describe.skipIf(obstacle !== undefined)(
   `quickstart.sh${obstacle ? ` (skipped: ${obstacle})` : ""}`,
   () => {
-    // The reader's own lab, if one is up, is called "shoal".
+    // Use a unique name, because the user may have a lab with the default name "shoal".
     const name = `q${process.pid.toString(36)}`;
     afterAll(async () => {
       await removeLab(name);
@@ -23,7 +23,7 @@ describe.skipIf(obstacle !== undefined)(
 
     const run = async (env: Record<string, string>) => {
       const result = await tryRun([SCRIPT, "--name", name], { env, timeoutMs: LONG_HANG_MS });
-      // Shown whole when it fails: it holds the ends of the agents' logs.
+      // Print the whole output on failure, because it includes the end of each agent's log.
       if (result.code !== 0) console.error(`${result.stdout}\n${result.stderr}`);
       expect(result.code).toBe(0);
       expect(result.stdout).toMatch(/first response \d+\.\d s after/);
@@ -32,10 +32,10 @@ describe.skipIf(obstacle !== undefined)(
       expect(await findTraces(name)).toEqual([]);
     };
 
-    test("forms a cluster, answers through every host, and leaves nothing", () => run({}));
+    test("forms a cluster, responds through every host, and cleans up", () => run({}));
 
     test.skipIf(newestObstacle !== undefined)(
-      `does so on the newest engine${newestObstacle ? ` (skipped: ${newestObstacle})` : ""}`,
+      `works on the newest engine${newestObstacle ? ` (skipped: ${newestObstacle})` : ""}`,
       () => run({ SHOAL_LAB_ENGINE: newest.engine }),
     );
   },

@@ -1,6 +1,6 @@
 /**
- * `docker exec`, `logs`, `cp`, … on a manager for containers of tasks that run on other hosts, beside the same on the
- * container's own host with its stock engine. Asked is a manager that does not lead; the tasks are on a worker.
+ * Runs `docker exec`, `logs`, `cp` and similar commands on a manager for task containers on another host, and compares
+ * the results with those from that host's own engine. The manager is a follower, and the tasks run on a worker.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
@@ -11,7 +11,7 @@ import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const MB = 1024 * 1024;
 let lab: Lab;
-/** Of web.1, on host 3. */
+/** The container ID of web.1, which runs on h3. */
 let container = "";
 
 const asked = () => lab.host(2);
@@ -23,14 +23,14 @@ const inPlace = (args: readonly string[], input: Input = {}) =>
   lab.host(3).tryRun(["docker", ...args], { engine: true, ...input });
 const named = (args: readonly string[], name: string) =>
   args.map((arg) => arg.replace("NAME", name));
-/** What stock says of the container by its id, and shoal of the task by its name. */
+/** Runs a command twice: through the manager with the task's name, and on the worker's engine with the container ID. */
 async function both(args: readonly string[], input: Input = {}): Promise<CommandResult[]> {
   return [
     await remotely(named(args, "web.1"), input),
     await inPlace(named(args, container), input),
   ];
 }
-/** As a user's terminal would run it: with one, of a known size. */
+/** Wraps a command so that it runs in a pseudo-terminal of a known size. */
 const inTerminal = (command: string) => [
   ...words("script -qec"),
   `stty rows 33 cols 99; ${command}`,
@@ -70,7 +70,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(container).toHaveLength(64);
   });
 
-  test("exec gives both outputs, the exit code and the refusal that stock gives", async () => {
+  test("exec and other commands return the same output, exit code and errors as the local engine", async () => {
     for (const args of [
       [...words("exec NAME sh -c"), "echo out; echo err >&2; exit 7"],
       words("exec NAME no-such-program"),
@@ -91,7 +91,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("bytes of any value go both ways, and the end of input is the end", async () => {
+  test("binary data passes in both directions, and closing stdin is forwarded", async () => {
     const input = new Uint8Array(8 * MB).map((_, index) => (index * 7919) >> 3);
     const [there, here] = await both(words("exec -i NAME sha256sum"), { stdin: input });
     expect(there).toEqual({ code: 0, stdout: expect.stringMatching(/^[0-9a-f]{64}/), stderr: "" });
@@ -100,8 +100,8 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(back?.stdout.trim()).toBe(Buffer.from(input).toString("base64"));
   });
 
-  test("a terminal has its size, and its program's exit code", async () => {
-    // Not its number: the engine frees that of the call before when it gets to it.
+  test("a TTY session gets the terminal size and returns the exit code", async () => {
+    // Do not print the TTY's name: it varies, because the engine releases the previous session's TTY asynchronously.
     const look = "exec -it NAME sh -c 'sleep 1; stty size; test -t 0 && echo a terminal; exit 5'";
     const there = await asked().tryRun(inTerminal(`docker ${look.replace("NAME", "web.1")}`));
     const here = await lab
@@ -112,7 +112,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(there.code).toBe(5);
   });
 
-  fullTest("cp takes and brings files without keeping them in memory", async () => {
+  fullTest("cp streams files in both directions without buffering them in memory", async () => {
     await remotely([...words("exec web.1 sh -c"), "head -c 300000000 /dev/urandom > /tmp/big"]);
     const before = [2, 3].map(residentBytes);
     const copied = await asked().tryRun([
@@ -129,13 +129,13 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     await remotely(words("exec web.1 rm /tmp/big /tmp/back"));
   });
 
-  test("stats are those of the container", async () => {
+  test("stats match those of the local engine", async () => {
     const args = words("stats --no-stream --format {{.ID}}|{{.PIDs}} NAME");
     const [there, here] = await both(args);
     expect(there).toEqual(here as CommandResult);
   });
 
-  test("ids of containers are found, and a container of this host wins", async () => {
+  test("container IDs resolve, and a local container takes precedence over a task of the same name", async () => {
     const byId = await remotely(["exec", container.slice(0, 12), "hostname"]);
     const byName = await remotely(words("exec web.1 hostname"));
     expect(byId).toEqual(byName);
@@ -144,18 +144,19 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     await asked().docker(...words("rm -f web.1"));
   });
 
-  test("what there is not is refused with what there is", async () => {
+  test("an unknown name is rejected with the valid alternatives", async () => {
     const refusal = async (name: string) => (await remotely(["exec", name, "true"])).stderr;
     expect(await refusal("web")).toContain("this is a service with the tasks web.1, web.2");
     expect(await refusal("web.3")).toContain("service web has no task 3");
     expect(await refusal("nothing")).toContain("No such container: nothing");
     const [task = ""] = (await asked().docker("service", "ps", "-q", "web")).split("\n");
     expect(await refusal(task)).toContain("this is a task ID; use web.");
-    // The containers of a service are the cluster's: what would change one goes to the engine here, which has none.
+    // The cluster manages task containers, so commands that would modify one go to the local engine, which does not
+    // have it.
     expect((await remotely(words("rm -f web.1"))).stderr).toContain("No such container");
   });
 
-  test("shoal forward leads to a port of the task that is published nowhere", async () => {
+  test("shoal forward reaches an unpublished port of a task", async () => {
     const forward = Bun.spawn(asked().enter([DEFAULT_BINARY, "forward", "web.1", "8123:80"]), {
       stdout: "pipe",
       stderr: "inherit",
@@ -195,7 +196,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(refused.stderr).toContain("No such container: up.1");
   });
 
-  test("a call ends when the host of the container does", async () => {
+  test("a call fails when the container's host becomes unreachable", async () => {
     const call = remotely(words("exec web.1 sleep 3600"));
     await waitFor("the program", async () =>
       (await remotely(words("top web.1 -o pid,args"))).stdout.includes("sleep 3600"),

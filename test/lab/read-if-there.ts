@@ -1,6 +1,8 @@
 import { readFileSync } from "node:fs";
 
-/** The agent writes while it is looked at: a draft may be gone before it is read. */
+/**
+ * Reads a file, or returns an empty buffer if it is gone: the running agent may rename a temporary file at any time.
+ */
 export function readIfThere(file: string): Buffer {
   try {
     return readFileSync(file);

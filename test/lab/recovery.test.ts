@@ -71,7 +71,7 @@ const diskState = (host: number, wanted: string) =>
     const { node } = await status(host);
     return node.disk?.state === wanted;
   });
-/** Fills the data directory up to `leaveMib`. */
+/** Fills the data directory until `leaveMib` MiB are left. */
 const fill = (host: number, leaveMib: number) =>
   sh(
     host,
@@ -106,26 +106,26 @@ async function formCluster(made: Lab): Promise<void> {
 describeLab("recovery of one manager", { hosts: 4 }, (made) => {
   beforeAll(() => formCluster(made()));
 
-  test("a leader without room hands over, and leads no more until there is room", async () => {
+  test("a leader that is low on disk space hands over leadership", async () => {
     const full = await leader(1);
     const other = (full % 3) + 1;
     await fill(full, 40);
     try {
       await waitFor("another leader", async () => (await leader(other)) !== full);
-      // The others know it sooner than the one that has handed over says so.
+      // Poll, because the other managers may learn of the handover before the old leader logs it.
       await waitFor("its word of it", () =>
         lab.host(full).agentLog().includes("Transferred leadership because disk space is low"),
       );
       await write(full, "while-low");
       expect((await status(full)).node.error).toContain(`the file system of ${DATA_DIR} has`);
     } finally {
-      // The tests after this one need the room.
+      // Free the space for the following tests.
       await empty(full);
     }
     await diskState(full, "ok");
   });
 
-  test("a manager whose disk is full takes no part, reads on, and catches up when there is room", async () => {
+  test("a manager with a full disk stops replicating, serves stale reads, and catches up once space is freed", async () => {
     const full = ((await leader(1)) % 3) + 1;
     const other = (full % 3) + 1;
     await fill(full, 0);
@@ -171,12 +171,12 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
   });
 
   fullTest(
-    "a manager that was away for more changes than the log keeps catches up by a snapshot",
+    "a manager that missed more entries than the log keeps catches up from a snapshot",
     async () => {
       await lab.host(2).killAgent();
       const { index } = (await backupOf(1)).header;
       const startMs = performance.now();
-      // A snapshot after 300 entries, of which 500 are kept before it (by default 10,000).
+      // Take a snapshot every 300 entries instead of 10,000. The log keeps 500 entries before each snapshot.
       await lab.host(1).docker("swarm", "update", "--snapshot-interval", "300");
       const count = 1_700;
       let next = 0;
@@ -202,7 +202,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
         return one.header.index === two.header.index && isEqual ? two : undefined;
       });
       expect(two.header.index).toBeGreaterThanOrEqual(index + count);
-      // The log that it was sent begins behind where its own ended.
+      // A gap between h2's old last index and its new first index proves that it received a snapshot.
       await lab.host(2).killAgent();
       await sh(2, `cp ${DATA_DIR}/raft/raft.db ${join(lab.dir, "raft-h2.db")}`);
       const log = new Database(join(lab.dir, "raft-h2.db"), { readonly: true });
@@ -218,14 +218,14 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
     },
   );
 
-  test("a manager with a new address is found by who it is, also when the quorum needs it, and the others learn it", async () => {
+  test("a manager with a new address rejoins even when the quorum depends on it, and the others learn the address", async () => {
     await Promise.all([2, 3].map((host) => lab.host(host).killAgent()));
     const h3Address = "192.168.77.13";
     await sh(
       3,
       `ip addr flush dev eth0 && ip addr add ${h3Address}/24 dev eth0 && ip route add default via 192.168.77.254`,
     );
-    // h2 stays away: without h3 there is no quorum, and h1 knows its old address only.
+    // h2 stays down, so the quorum needs h3, and h1 knows only its old address.
     await lab.host(3).startAgent(["--advertise-addr", h3Address]);
     const startMs = performance.now();
     await waitFor("the new address", async () => {
@@ -262,7 +262,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
   beforeAll(() => formCluster(made()));
 
   let workerContainers: string[];
-  test("without a quorum reads are stale and say so, writes name the managers missed", async () => {
+  test("without a quorum, reads are marked stale and write errors name the missing managers", async () => {
     workerContainers = await containersOn(4);
     await Promise.all([2, 3].map((host) => lab.host(host).killAgent("SIGKILL")));
     const startMs = performance.now();
@@ -356,11 +356,11 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
     await lab.host(1).docker("swarm", "init", "--force-new-cluster");
     await write(1, "kept");
     await Promise.all([lab.host(2).startAgent(), lab.host(3).startAgent()]);
-    // They are a majority of what they remember, or find themselves workers first: both may be.
+    // h2 and h3 may either form a quorum of their old cluster or first learn that they are workers. Both must be safe.
     const pid = lab.host(1).pid("agent");
     for (let i = 0; i < 10; i++) {
       await write(1, `kept-${i}`);
-      await Bun.sleep(500); // time in which the others elect and send
+      await Bun.sleep(500); // Let them elect a leader and send.
     }
     expect(lab.host(1).pid("agent")).toBe(pid);
     expect(lines(await lab.host(1).docker("network", "ls", "--format", "{{.Name}}"))).toEqual(
@@ -389,7 +389,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
 describeLab("recovery from a backup", { hosts: 4 }, (made) => {
   beforeAll(() => formCluster(made()));
 
-  test("a backup is one file for its owner, and tells what it holds", async () => {
+  test("shoal backup writes one file that only its owner can read, and reports its contents", async () => {
     writeFileSync(join(lab.dir, "passphrase"), "correct horse battery\n");
     writeFileSync(join(lab.dir, "wrong"), "incorrect horse\n");
     const path = join(lab.dir, "cluster.backup");
@@ -425,7 +425,7 @@ describeLab("recovery from a backup", { hosts: 4 }, (made) => {
     const path = join(lab.dir, "cluster.backup");
     const passphrase = ["--passphrase-file", join(lab.dir, "passphrase")];
     const token = await lab.host(1).docker("swarm", "join-token", "-q", "worker");
-    // After the backup, so not in it.
+    // This network is created after the backup, so the restore must not contain it.
     await write(1, "after-backup");
     const before = await containersOn(4);
     await Promise.all(MANAGERS.map((host) => lab.host(host).killAgent("SIGKILL")));
@@ -460,7 +460,7 @@ describeLab("recovery from a backup", { hosts: 4 }, (made) => {
     );
     await answers([1, 4]);
     const old = await containersOn(4);
-    // A new task, so that its secret comes from the restored state.
+    // Force a new task, so that its secret comes from the restored state.
     await lab.host(1).docker("service", "update", "-d", "--force", "web");
     await waitFor("the secret in a new task", async () => {
       const fresh = (await containersOn(4)).find((id) => !old.includes(id));
@@ -477,7 +477,7 @@ describeLab("recovery from a backup", { hosts: 4 }, (made) => {
 describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
   beforeAll(() => formCluster(made()));
 
-  test("the only manager with a full disk refuses writes, reads on, loses nothing, and recovers by itself", async () => {
+  test("the only manager with a full disk rejects writes, serves reads, loses nothing, and recovers by itself", async () => {
     const acknowledged: string[] = [];
     let isOver = false;
     const writer = (async () => {
@@ -494,7 +494,7 @@ describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
       await waitFor("some writes", () => acknowledged.length >= 3);
       await fill(1, 0);
       text = await waitFor("the refusal", async () => {
-        // A write in this very moment may have ended it; on a real host systemd starts it again.
+        // A write at the moment the disk filled may have crashed the agent. On a real host, systemd would restart it.
         if (!lab.host(1).isAgentAlive()) await lab.host(1).startAgent();
         const name = `x${attempts++}`;
         const result = await lab
@@ -511,14 +511,14 @@ describeLab("recovery of the only manager", { hosts: 1 }, (made) => {
     await diskState(1, "critical");
     expect(lines(await lab.host(1).docker("service", "ls", "-q"))).toHaveLength(1);
 
-    // It also starts so.
+    // The agent can also start with a full disk.
     await lab.host(1).killAgent("SIGKILL");
     await lab.host(1).startAgent();
     await diskState(1, "critical");
-    // It also reads before it leads.
+    // Poll, because it serves reads before it has become the leader.
     await waitFor("h1 to lead", async () => (await nodeLs(1)).includes("h1 Ready Leader"));
 
-    // Without any room, also of the ballast, it waits for some.
+    // With no space at all, not even from the ballast file, the agent waits for space.
     await lab.host(1).killAgent("SIGKILL");
     await sh(1, `dd if=/dev/zero of=${DATA_DIR}/filler2 bs=4k 2>/dev/null || true`);
     await lab.host(1).startAgent();

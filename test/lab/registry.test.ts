@@ -1,7 +1,7 @@
 /**
- * Images from a registry with credentials (Debian's docker-registry, scripts/lab/registry.ts), by the
- * stock docker CLI. h1 is the manager, h2 a worker on which nobody ever logged in. The tests build on
- * each other, in order, in one lab.
+ * Pulls images from an authenticated registry (Debian's docker-registry, see scripts/lab/registry.ts), driven by the
+ * unmodified docker CLI. h1 is the manager, and h2 is a worker that never ran `docker login`. The tests share one lab
+ * and build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -12,19 +12,19 @@ import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
 let registry: Registry;
-/** `<address>/app`. */
+/** The repository name, `<registry address>/app`. */
 let repository = "";
 
 const docker = (...args: string[]) => lab.host(1).docker(...args);
 const engine = (...args: string[]) => lab.host(1).engine(...args);
 const lines = (text: string) => text.split("\n").filter((line) => line !== "");
 
-/** Gives `tag` in the registry to the lab's image of that version; returns its digest. */
+/** Pushes that version of the lab's image as `tag`, and returns its digest. */
 async function push(version: 1 | 2, tag: string): Promise<string> {
   const name = `${repository}:${tag}`;
   await engine("tag", version === 1 ? "lab:latest" : "lab:2", name);
   const output = await engine("push", name);
-  // The pusher forgets it: it shall have to pull like everybody else.
+  // Remove the local tag, so that h1 has to pull like any other node.
   await engine("rmi", name);
   const digest = /digest: (sha256:[0-9a-f]{64})/.exec(output)?.[1];
   if (digest === undefined) throw new Error(`No digest in "${output}"`);
@@ -42,7 +42,7 @@ async function tasksOf(service: string): Promise<Task[]> {
   const answer = await fetch(`http://lab/tasks?filters=${filters}`, {
     unix: lab.host(1).agentSocket(),
   });
-  // The agent's own answer, whose form the API tests check.
+  // The cast is safe: the API tests check the shape of this response.
   return (await answer.json()) as Task[];
 }
 const errorsOf = async (service: string) =>
@@ -50,7 +50,7 @@ const errorsOf = async (service: string) =>
     .filter((task) => task.Status.State === "rejected")
     .map((task) => task.Status.Err ?? "");
 
-/** `LAB_VERSION` of each running container of the service: the image that really runs. */
+/** Returns `LAB_VERSION` of each running container of the service, which identifies its actual image. */
 async function versionsOf(service: string): Promise<string[]> {
   const versions: string[] = [];
   for (const host of lab.hosts) {
@@ -78,7 +78,7 @@ const updateIs = (service: string, state: string) =>
 const PASSWORDS = { u1: "pass", u2: "pass1", u3: "pass12" };
 
 const quick = ["--update-monitor", "1s", "--stop-grace-period", "1s"];
-/** One task on each host. */
+/** Flags that place one task on each host. */
 const spread = ["--replicas", "2", "--replicas-max-per-node", "1", ...quick];
 
 describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, (made) => {
@@ -95,7 +95,7 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     await docker(...login, registry.address);
   });
 
-  test("a stack is deployed by digest, with credentials that only nodes see", async () => {
+  test("a stack is deployed by digest, and its credentials appear in no API response or log", async () => {
     const digest = await push(1, "stable");
     const compose = JSON.stringify({
       version: "3.8",
@@ -119,7 +119,7 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     expect(tasks.map((task) => task.Spec.ContainerSpec.Image)).toEqual(
       Array(2).fill(`${repository}:stable@${digest}`),
     );
-    // Both engines have it by its digest; h2 got it with credentials it was sent.
+    // Both engines have the image by digest. h2 pulled it with the credentials that the manager sent.
     for (const host of lab.hosts) {
       const images = await host.engine("images", "--all", "--digests", "--format", "{{.Digest}}");
       expect(images).toContain(digest);
@@ -139,7 +139,7 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     }
   });
 
-  test("a moved tag is followed by the next deploy, and left again by a rollback without the registry", async () => {
+  test("the next deploy follows a moved tag, and a rollback works while the registry is down", async () => {
     const moved = await push(2, "stable");
     await docker("stack", "deploy", "--with-registry-auth", "-c", "/etc/stack.json", "shop");
     await untilVersions("shop_web", ["2", "2"]);
@@ -150,7 +150,7 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     await docker("service", "rollback", "-d", "shop_web");
     await untilVersions("shop_web", ["1", "1"]);
     await updateIs("shop_web", "rollback_completed");
-    // Nothing was rejected on the way: the images were there.
+    // No task was rejected, because the images were already on the nodes.
     expect(await errorsOf("shop_web")).toEqual([]);
     await registry.start();
     await docker("stack", "rm", "shop");
@@ -203,7 +203,7 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     await lab.host(1).run(["shoal", "stack", "rm", "pad"]);
   });
 
-  test("a bare tag is asked for again by a forced update, and what is there runs without the registry", async () => {
+  test("a forced update pulls an unpinned tag again, and uses the local image while the registry is down", async () => {
     await push(1, "moving");
     const name = `${repository}:moving`;
     const flags = ["-d", "--no-resolve-image", "--with-registry-auth", "--name", "tag", ...spread];
@@ -226,9 +226,9 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
     await docker("service", "rm", "tag");
   });
 
-  test("failed pulls are told in the engine's words, tried again by the policy, and mended by an update", async () => {
+  test("failed pulls report the engine's error, are retried by the restart policy, and are fixed by an update", async () => {
     await push(1, "private");
-    // Nobody's credentials, and somebody's wrong ones.
+    // One service gets no credentials, and another gets a wrong password.
     const wrong = Buffer.from(
       JSON.stringify({ username: registry.user, password: "x", serveraddress: registry.address }),
     ).toString("base64url");
@@ -268,10 +268,10 @@ describeLab("registry", { hosts: 2, agents: true, tools: ["docker-registry"] }, 
       for (const error of errors) expect(error).toMatch(reason);
     }
     expect(await docker("service", "ps", "--no-trunc", "absent")).toContain("manifest unknown");
-    // The right credentials alone make new tasks at once, whatever the restart delay.
+    // An update that only changes the credentials creates new tasks at once, regardless of the restart delay.
     await docker("service", "update", "-d", "--with-registry-auth", "wrong");
     await untilVersions("wrong", ["1"]);
-    // What is missing may come later.
+    // The retries succeed once the missing tag is pushed.
     await push(1, "nosuch");
     await untilVersions("absent", ["1"]);
     await docker("service", "rm", "nobody", "wrong", "absent");

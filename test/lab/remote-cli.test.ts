@@ -90,7 +90,7 @@ describeLab("shoal commands on another machine", { hosts: 1 }, (made) => {
       .tryRun(["env", ...viewer, "shoal", "stack", "rm", "shop"]);
     expect(code).toBe(1);
     expect(stderr).toContain("--role");
-    // The engine's socket still means this host's shoal.
+    // When DOCKER_HOST points at the local engine's socket, shoal commands still use this host's agent.
     expect(await lab.host(1).run(["shoal", "stack", "ls"], { engine: true })).toContain("shop");
   });
 

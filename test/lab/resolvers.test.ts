@@ -1,7 +1,6 @@
 /**
- * Names as programs ask for them: glibc's getent, a musl program (when musl-gcc is there) and busybox,
- * in containers of services, through the engine's own resolver. glibc and musl ask for A and AAAA at
- * the same time; musl before 1.2.4 cannot ask over TCP.
+ * DNS lookups from service containers through the engine's resolver, using glibc's getent, a musl binary (if musl-gcc
+ * is installed) and busybox. glibc and musl query A and AAAA in parallel; musl before 1.2.4 cannot query over TCP.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { copyFileSync, mkdirSync } from "node:fs";
@@ -13,10 +12,10 @@ import { describeLab, type Lab, waitFor } from "./lab.ts";
 
 const HOST_RESOLVER = "192.168.77.254";
 const USER_RESOLVER = "203.0.113.1";
-/** More than an answer of 512 bytes holds. */
+/** More records than fit in a 512-byte DNS response. */
 const MANY = 34;
 const UDP_RECORDS = 28;
-/** A resolver that lacks an answer waits for 2.5 s or 5 s, then asks again. */
+/** Shorter than a resolver's retry timeout (2.5 s or 5 s), so a dropped query fails the test. */
 const QUICK_MS = 2_000;
 
 let lab: Lab;
@@ -68,7 +67,7 @@ const resolvers: [string, Look][] = [
   ["busybox", busybox],
 ];
 
-/** Addresses of the overlay or the world in what was printed; not those of the resolver itself. */
+/** Returns the overlay and external addresses in a lookup's output, ignoring the resolver's own address. */
 function addressesIn({ text }: Found): string[] {
   const all = [...text.matchAll(/\b(?:10|192|203)(?:\.\d+){3}\b/g)].map((match) => match[0]);
   return [...new Set(all)].sort();
@@ -130,7 +129,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
   afterAll(() => outside?.kill());
 
   for (const [resolver, look] of resolvers) {
-    test(`${resolver} finds services, tasks and aliases, at once`, async () => {
+    test(`${resolver} resolves services, tasks and aliases without delay`, async () => {
       const vip = await virtualIp("db");
       for (const name of ["db", "database", "DB", "db.", "db.shop"]) {
         const found = await look("tool", name);
@@ -152,13 +151,13 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
     test(`${resolver} gets large answers`, async () => {
       const found = await look("tool", "tasks.many");
       const count = addressesIn(found).length;
-      // What does not fit one packet is asked for over TCP, by those that can.
+      // Resolvers that support TCP retry a truncated response over it.
       if (resolver === "glibc") expect(count).toBe(MANY);
       else expect(count).toBeGreaterThanOrEqual(UDP_RECORDS);
       expect(found.tookMs).toBeLessThan(promised(QUICK_MS));
     });
 
-    test(`${resolver} is told at once of names that nobody has, and of those of the world`, async () => {
+    test(`${resolver} fails quickly for unknown names, and resolves external names`, async () => {
       for (const name of ["nothing", "tasks.nothing", "nothing.shop"]) {
         const found = await look("tool", name);
         expect([name, addressesIn(found)]).toEqual([name, []]);
@@ -168,16 +167,16 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
       expect(addressesIn(await look("tool", "web.example"))).toEqual([HOST_RESOLVER]);
     });
 
-    test(`${resolver} finds the cluster's names, and others by the servers and domain that a user chose`, async () => {
+    test(`${resolver} resolves cluster names, and external names with the user's DNS server and search domain`, async () => {
       const name = resolver === "busybox" ? "db." : "db";
       expect(addressesIn(await look("chosen", name))).toEqual([await virtualIp("db")]);
       expect(addressesIn(await look("chosen", "web.example"))).toEqual([USER_RESOLVER]);
-      // musl does not search with ndots:0, which the engine sets; nslookup searches before it asks.
+      // Only glibc is checked: musl skips the search list with the engine's ndots:0, and nslookup tries it first.
       if (resolver === "glibc") {
         expect(addressesIn(await look("chosen", "search"))).toEqual([USER_RESOLVER]);
       }
       const many = addressesIn(await look("chosen", "tasks.many")).length;
-      // With EDNS one packet is enough; the engine's resolver asks for it only if the program does.
+      // With EDNS the response fits in one packet, but the engine's resolver uses EDNS only if the client does.
       expect(many).toBeGreaterThanOrEqual(resolver === "glibc" ? MANY : UDP_RECORDS);
     });
   }

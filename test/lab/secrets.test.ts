@@ -1,6 +1,6 @@
 /**
- * Secrets at rest and in use, on three managers: sealed in every file of every host, in clear only in
- * the tmpfs of a task that uses them, and there for a leader that was not there when they were made.
+ * Secrets on three managers. They are encrypted in every file on every host, appear in plaintext only on the tmpfs of a
+ * task that uses them, and remain readable after a leader change.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { createHash } from "node:crypto";
@@ -17,7 +17,7 @@ import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 import { readIfThere } from "./read-if-there.ts";
 
-/** In no other text of this machine. */
+/** Unique strings that occur nowhere else on this machine. */
 const SECRET = "swordfish-4f1c9d27e8";
 const AUTH = "c3dvcmRmaXNoLWF1dGgtNzcxMmRl";
 const WORDS = [SECRET, Buffer.from(SECRET).toString("base64").slice(0, 24), AUTH];
@@ -25,7 +25,7 @@ const WORDS = [SECRET, Buffer.from(SECRET).toString("base64").slice(0, 24), AUTH
 let lab: Lab;
 const docker = (host: number, ...args: string[]) => lab.host(host).docker(...args);
 
-/** The host's file system, seen from outside. */
+/** Returns the path of a host's root file system, as seen from this process. */
 const rootOf = (host: number) => `/proc/${lab.host(host).pid("holder")}/root`;
 
 function filesBelow(dir: string): string[] {
@@ -34,14 +34,14 @@ function filesBelow(dir: string): string[] {
     .map((entry) => join(entry.parentPath, entry.name));
 }
 
-/** Files of a host's agent in which one of the words is. */
+/** Returns the files in a host's data directory that contain any of the words. */
 function search(host: number, words: readonly string[] = WORDS): string[] {
   return filesBelow(join(rootOf(host), "var/lib/shoal")).filter((file) => {
     const bytes = readIfThere(file);
     return words.some((word) => bytes.includes(word));
   });
 }
-/** Of the config: in a backup that is not encrypted it is as it was given. */
+/** Positive control: the config's data, which an unencrypted backup contains as it was submitted. */
 const CONTROL = Buffer.from('p={{secret "p"}}').toString("base64").slice(0, 16);
 
 async function backupOf(host: number) {
@@ -49,7 +49,7 @@ async function backupOf(host: number) {
   return decodeBackup(new Uint8Array(await answer.arrayBuffer()));
 }
 
-/** The running container of a service, wherever it is. */
+/** Waits for a running container of the service on any host, and returns it with its host. */
 const containerOf = (service: string) =>
   waitFor(`${service} to run`, async () => {
     for (const host of lab.hosts) {
@@ -82,7 +82,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     lab = made();
     await formSwarm(lab, "manager", "manager");
     const make = `printf %s ${SECRET} | docker secret create pass -`;
-    // On a follower: the key is everywhere from the first moment.
+    // Create the secret on a follower, to check that every manager has the data key from the start.
     await lab.host(2).run(["sh", "-c", make]);
     const template =
       "printf 'p={{secret \"p\"}} s={{.Service.Name}}' | docker config create --template-driver golang conf -";
@@ -118,11 +118,11 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     expect(await host.engine("exec", id, "cat", "/etc/conf")).toBe(`p=${SECRET} s=user`);
   });
 
-  test("no file of any agent has it in clear, nor what is printed of it", async () => {
+  test("no agent file, log or API response contains the secret in plaintext", async () => {
     await containerOf("private");
     for (const host of [1, 2, 3]) {
       expect(search(host)).toEqual([]);
-      // The search finds what is there: the cluster's id.
+      // Positive control: the search does find the cluster ID.
       const clusterId = await docker(host, "info", "--format", "{{.Swarm.Cluster.ID}}");
       expect(search(host, [clusterId]).length).toBeGreaterThan(0);
       const keys = join(rootOf(host), "var/lib/shoal/pki/data-keys.json");
@@ -133,13 +133,13 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
       await docker(2, "service", "inspect", "user", "private"),
       ...lab.hosts.map((host) => readFileSync(join(lab.dir, host.name, "agent.log"), "utf8")),
     ].join("\n");
-    // Snapshots are compressed, so what is in one is looked at unpacked.
+    // Snapshots are compressed, so search the decoded rows.
     const rows = JSON.stringify(decodeSnapshot((await backupOf(2)).snapshot).rows);
     for (const word of WORDS) expect((printed + rows).includes(word)).toBe(false);
     expect(rows.includes(CONTROL)).toBe(true);
   });
 
-  test("a new leader opens what was sealed before it led", async () => {
+  test("a new leader decrypts secrets that were created before its election", async () => {
     const leader = await docker(1, "node", "ls", "--format", "{{.ManagerStatus}} {{.Hostname}}");
     const name = /Leader (h\d)/.exec(leader)?.[1];
     const dead = lab.hosts.find((host) => host.name === name) ?? lab.host(1);
@@ -159,7 +159,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     );
     const { host, id } = await containerOf("later");
     expect(await host.engine("exec", id, "cat", "/run/secrets/pass")).toBe(SECRET);
-    // And again from its own journal and keys, after a kill.
+    // The killed manager also recovers from its own log and keys.
     await dead.startAgent();
     await waitFor(
       "the killed manager to answer",
@@ -169,7 +169,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
   });
 
   fullTest(
-    "shoal vault rotate seals everything by a new key, also while a manager is away",
+    "shoal vault rotate re-encrypts everything with a new key, even while a manager is down",
     async () => {
       const vault = async (host: number) =>
         JSON.parse(
@@ -211,7 +211,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
         return true;
       });
       await docker(1, "secret", "rm", "late");
-      // Nobody was replaced for it.
+      // The rotation did not disturb any service.
       expect(await docker(1, "service", "ls", "--format", "{{.Name}} {{.Replicas}}")).toBe(
         services,
       );
@@ -222,7 +222,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     },
   );
 
-  test("a demoted manager keeps no key", async () => {
+  test("a demoted manager deletes its data keys", async () => {
     const keys = join(rootOf(3), "var/lib/shoal/pki/data-keys.json");
     await waitFor(
       "h3 to be demoted: the one that was killed must be back for it",
@@ -233,7 +233,7 @@ describeLab("secrets", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("a backup from before secrets were sealed is restored, and they are sealed then", async () => {
+  test("restoring a backup with unencrypted secrets encrypts them", async () => {
     const { header, snapshot, dataKeys } = await backupOf(2);
     const { index, rows } = decodeSnapshot(snapshot);
     const keys = { open: (context: string, text: string) => openByKeys(dataKeys, context, text) };

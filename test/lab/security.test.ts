@@ -1,4 +1,4 @@
-/** What keeps the cluster's nodes sure of each other, on real hosts. The tests build on each other. */
+/** Certificate rotation and autolock on real hosts. The tests build on each other. */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { copyFileSync, existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join as joinPath } from "node:path";
@@ -7,7 +7,7 @@ import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { readIfThere } from "./read-if-there.ts";
 
-/** The CLI waits until the tasks run, and for as long as they are watched. */
+/** The short monitor period keeps the CLI from waiting long after the tasks are running. */
 const CREATE = "service create --update-monitor 100ms --name web --publish 8080:80";
 let lab: Lab;
 const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.split(" "), ...more);
@@ -26,7 +26,7 @@ describeLab("a cluster's certificates", { hosts: 4, agents: true }, (made) => {
   });
 
   describe("docker swarm ca --rotate", () => {
-    test("replaces root, certificates and tokens; services go on", async () => {
+    test("replaces the root, the certificates and the tokens without interrupting services", async () => {
       const before = await docker("swarm ca");
       const oldToken = await docker("swarm join-token -q worker");
       const containers = await docker("service ps -q web");
@@ -54,7 +54,7 @@ describeLab("a cluster's certificates", { hosts: 4, agents: true }, (made) => {
       await waitFor("host 4 to be ready", async () => (await stateOf(4)) === "ready");
     });
 
-    fullTest("waits for a node that is down, which is believed when it returns", async () => {
+    fullTest("waits for a down node, which is still trusted when it returns", async () => {
       await lab.host(3).cutOff();
       await waitFor("host 3 to be down", async () => (await stateOf(3)) === "down");
       await docker("swarm ca --rotate --detach --quiet");
@@ -63,7 +63,7 @@ describeLab("a cluster's certificates", { hosts: 4, agents: true }, (made) => {
         return (await docker("info --format", format)) === "true";
       };
       expect(await isRotating()).toBe(true);
-      // Another one takes its place.
+      // A second rotation supersedes the unfinished one.
       await docker("swarm ca --rotate --detach --quiet");
       expect(await isRotating()).toBe(true);
       await lab.host(3).reconnect();
@@ -109,7 +109,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     await docker(`${CREATE} --mode global lab:latest`);
   });
 
-  test("swarm update --autolock seals every manager's lock, and prints the key", async () => {
+  test("swarm update --autolock encrypts every manager's lock file, and prints the unlock key", async () => {
     const printed = await docker("swarm update --autolock");
     key = await keyFrom(3);
     expect(key).toMatch(/^SWMKEY-1-[A-Za-z0-9+/]{43}$/);
@@ -120,7 +120,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect((await unlock(1, key)).stderr).toContain("swarm is not locked");
   });
 
-  test("a manager that starts is locked: its containers and ports go on, the others too", async () => {
+  test("a restarted manager is locked, while its containers, its ports and the other managers keep working", async () => {
     const before = await tasksOn(2);
     expect(before).not.toBe("");
     await restart(2);
@@ -139,11 +139,11 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect(left.stderr).toContain("Swarm is encrypted and locked. Please unlock it first");
   });
 
-  test("nothing on a manager's disk has a key, a token, a spec or a config in clear", async () => {
+  test("no file on a manager contains a key, token, spec or config in plaintext", async () => {
     const token = await docker("swarm join-token -q manager");
     const words = ["PRIVATE KEY", key, key.slice(-40), token.slice(-25)];
     for (const host of HOSTS) expect(filesWith(host, words)).toEqual([]);
-    // Nor what users have written, but for what runs on it, and names of services.
+    // User data must be encrypted too. The exceptions are service names and the specs of tasks that run on the node.
     const spec = "service create --detach --replicas 0 --name hush --env PASS=quiet-word";
     await docker(`${spec} --label quiet-label=1 lab:latest`);
     await sh(1, "echo quiet-config | docker config create conf -");
@@ -156,16 +156,16 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect(filesWith(2, ["BEGIN CERTIFICATE"])).not.toEqual([]);
   });
 
-  test("a backup is encrypted by the unlock key", async () => {
+  test("a backup is encrypted with the unlock key", async () => {
     await lab.host(1).run(["shoal", "backup", "--output", "/etc/cluster.backup"]);
     const bytes = readFileSync(`${rootOf(1)}/etc/cluster.backup`);
     backupKey = key;
     expect(readBackupHeader(bytes).encryption).not.toBeNull();
-    // One from before the lock, one since.
+    // One data key from before autolock was enabled, and one created since.
     expect(decodeBackup(bytes, key).dataKeys.length).toBe(2);
   });
 
-  test("another key is refused, the right one lets it go on", async () => {
+  test("a wrong unlock key is rejected, and the right key unlocks the manager", async () => {
     const other = `SWMKEY-1-${Buffer.alloc(32, 7).toString("base64").replace("=", "")}`;
     expect((await unlock(2, other)).stderr).toContain(
       "swarm could not be unlocked: invalid key provided",
@@ -179,7 +179,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect((await unlock(2, key)).stderr).toContain("swarm is not locked");
   });
 
-  test("after unlock-key --rotate only the new key opens, also after a crash", async () => {
+  test("after unlock-key --rotate only the new key unlocks, even after a crash", async () => {
     const old = key;
     const files = HOSTS.map(lockFile);
     const printed = await lab.host(3).docker("swarm", "unlock-key", "--rotate");
@@ -208,7 +208,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect(filesWith(3, ["PRIVATE KEY"])).toEqual([]);
   });
 
-  test("a locked manager can be made to leave; switched off, managers start by themselves", async () => {
+  test("a locked manager can be forced to leave, and managers start unlocked once autolock is off", async () => {
     await restart(3, "SIGKILL");
     await lab.host(3).docker("swarm", "leave", "--force");
     expect(await stateOn(3)).toBe("inactive");
@@ -222,7 +222,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect((await sh(2, "docker swarm unlock-key")).stderr).toContain("no unlock key is set");
   });
 
-  test("a restored cluster is locked as the backup's was", async () => {
+  test("a cluster restored from an autolocked backup has autolock and the same key", async () => {
     for (const host of [1, 2]) await lab.host(host).killAgent("SIGKILL");
     copyFileSync(`${rootOf(1)}/etc/cluster.backup`, `${rootOf(3)}/etc/cluster.backup`);
     writeFileSync(`${rootOf(3)}/etc/key`, `${backupKey}\n`);

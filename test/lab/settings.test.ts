@@ -67,7 +67,7 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
     );
   });
 
-  test("the engine's defaults reach tasks, and those of its bridges do not separate them", async () => {
+  test("the engine's defaults apply to tasks, but its icc=false does not isolate them from each other", async () => {
     await sh("docker network create -d overlay plain");
     const placed = "--constraint engine.labels.rack==7 --generic-resource gpu=1";
     await create("first", `--network plain --host gw:host-gateway ${placed}`);
@@ -100,7 +100,7 @@ describeLab("settings", { hosts: 1, agents: true }, (lab) => {
     );
   });
 
-  test("the MTU option reaches containers, less the encapsulation", async () => {
+  test("containers get the network's MTU option minus the encapsulation overhead", async () => {
     await sh("docker network create -d overlay --opt com.docker.network.driver.mtu=1200 small");
     await create("small", "--network small");
     expect(await inside("small", "cat /sys/class/net/eth0/mtu")).toBe("1150");

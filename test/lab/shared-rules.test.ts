@@ -36,7 +36,9 @@ iptables -w -t nat -I PREROUTING -s 198.51.100.5 -j RETURN
 iptables -w -t mangle -I FORWARD -s 198.51.100.6 -j DROP
 iptables -w -t raw -I PREROUTING -s 198.51.100.7 -j DROP`;
 
-/** Lists all iptables rules but the chains of the iptables back-end, sorted, with the table's name in front. */
+/**
+ * Lists a host's iptables rules, sorted and prefixed with their table. Omits the chains of shoal's iptables backend.
+ */
 async function rulesOf(host: Host): Promise<string[]> {
   let table = "";
   const rules: string[] = [];
@@ -81,7 +83,7 @@ describeLab("rules of the engine and the administrator", { hosts: 2, agents: tru
     await formSwarm(lab(), "worker");
     for (const host of lab().hosts) {
       await host.run(["sh", "-ec", ADMIN_RULES]);
-      // The mesh answers a filtering INPUT chain with accepts of its own.
+      // When the INPUT chain filters, the mesh adds its own ACCEPT rules.
       await waitFor(`the mesh's accepts on ${host.name}`, async () =>
         (await rulesOf(host)).some((rule) => rule.includes("INPUT -i shmesh")),
       );

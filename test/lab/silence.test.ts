@@ -1,6 +1,7 @@
 /**
- * Nothing healthy is touched: one manager and three workers whose lines go down, whose agents restart, and one that
- * really dies. What runs is told by the engines. SHOAL_SILENCE=long has the lines down for longer and more often.
+ * Network outages and agent restarts must not replace healthy containers. Uses one manager and three workers, one of
+ * which finally does fail. Containers are listed directly from the engines. SHOAL_SILENCE=long runs more and longer
+ * outages.
  */
 import { beforeAll, describe, expect, test } from "bun:test";
 import { run } from "../../scripts/lab/command.ts";
@@ -12,11 +13,11 @@ const HOSTS = [1, 2, 3, 4] as const;
 const WORKERS = [2, 3, 4] as const;
 const PORT = 8_080;
 const IS_LONG = process.env["SHOAL_SILENCE"] === "long";
-/** Each is found out, and shorter than the time for which nothing is made elsewhere. */
+/** Outage durations that are long enough to be detected, but too short to trigger rescheduling. */
 const SILENCES_S = IS_LONG ? [5, 12, 25] : [12];
-/** For so long, less a while to be found out, nothing is made elsewhere. */
+/** How long the manager postpones rescheduling after a mass disconnect, minus a margin for detection. */
 const HELD_MS = 45_000;
-/** Longer than that. */
+/** An outage that is longer than HELD_MS. */
 const LONG_SILENCE_S = IS_LONG ? 240 : 80;
 const SERVICES = { web: 9, once: 3 };
 
@@ -25,7 +26,7 @@ const docker = (line: string) => lab.host(1).docker(...line.split(" "));
 const linesOf = (text: string) => text.split("\n").filter((line) => line !== "");
 const containersOn = async (host: number) =>
   linesOf(await lab.host(host).engine("ps", "-q", "--no-trunc", "--filter", "label=shoal.task.id"));
-/** By host, sorted: a container that was replaced has another id. */
+/** Returns the sorted container IDs on each host, so that any replaced container shows up as a difference. */
 const running = async () => {
   const lists = await Promise.all(HOSTS.map(containersOn));
   return lists.map((ids) => ids.sort());
@@ -41,14 +42,14 @@ const areAllThere = async () =>
   (await replicas()).join() ===
   `once=${SERVICES.once}/${SERVICES.once},web=${SERVICES.web}/${SERVICES.web}`;
 
-/** Asks the manager's port again and again; gives the longest time without an answer, in ms. */
+/** Sends requests to the manager's published port. The returned function stops and returns the longest gap in ms. */
 function startAsking(): () => Promise<number> {
   let isOver = false;
   let longestMs = 0;
   const ask = async () => {
     let answeredAtMs = performance.now();
     while (!isOver) {
-      // Several at once, as clients are: one that hangs on a dead line holds up none of the others.
+      // Send several in parallel, so that a request routed to an unreachable node does not delay the others.
       const asked = Array.from({ length: 6 }, () =>
         lab.client.curl(`http://${lab.host(1).address}:${PORT}/`, "--max-time", "1").then(
           () => {
@@ -72,7 +73,7 @@ function startAsking(): () => Promise<number> {
   };
 }
 
-describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
+describeLab("unreachable hosts", { hosts: 4, agents: true }, (made) => {
   beforeAll(async () => {
     lab = made();
     await formSwarm(lab, "worker", "worker", "worker");
@@ -82,7 +83,7 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
     await waitFor("all tasks", areAllThere);
   });
 
-  describe("all at once", () => {
+  describe("all workers at once", () => {
     for (const seconds of SILENCES_S) {
       test(`for ${seconds} s: no container is replaced`, async () => {
         const before = await running();
@@ -112,12 +113,12 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
     }
 
     fullTest(
-      `for ${LONG_SILENCE_S} s: somebody answers all the time, and all keep what they have`,
+      `for ${LONG_SILENCE_S} s: the service stays available, and every node keeps its containers`,
       async () => {
         const before = await running();
         const stopAsking = startAsking();
         await Promise.all(WORKERS.map((i) => lab.host(i).cutOff()));
-        // With the default heartbeat they are found out after 4 s.
+        // Detection takes four heartbeats, so extend the outage if this machine uses a longer heartbeat than 1 s.
         await Bun.sleep(LONG_SILENCE_S * 1_000 + 4 * (heartbeatMs() - 1_000));
         await waitFor("web on the manager", async () => (await replicas()).includes("web=9/9"));
         await Promise.all(WORKERS.map((i) => lab.host(i).reconnect()));
@@ -131,17 +132,17 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
         expect(await running()).toEqual(before);
         expect(await areAllThere()).toBe(true);
         console.log(`silent for ${LONG_SILENCE_S} s: at most ${longestMs} ms without an answer`);
-        // Usual are 4 s, until the silent ones are out of the manager's tables.
+        // The gap is usually 4 s: the time until the manager stops routing to the unreachable nodes.
         expect(longestMs).toBeLessThan(promisedSilence(LONG_SILENCE_S * 250));
       },
     );
   });
 
-  test("an agent that is stopped for ten seconds, a worker's or the manager's, moves no task", async () => {
+  test("stopping a worker's or the manager's agent for ten seconds moves no task", async () => {
     const before = await running();
     for (const i of [2, 1]) {
       await lab.host(i).killAgent("SIGTERM");
-      await Bun.sleep(10_000); // as long as an upgrade takes
+      await Bun.sleep(10_000); // About as long as an upgrade takes.
       if (i === 2) expect(await nodeStates()).toEqual(["Ready", "Ready", "Ready", "Unknown"]);
       await lab.host(i).startAgent();
       await waitFor("all nodes", areReady);
@@ -150,7 +151,7 @@ describeLab("hosts that fall silent", { hosts: 4, agents: true }, (made) => {
     }
   });
 
-  test("one that has died has its tasks elsewhere within seconds, and none too many when it is back", async () => {
+  test("a failed host's tasks are rescheduled within seconds, with no duplicates when it returns", async () => {
     const others = [1, 2, 3];
     const count = async () => (await Promise.all(others.map(containersOn))).flat().length;
     const lost = (await containersOn(4)).length;

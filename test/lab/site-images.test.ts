@@ -1,6 +1,6 @@
 /**
- * Three hosts behind one poor line: an image crosses it once, goes on where the line broke off, and is on every engine
- * as if that had pulled it alone.
+ * Three hosts of a site share one poor WAN link. An image crosses the link once, resumes after an interruption, and
+ * ends up on every engine as if the engine had pulled it directly.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -13,25 +13,25 @@ import { newestEngine } from "./newest-engine.ts";
 const LAYERS: readonly number[] = Array(4).fill(50_000_000);
 const IMAGE_BYTES = 200_000_000;
 const LAYER_BYTES = 10_000_000;
-/** Slow enough to be cut in the middle. */
+/** A link rate that is slow enough to interrupt a pull halfway. */
 const LINE = "200mbit";
-/** By this one a layer of ten megabytes takes 40 s. */
+/** At this rate, a 10 MB layer takes 40 s. */
 const SLOW_LINE = "2mbit";
-/** The router's port on the switch: behind it is the registry. */
+/** The switch port of the router, behind which the registry runs. */
 const ROUTER_PORT = 254;
 
 const inRouter = (lab: Lab, command: string[], stdin = "") =>
   run(["nsenter", `--net=${namespacePath(lab.name, "rtr")}`, ...command], { stdin });
 
-/** What the registry, and nothing else of that size, has sent into the line. */
+/** Returns the bytes that the router has sent to the site. Almost all of them come from the registry. */
 async function sentBytes(lab: Lab): Promise<number> {
   const links = await inRouter(lab, "ip -json -stats link show dev r0".split(" "));
-  // iproute2's own form.
+  // The cast follows the JSON output of iproute2.
   const [link] = JSON.parse(links) as { stats64: { tx: { bytes: number } } }[];
   return link?.stats64.tx.bytes ?? 0;
 }
 
-/** An image of layers that nothing compresses; the engine that made it has forgotten it afterwards. */
+/** Pushes an image with incompressible layers of these sizes, removes it from the engine, and returns its digest. */
 async function push(lab: Lab, name: string, layers: readonly number[]): Promise<string> {
   const engine = (...args: string[]) => lab.host(1).engine(...args);
   let from = "lab:latest";
@@ -50,7 +50,7 @@ async function push(lab: Lab, name: string, layers: readonly number[]): Promise<
   return /digest: (sha256:[0-9a-f]{64})/.exec(output)?.[1] ?? "";
 }
 
-/** Every host has this image under its own name, and nothing else that came with it. */
+/** Asserts that every host runs the image under its real name, and that no temporary name of the site cache remains. */
 async function expectImage(lab: Lab, name: string, digest: string): Promise<void> {
   const [repository = ""] = name.split(/:\w+$/);
   const format = "{{.Repository}}:{{.Tag}}@{{.Digest}}";
@@ -64,7 +64,7 @@ async function expectImage(lab: Lab, name: string, digest: string): Promise<void
   }
 }
 
-/** A swarm of which all hosts are at one place, with a registry behind their line. */
+/** Forms a swarm with all hosts in one site, and starts a registry on the far side of the WAN link. */
 async function formSite(lab: Lab): Promise<Registry> {
   const registry = await startRegistry(lab);
   await formSwarm(lab, ...lab.hosts.slice(1).map(() => "worker" as const));
@@ -77,7 +77,7 @@ async function formSite(lab: Lab): Promise<Registry> {
 }
 
 describeLab(
-  "images of a site",
+  "the site image cache",
   { hosts: 3, agents: true, tools: ["docker-registry"], isFullOnly: true },
   (made) => {
     let lab: Lab;
@@ -108,14 +108,14 @@ describeLab(
       repository = `${(await formSite(lab)).address}/big`;
     });
 
-    test("an image crosses the line once, which is cut twice on the way", async () => {
+    test("an image crosses the WAN link once, even if the link fails twice during the pull", async () => {
       const digest = await push(lab, `${repository}:1`, LAYERS);
       await setLine(LINE);
       const before = await sentBytes(lab);
       const spread = ["--replicas", "3", "--replicas-max-per-node", "1", "--with-registry-auth"];
       await docker("service", "create", "-d", "--name", "web", ...spread, `${repository}:1`);
       await cutLine(before + IMAGE_BYTES * 0.3);
-      // Its part of the image is on its disk.
+      // Also kill an agent: the data that it has downloaded is on disk and must not be fetched again.
       await lab.host(2).killAgent("SIGKILL");
       await lab.host(2).startAgent();
       await cutLine(before + IMAGE_BYTES * 0.6);
@@ -129,7 +129,7 @@ describeLab(
       await expectImage(lab, `${repository}:1`, digest);
     });
 
-    test("an update fetches the image first: nothing stops while the line is down", async () => {
+    test("an update pulls the image first, so no task stops while the WAN link is down", async () => {
       const imagesRun = async () => {
         const format = [
           "--filter",
@@ -162,7 +162,7 @@ describeLab(
       await waitFor("it to say for what", async () =>
         (await docker("service", "ps", "--format", "{{.Error}}", "web")).includes("pulling image"),
       );
-      // Longer than a task that is told to stop would take.
+      // Wait longer than a task would take to stop.
       await Bun.sleep(15_000);
       expect(await imagesRun()).toEqual([3, 0]);
       await setLine(LINE);
@@ -177,7 +177,7 @@ const MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json";
 const INDEX_TYPE = "application/vnd.oci.image.index.v1+json";
 
 describeLab(
-  "images of a site, in containerd's store",
+  "the site image cache with the containerd image store",
   {
     hosts: 2,
     engine: newest.engine,
@@ -185,7 +185,7 @@ describeLab(
     ...(newest.obstacle ? { obstacle: newest.obstacle } : {}),
   },
   (made) => {
-    test("of an image for several platforms only the engine's own crosses the line", async () => {
+    test("only the engine's platform of a multi-platform image crosses the WAN link", async () => {
       const lab = made();
       for (const host of lab.hosts) {
         await host.stopDockerd();

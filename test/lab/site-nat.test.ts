@@ -1,6 +1,6 @@
 /**
- * Sites that only dial out: their hosts get other addresses, with and without managers, and are found again; behind
- * address translation, where nothing comes in, they reach others and are reached.
+ * Sites with outbound connectivity only. Their hosts change addresses, with and without reachable managers, and must
+ * find each other again. Behind NAT, their tasks must still reach, and be reached by, tasks on other nodes.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { NAT_ADDRESS } from "../../scripts/lab/fabric.ts";
@@ -11,7 +11,7 @@ import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 const SITE = [2, 3, 4] as const;
 
 describeLab(
-  "a site whose hosts get other addresses",
+  "a site whose hosts change addresses",
   { hosts: 4, agents: true, isFullOnly: true },
   (made) => {
     let lab: Lab;
@@ -23,7 +23,10 @@ describeLab(
       );
       return lists.flatMap((list) => list.split("\n").filter((id) => id !== "")).sort();
     };
-    /** From a container of each host: by name and service address; from each host: by published port. */
+    /**
+     * Returns true if, on every site host, the service responds both by name from a container and on the published
+     * port.
+     */
     const isWhole = async () => {
       const ask = async (host: number) => {
         const one = lab.host(host);
@@ -60,7 +63,7 @@ describeLab(
       await waitFor("all answers", isWhole);
     });
 
-    test("with managers in reach the others hear of it, and nothing is touched", async () => {
+    test("with reachable managers, the other nodes learn the new addresses and no container is replaced", async () => {
       const before = await running("web");
       await setAddresses(32, 33, 34);
       await waitFor("the managers to know", async () =>
@@ -78,7 +81,7 @@ describeLab(
         ),
       );
       const before = await running("web");
-      // One of them has what was another's.
+      // h2 takes over h3's previous address.
       await setAddresses(33, 42, 44);
       const movedMs = performance.now();
       await waitFor("all answers", isWhole);
@@ -110,7 +113,7 @@ describeLab(
       await waitFor("all answers", isWhole);
     });
 
-    test("the line is back: the managers know where all are, and nothing is touched", async () => {
+    test("when the WAN link returns, the managers learn the new addresses and no container is replaced", async () => {
       const before = await running("web");
       await lab.host(1).reconnect();
       await waitFor("the managers to know", async () =>
@@ -125,12 +128,12 @@ describeLab(
   },
 );
 
-describeLab("a site behind address translation", { hosts: 4, agents: true }, (made) => {
+describeLab("a site behind NAT", { hosts: 4, agents: true }, (made) => {
   let lab: Lab;
   const docker = (line: string) => lab.host(1).docker(...line.split(" "));
   const containerOf = (host: number) =>
     lab.host(host).engine("ps", "-q", "--no-trunc", "--filter", `name=on-h${host}`);
-  /** From the task on one host to the service on the other, which is there alone. */
+  /** Returns true if the task on host `from` reaches the service that runs only on host `to`. */
   const reaches = async (from: number, to: number) => {
     const ask = ["timeout", "3", "wget", "-qO-", `http://on-h${to}/`];
     const [id = ""] = (await containerOf(from)).split("\n");
@@ -160,7 +163,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     );
   });
 
-  test("its tasks and those outside reach each other, by tunnels that it has opened", async () => {
+  test("tasks behind NAT and outside reach each other through tunnels that the site opens", async () => {
     await waitFor("all answers", () => areAllReached([2, 3], [3, 2], [2, 4], [4, 2], [4, 3]));
     expect(await fromOutside(8082)).toContain(`client=${lab.client.address}`);
     expect(await docker("node inspect h2 --format {{.Status.Addr}}:{{.Status.Message}}")).toBe(
@@ -171,21 +174,21 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     expect(doctor.stdout).toContain("h2: 10.77.0.2 is behind NAT");
   });
 
-  test("packets that its line does not carry whole come through, though no router says so", async () => {
+  test("packets larger than the link's MTU get through, even without ICMP from the router", async () => {
     const [id = ""] = (await containerOf(2)).split("\n");
     const large = ["ping", "-c", "3", "-W", "3", "-s", "1400", "tasks.on-h4"];
     const answer = await lab.host(2).tryRun(["docker", "exec", id, ...large], { engine: true });
     expect(answer.stdout).toContain("3 packets received");
   });
 
-  test("one of its hosts is not made a manager that nobody reaches", async () => {
+  test("a host behind NAT cannot be promoted to manager", async () => {
     const answer = await lab.host(1).tryRun(["docker", "node", "promote", "h2"]);
     expect(answer.code).not.toBe(0);
     expect(answer.stderr).toContain("cannot promote node h2: it is behind NAT");
     expect(await docker("node inspect h2 --format {{.Spec.Role}}")).toBe("worker");
   });
 
-  test("a device that somebody has removed is made anew", async () => {
+  test("a deleted tunnel device is recreated", async () => {
     for (const host of [2, 4]) await lab.host(host).run(["ip", "link", "del", "viashoal"]);
     await waitFor("the device", async () =>
       [2, 4].every((host) =>
@@ -195,8 +198,8 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     await waitFor("all answers", () => areAllReached([2, 4], [4, 2], [4, 3]));
   });
 
-  test("two places without a way between them go by a node that both reach", async () => {
-    // Before all that the agents let in, whose rules come first in INPUT again at each check.
+  test("two sites without a direct path are relayed through a node that both can reach", async () => {
+    // Drop in the raw table, because the agents move their ACCEPT rules back to the top of INPUT at each drift check.
     const change = (host: number, how: "-I" | "-D") => {
       const drop = ["PREROUTING", "-s", `10.77.0.${5 - host}`, "-j", "DROP"];
       return lab.host(host).run(["iptables", "-t", "raw", how, ...drop]);
@@ -212,7 +215,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     await waitFor("the short way", () => areAllReached([2, 3], [3, 2]));
   });
 
-  test("its line is cut, a host gets another address, and the line is back: nothing is touched", async () => {
+  test("an address change during a WAN outage replaces no container", async () => {
     const containers = () => Promise.all([2, 3, 4].map(containerOf));
     const before = await containers();
     await lab.setNatLink("down");
@@ -232,7 +235,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     expect(await containers()).toEqual(before);
   });
 
-  fullTest("a host joins as a manager only where the others reach it", async () => {
+  fullTest("a host can join as a manager only if the other managers can reach it", async () => {
     const token = await docker("swarm join-token -q manager");
     const join = (host: number, manager: number, ...flags: string[]) => {
       const remote = lab.host(manager).address;
@@ -260,7 +263,7 @@ describeLab("a site behind address translation", { hosts: 4, agents: true }, (ma
     await lab.letThroughNat(2377, lab.host(3).address);
     const outside = ["--advertise-addr", NAT_ADDRESS, "--data-path-addr", lab.host(3).address];
     expect(await join(4, 1)).toMatchObject({ code: 0 });
-    // Which does not lead, and names who does.
+    // Join through h4, a follower, which redirects to the leader.
     expect(await join(3, 4, ...outside)).toMatchObject({ code: 0 });
     await waitFor("all managers", async () => {
       const managers = await docker("node ls --filter role=manager --format {{.ManagerStatus}}");

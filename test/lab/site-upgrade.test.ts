@@ -1,6 +1,6 @@
 /**
- * `shoal upgrade` on a site that nobody visits: three hosts get another program under traffic; one that cannot start
- * and one that hangs are taken back by the host itself. Containers stay what they are.
+ * `shoal upgrade` on an unattended site: three hosts get a new binary under traffic. A host rolls back by itself from a
+ * binary that exits or hangs. No container may be replaced.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readlinkSync } from "node:fs";
@@ -18,7 +18,7 @@ import { waitManagers } from "./upgrade/cluster.ts";
 import { replacements, type Running, runningContainers } from "./upgrade/containers.ts";
 import { waitSettled } from "./upgrade/work.ts";
 
-/** The acceptance: a host is back with its old program. */
+/** A host must have rolled back to its old binary within this time. */
 const BACK_MS = 120_000;
 const PORT = 8_080;
 const BROKEN = join(import.meta.dir, "upgrade/broken");
@@ -33,7 +33,7 @@ let load: Load;
 let before: Running;
 let isOver = false;
 
-/** What an init system does: an agent that has ended is started again, by the name that it always had. */
+/** Acts as the init system: restarts the agent from its usual path whenever it exits. */
 async function restartForEver(host: Host): Promise<void> {
   while (!isOver) {
     if (!host.isAgentAlive()) await host.startAgent().catch(() => undefined);
@@ -94,7 +94,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     load?.kill();
   });
 
-  test("a worker gets the new program alone, and nothing happens by a plan", async () => {
+  test("--dry-run changes nothing, and --only upgrades a single worker", async () => {
     const planned = await upgrade(lab.host(2), "--to", files.next, "--dry-run");
     expect(planned).toMatchObject({ code: 0, stderr: "" });
     expect(planned.stdout).toMatch(
@@ -108,7 +108,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await expectUntouched();
   });
 
-  fullTest("managers get it one after the other, the leader last", async () => {
+  fullTest("managers are upgraded one at a time, the leader last", async () => {
     await lab.host(1).docker("node", "promote", "h3");
     await waitManagers(lab.hosts);
     const rest = await upgrade(lab.host(2), "--to", files.next);
@@ -120,7 +120,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await expectUntouched();
   });
 
-  test("what cannot be tried is refused before a host is touched", async () => {
+  test("an invalid binary or host name is rejected before any host is changed", async () => {
     const refusal = async (...args: string[]) => {
       const { code, stderr } = await upgrade(lab.host(1), ...args);
       expect(code).toBe(1);
@@ -132,7 +132,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     expect(await refusal("--to", files.next, "--only", "h9")).toContain('no host "h9"');
   });
 
-  test("a host whose new program ends at once goes on with the old one", async () => {
+  test("a host rolls back when the new binary exits immediately", async () => {
     const old = await versionOf(lab.host(3));
     const result = await upgrade(lab.host(1), "--to", files.exits, "--only", "h3");
     expect(result.code).toBe(1);
@@ -141,24 +141,21 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     await expectUntouched();
   });
 
-  fullTest(
-    "a host whose new program hangs is back with the old one within two minutes",
-    async () => {
-      await lab.host(1).docker("node", "demote", "h3");
-      const old = await versionOf(lab.host(3));
-      const startedMs = performance.now();
-      const result = await upgrade(lab.host(1), "--to", files.hangs, "--only", "h3");
-      const tookMs = performance.now() - startedMs;
-      console.log(`${result.stdout}back after ${(tookMs / 1_000).toFixed(0)} s: ${result.stderr}`);
-      expect(result.code).toBe(1);
-      expect(result.stderr).toContain("Upgrade stopped at h3: the host rolled back");
-      expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
-      expect(tookMs).toBeLessThan(BACK_MS);
-      await expectUntouched();
-    },
-  );
+  fullTest("a host rolls back within two minutes when the new binary hangs", async () => {
+    await lab.host(1).docker("node", "demote", "h3");
+    const old = await versionOf(lab.host(3));
+    const startedMs = performance.now();
+    const result = await upgrade(lab.host(1), "--to", files.hangs, "--only", "h3");
+    const tookMs = performance.now() - startedMs;
+    console.log(`${result.stdout}back after ${(tookMs / 1_000).toFixed(0)} s: ${result.stderr}`);
+    expect(result.code).toBe(1);
+    expect(result.stderr).toContain("Upgrade stopped at h3: the host rolled back");
+    expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
+    expect(tookMs).toBeLessThan(BACK_MS);
+    await expectUntouched();
+  });
 
-  fullTest("a power cut while the new program is tried brings the old one back", async () => {
+  fullTest("a power cut before the upgrade is committed restores the old binary", async () => {
     load.kill();
     const host = lab.host(3);
     const old = await versionOf(host);

@@ -1,6 +1,6 @@
 /**
- * A site of three workers whose line to the only manager is cut: what runs goes on, what dies comes back, nobody calls
- * the dead. After a power cut its hosts' clocks are at 1970, as without a battery.
+ * A site of three workers that loses its WAN link to the only manager. Running tasks continue, failed tasks restart,
+ * and no traffic goes to dead tasks. After a power cut the hosts' clocks read 1970, as without an RTC battery.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { findFaketime } from "../../scripts/lab/host.ts";
@@ -9,10 +9,10 @@ import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const SITE = [2, 3, 4] as const;
-/** Of `web`, and of a service that takes longer to be started again after a failure than any test waits. */
+/** Published ports of `web` and of `patient`, whose restart delay is longer than any test waits. */
 const [PORT, PATIENT_PORT] = [8080, 8081];
 
-/** As a host without a battery has it. */
+/** The clock offset to 1970, where a host without an RTC battery starts. */
 const EPOCH = `-${Math.floor(Date.now() / 86_400_000)}d`;
 
 describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
@@ -34,7 +34,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
       () => true,
       () => false,
     );
-  /** Each host of the site, as often as it takes to meet every task. */
+  /** Returns true if `count` requests through each host all succeed. Choose a count high enough to hit every task. */
   const areAllAnswered = async (hosts: readonly number[], count: number, port = PORT) => {
     for (let n = 0; n < count; n++) {
       const all = await Promise.all(hosts.map((host) => answers(host, port)));
@@ -43,14 +43,14 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     return true;
   };
 
-  /** Waits until every host has met every task, and gives when it began to. */
+  /** Waits for a round of requests that succeeds through every site host, and returns when that round began. */
   const answeredFromMs = (port: number) =>
     waitFor(`every host to answer at ${port}`, async () => {
       const fromMs = performance.now();
       return (await areAllAnswered(SITE, 10, port)) ? fromMs : undefined;
     });
 
-  /** When the job ran, in seconds, by those containers that are there. */
+  /** Returns the cron job's run times in Unix seconds, from the logs of its remaining containers. */
   const runs = async () => {
     const show =
       "for id in $(docker ps -aq --filter label=com.docker.swarm.service.name=due); do docker logs $id; done";
@@ -61,7 +61,10 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     return lines.map(Number).sort((one, other) => one - other);
   };
 
-  /** Those that are to run; what the manager had made in their place while it heard nothing is over then. */
+  /**
+   * Returns the IDs of the tasks with desired state running, which excludes replacements that the manager has
+   * cancelled.
+   */
   const tasksOf = async (service: string) =>
     (await docker(`service ps -q --filter desired-state=running ${service}`)).split("\n").sort();
   let tasks: string[];
@@ -79,7 +82,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     await docker(
       `service create ${there} --name once --replicas 1 --restart-condition none lab:latest`,
     );
-    // Ready three seconds after its start; the other one needs it, on another host.
+    // `base` becomes healthy three seconds after it starts. `shop`, on another host, depends on it.
     await docker("network create --driver overlay inner");
     const base = "rm -f /tmp/up; sleep 3; touch /tmp/up; sleep 3600";
     const health = "--health-cmd=test -e /tmp/up";
@@ -105,8 +108,8 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     expect(tasks).toHaveLength(3);
   });
 
-  test("what dies is out of every host's table, and started again", async () => {
-    // The site's hosts run a job again that they have run before.
+  test("a dead task is removed from load balancing on every host, and restarted", async () => {
+    // Without managers, a site only runs a cron job that it has run before.
     if (IS_FULL) await waitFor("the job's first run", async () => (await runs()).length > 0);
     const before = await running("web");
     await lab.host(1).cutOff();
@@ -116,7 +119,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     expect(await areAllAnswered(SITE, 10)).toBe(true);
     const [victim = ""] = await containersOn(2, "web");
     await lab.host(2).engine("kill", victim);
-    // It is down for ten seconds, in which the others answer for it.
+    // The task is down for its 10 s restart delay, during which the other tasks serve all requests.
     await waitFor("nobody calls it", () => areAllAnswered(SITE, 10));
     expect(await running("web")).toEqual(before.filter((id) => id !== victim));
     await waitFor("it runs again", async () => (await running("web")).length === 3);
@@ -140,7 +143,7 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
         return engineMs;
       }),
     );
-    // What ended with its host has not failed, however long its service waits then.
+    // A task stopped by a power cut has not failed, so it restarts without waiting for its restart delay.
     const fromMs = await Promise.all([PORT, PATIENT_PORT].map(answeredFromMs));
     const tookMs = Math.round(Math.max(...fromMs) - Math.max(...readyMs));
     console.log(`every service answers ${tookMs} ms after the last engine was ready`);
@@ -150,16 +153,16 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
     expect((await startedMs("shop", 3)) - (await startedMs("base", 2))).toBeGreaterThan(3_000);
   });
 
-  fullTest("a job runs at its times, once in the site", async () => {
+  fullTest("a cron job runs on schedule, once per site", async () => {
     const before = await runs();
     await waitFor("two more runs", async () => (await runs()).length >= before.length + 2);
     const times = await runs();
     const pauses = times.slice(1).map((time, index) => time - (times[index] ?? 0));
-    // Of a minute, but for a start that took its time.
+    // Runs are a minute apart, but a slow start can shorten one interval.
     expect(Math.min(...pauses)).toBeGreaterThan(30);
   });
 
-  test("the line is back: nothing is touched, and the managers know what happened", async () => {
+  test("when the WAN link returns, no container is replaced and the event log shows the local restarts", async () => {
     const before = await running("web");
     await lab.host(1).reconnect();
     await waitFor("the nodes", async () => {

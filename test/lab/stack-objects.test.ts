@@ -1,6 +1,6 @@
 /**
- * Stacks as objects of the cluster: `shoal stack` and curl, from a compose file to answers of its service. h1 and
- * h2 are managers, h3 a worker. The tests build on each other, in order, in one lab.
+ * Stacks as cluster objects, managed with `shoal stack` and the HTTP API. h1 and h2 are managers and h3 is a worker.
+ * The tests share one lab and build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, writeFileSync } from "node:fs";
@@ -14,7 +14,7 @@ let dir = "";
 const docker = (...args: string[]) => lab.host(1).docker(...args);
 const lines = (text: string) => text.split("\n").filter((line) => line !== "");
 const shoal = (...args: string[]) => lab.host(1).tryRun(["shoal", "stack", ...args]);
-/** Of the verbs that take files. */
+/** Runs a `shoal stack` subcommand that takes the Compose file. */
 const withFile = (verb: string, ...more: string[]) =>
   shoal(verb, "shop", "-c", join(dir, "compose.yaml"), ...more);
 
@@ -58,7 +58,7 @@ const call = async (method: string, path: string, body?: string, type = "applica
 };
 const motd = (host: number) =>
   lab.host(host).run(["curl", "-s", "-m", "30", `http://${lab.host(host).address}:8090/motd.txt`]);
-/** What `docker inspect` says of the containers of shop_web on the two managers. */
+/** Returns `docker inspect --format` of each shop_web container on the two managers. */
 async function inEach(format: string): Promise<string[]> {
   const found: string[] = [];
   for (const host of [1, 2]) {
@@ -68,7 +68,7 @@ async function inEach(format: string): Promise<string[]> {
   }
   return found;
 }
-/** The secret as a running container of shop_web has it. */
+/** Reads the secret from a running container of shop_web. */
 async function keyInContainer(): Promise<string> {
   for (const host of [1, 2]) {
     const filter = "label=com.docker.swarm.service.name=shop_web";
@@ -91,11 +91,11 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     write("motd.txt", "one\n");
     write("key.txt", "first key");
     await formSwarm(lab, "manager", "worker");
-    // The managers write a node that has just joined, too: that is no reason to refuse this.
+    // The managers also update a node that has just joined. This update must not fail because of that.
     await docker("node", "update", "--availability", "drain", "h3");
   });
 
-  test("a plan says what would be made, and makes nothing", async () => {
+  test("a plan lists what would be created, and creates nothing", async () => {
     const { code, stdout } = await withFile("plan");
     expect(code).toBe(0);
     for (const line of [
@@ -109,7 +109,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect(await names("network")).toEqual([]);
   });
 
-  test("mistakes are told all at once, with their places, and change nothing", async () => {
+  test("all errors in a file are reported at once with line numbers, and nothing changes", async () => {
     write("bad.yaml", "services:\n  web:\n    imag: lab\n    ports: ['x']\n  db: {}\n");
     const { code, stderr } = await shoal("deploy", "shop", "-c", join(dir, "bad.yaml"));
     expect(code).toBe(1);
@@ -119,7 +119,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect((await shoal("ls")).stdout).not.toContain("shop");
   });
 
-  test("a deployment waits until it runs; docker stack sees it", async () => {
+  test("deploy waits until the stack is running, and docker stack lists it", async () => {
     const { code, stdout, stderr } = await withFile("deploy");
     expect([code, stderr]).toEqual([0, ""]);
     expect(stdout).toContain("shop_web  running  2/2");
@@ -131,7 +131,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect(again.stdout).toContain("No changes: revision 1 is up to date.");
   });
 
-  test("a config and a secret with other data roll the services that use them", async () => {
+  test("changing a config's or secret's data updates the services that use it", async () => {
     write("motd.txt", "two\n");
     write("key.txt", "second key");
     const { stdout: said } = await withFile("plan");
@@ -143,11 +143,11 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect(await withFile("deploy", "--token", token)).toMatchObject({ code: 0, stderr: "" });
     expect(await motd(1)).toBe("two");
     expect(await keyInContainer()).toBe("second key");
-    // Those before are kept, for their revision.
+    // The old secret is kept, because the previous revision refers to it.
     expect(await names("secret")).toHaveLength(2);
   });
 
-  test("what the file lacks goes: services at once, their networks when their tasks are gone", async () => {
+  test("services removed from the file are deleted at once, and their networks once the tasks are gone", async () => {
     const [services, rest] = COMPOSE.split("  db:\n");
     const { code, stdout } = await lab
       .host(1)
@@ -166,7 +166,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("a rollback goes back to any revision, with its data", async () => {
+  test("a rollback restores any revision, including its secrets and configs", async () => {
     const { code, stdout } = await shoal("rollback", "shop", "--revision", "1");
     expect([code, stdout]).toEqual([0, expect.stringContaining("+ service shop_db")]);
     expect(await motd(2)).toBe("one");
@@ -181,7 +181,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("an update that fails is rolled back by its rules, and the deployment says why", async () => {
+  test("a failed update is rolled back by its update config, and deploy reports the reason", async () => {
     write(
       "compose.yaml",
       COMPOSE.replace("    shm_size:", '    command: ["sh", "-c", "exit 4"]\n    shm_size:'),
@@ -193,7 +193,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect((await withFile("deploy")).code).toBe(0);
   });
 
-  test("a change by hand is seen, variables come from .env, options of docker run are keys", async () => {
+  test("a plan detects manual changes, variables come from .env, and docker run options are supported as keys", async () => {
     await docker("service", "scale", "-d", "shop_web=1");
     write(".env", "VERSION=2\nSHM=32m\n");
     const { stdout } = await withFile("plan");
@@ -204,8 +204,8 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     expect(sizes).toEqual(["33554432", "33554432"]);
   });
 
-  test("curl is a client too, on any manager; a worker says where to go", async () => {
-    /** Two services, by their published ports. */
+  test("the HTTP API works on any manager, and a worker rejects stack commands", async () => {
+    /** Returns a Compose file with two services on the given published ports. */
     const fileOf = (one: number, two: number) =>
       `services:${["one", "two"]
         .map(
@@ -230,7 +230,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
       return (body as { State: string }).State === "running";
     });
     await waitForAnswer(8091, "one");
-    // The ports change hands in one deployment.
+    // Swap the two ports in a single deployment.
     expect((await call("PUT", path, fileOf(8092, 8091))).status).toBe(200);
     await waitForAnswer(8091, "two");
     await waitForAnswer(8092, "one");
@@ -258,7 +258,7 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
     ]);
   });
 
-  test("what docker stack deploy has made is taken over as it is; removal leaves nothing", async () => {
+  test("a stack from docker stack deploy is adopted unchanged, and removal leaves nothing behind", async () => {
     expect((await shoal("rm", "shop")).stdout).toBe("Removed stack shop\n");
     await waitFor("all to be gone", async () => {
       const kinds = ["service", "network", "secret", "config"] as const;

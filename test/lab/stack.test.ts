@@ -1,6 +1,6 @@
 /**
- * `docker stack` by the stock CLI with a compose file that uses most of what compose has. h1 is the
- * manager, h2 a worker. The tests build on each other, in order, in one lab.
+ * `docker stack` with the unmodified CLI and a Compose file that uses most Compose features. h1 is the manager and h2
+ * is a worker. The tests share one lab and build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
@@ -14,10 +14,9 @@ const lines = (text: string) => text.split("\n").filter((line) => line !== "");
 type Compose = Record<"services" | "networks" | "secrets" | "configs" | "volumes", Parts>;
 type Parts = Record<string, Record<string, unknown>>;
 
-/** The command of the job. */
 const JOB = ["sh", "-c", "wget -q -O - http://db/ && echo migrated"];
 
-/** What the first deploy is of; later ones change it. */
+/** Returns the Compose file of the first deployment. Later tests modify it. */
 function compose(): Compose & { version: string } {
   const quick = { parallelism: 2, monitor: "1s" };
   return {
@@ -93,7 +92,7 @@ async function deploy(file: Compose, ...flags: string[]): Promise<void> {
     await lab.host(1).run(["sh", "-c", `cat > ${path}`], { stdin });
     const { code, stderr } = await lab.host(1).tryRun([...command, "shop"]);
     if (code === 0) break;
-    // The CLI 20.10 knows jobs as services, but not in stacks.
+    // CLI 20.10 supports jobs as services but not in stacks, so retry without the job and create it separately.
     if (!migrate || !stderr.includes("Unknown mode: replicated-job")) throw new Error(stderr);
   }
   if (!migrate || (await docker("service", "ls", "-q", "--filter", "name=shop_migrate")) !== "")
@@ -116,9 +115,9 @@ const untilReplicas = (wanted: Record<string, string>) =>
     throw new Error(JSON.stringify(found));
   });
 const inspect = async (what: string, name: string) =>
-  // The agent's own answer, whose form the API tests check.
+  // The cast is safe: the API tests check the shape of this response.
   (JSON.parse(await docker(what, "inspect", name)) as [Record<string, never>])[0];
-/** Output of a command in one running container of the service, and the host it is on. */
+/** Runs a command in one running container of the service, and returns its output. */
 async function inTask(service: string, ...command: string[]): Promise<string> {
   for (const host of lab.hosts) {
     const filter = `label=com.docker.swarm.service.name=${service}`;
@@ -157,7 +156,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     );
     expect(processes.filter((line) => line.includes("Running"))).toHaveLength(6);
     expect(processes.filter((line) => /^shop_migrate\.\S+ Complete/.test(line))).toHaveLength(1);
-    // What each service was given, seen from inside.
+    // Check each service's configuration from inside its container.
     expect(await inTask("shop_web", "cat", "/run/secrets/db-password", "/www/motd.txt")).toBe(
       "secret1\nhello1",
     );
@@ -167,7 +166,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     expect(await inTask("shop_db", "cat", "/data/file")).toBe("kept");
     expect(await inTask("shop_web", "hostname")).toMatch(/^shop_web-[123]$/);
     expect(await docker("service", "logs", "--raw", "shop_migrate")).toContain("migrated");
-    // Names: short ones and aliases in their networks only; a dnsrr service has no VIP.
+    // Aliases and short service names resolve, including that of a dnsrr service, which has no VIP.
     expect(await inTask("shop_agent", "wget", "-q", "-O", "-", "http://site/")).toContain(
       "task=shop_web.",
     );
@@ -180,7 +179,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
   });
 
   test("a deploy of the same file changes nothing", async () => {
-    // But a job, which any update runs again, as in stock Swarm.
+    // The job is excluded, because any update reruns it, as in Docker Swarm.
     const names = ["shop_web", "shop_db", "shop_agent"];
     const tasks = async () => lines(await docker("service", "ps", "-q", ...names)).sort();
     const before = await tasks();
@@ -198,13 +197,13 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     await untilReplicas(DEPLOYED);
   });
 
-  test("a changed file is rolled out service by service, and what it no longer has is pruned", async () => {
+  test("a changed file updates only the changed services, and --prune removes the dropped services", async () => {
     const file = compose();
     const { web } = file.services;
     if (web) web["environment"] = { TASK: "{{.Task.Name}}", LEVEL: "two" };
     delete file.services["agent"];
     delete file.services["migrate"];
-    // Contents are immutable: new ones come under a new name.
+    // Configs are immutable, so new content needs a new name.
     file.configs = { motd2: { file: "./motd2" } };
     if (web) web["configs"] = [{ source: "motd2", target: "/www/motd.txt" }];
     await lab.host(1).run(["sh", "-c", "echo hello2 > /etc/shop/motd2"]);
@@ -281,7 +280,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     await docker("service", "rm", "placed");
   });
 
-  test("rm leaves nothing of it", async () => {
+  test("stack rm removes all of the stack's objects and containers", async () => {
     await docker("stack", "rm", "shop");
     const left = async () => {
       const filter = ["--filter", "label=com.docker.stack.namespace=shop", "-q"];
@@ -298,7 +297,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     expect(await docker("stack", "ls", "--format", "{{.Name}}")).toBe("");
   });
 
-  test("generic resources of an engine are handed out by name, and taken away with it", async () => {
+  test("named generic resources are assigned to tasks, and a task stops when its resource disappears", async () => {
     const restartWith = async (names: string[]) => {
       await lab.host(2).stopDockerd();
       await lab.host(2).startDockerd({ "node-generic-resources": [...names, "ssd=3"] });
@@ -332,7 +331,7 @@ describeLab("stack", { hosts: 2, agents: true }, (made) => {
     const shown = await docker("inspect", "--format", "{{json .GenericResources}}", ...ids);
     expect(shown).toContain('{"NamedResourceSpec":{"Kind":"gpu","Value":"UUID-a"}}');
     expect(shown).toContain('{"DiscreteResourceSpec":{"Kind":"ssd","Value":1}}');
-    // The device is gone: its task is stopped, and waits for another.
+    // Remove one GPU: its task must stop.
     await restartWith(["gpu=UUID-b"]);
     await waitFor("one task", async () =>
       Bun.deepEquals(await environments(), ["DOCKER_RESOURCE_GPU=UUID-b"]),

@@ -1,6 +1,6 @@
 /**
- * `depends_on` of a stack, from a compose file to containers: first starts and updates wait for a health check
- * and for a job. The tests build on each other.
+ * `depends_on` in a stack, end to end: first starts and updates wait for a health check and for a job. The tests build
+ * on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
@@ -15,7 +15,7 @@ const docker = (...args: string[]) => lab.host(1).docker(...args);
 const lines = (text: string) => text.split("\n").filter((line) => line !== "");
 const open = (gate: string) => writeFileSync(join(dir, gate), "");
 const close = (gate: string) => rmSync(join(dir, gate), { force: true });
-/** With another version all but db is another one. */
+/** Deploys the stack. A new version changes every service except db. */
 const deploy = (version: string, ...more: string[]) => {
   const file = join(dir, "compose.yaml");
   const command = ["shoal", "stack", "deploy", "shop", "-c", file, ...more];
@@ -28,7 +28,7 @@ const containers = async (service: string) =>
       .engine("ps", "-q", "--filter", `label=com.docker.swarm.service.name=shop_${service}`),
   );
 const versionOf = async (id = "") => lab.host(1).engine("exec", id, "sh", "-c", "echo $VERSION");
-/** The CLI puts it in quotes. */
+/** Returns a task's error, parsed as JSON because the CLI prints it in quotes. */
 const errorOf = async (service: string) =>
   JSON.parse(
     await docker("service", "ps", "--no-trunc", "--format", "{{.Error}}", `shop_${service}`),
@@ -69,7 +69,7 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     await docker("swarm", "init");
   });
 
-  test("a first start waits for a health check, then for a job, and says so", async () => {
+  test("a first start waits for a health check and then a job, and reports what it waits for", async () => {
     expect(await deploy("one", "--detach")).toMatchObject({ code: 0 });
     const ofDb = "waits for shop_db to be healthy: 0 of 1 tasks run";
     await waitFor("web to say so", async () => (await errorOf("web")) === ofDb);
@@ -82,12 +82,12 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     await waitFor("web to say so", async () => (await errorOf("web")) === ofJob);
     expect(await containers("web")).toEqual([]);
     open("go");
-    // The same files once more change nothing, and wait.
+    // Deploying the same file again changes nothing, but waits until the stack is running.
     expect(await deploy("one", "--timeout", "600")).toMatchObject({ code: 0 });
     expect(await containers("web")).toHaveLength(1);
   });
 
-  test("an update waits for the job's next run, while the version before serves", async () => {
+  test("an update waits for the job's next run while the previous version keeps serving", async () => {
     close("go");
     const before = await containers("web");
     expect(await deploy("two", "--detach")).toMatchObject({ code: 0 });
@@ -102,7 +102,7 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     expect(await versionOf(after)).toBe("two");
   });
 
-  test("an update whose job fails is given up; the next deployment goes on once it is mended", async () => {
+  test("an update pauses when its job fails, and the next deployment resumes it once the job succeeds", async () => {
     open("fail");
     const before = await containers("web");
     const { code, stderr } = await deploy("three", "--timeout", "600");
@@ -120,7 +120,7 @@ describeLab("start order", { hosts: 1, agents: true }, (made) => {
     expect(await versionOf(after)).toBe("three");
   });
 
-  test("services that wait for each other are refused, by a file and by a label", async () => {
+  test("dependency cycles are rejected, in a Compose file and in a label", async () => {
     const circle = "services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}";
     writeFileSync(join(dir, "circle.yaml"), circle);
     const refused = await lab

@@ -1,6 +1,6 @@
 /**
- * A stateful service on real engines, by the stock docker CLI: its slots keep node, name, address and
- * volume. The tests build on each other: h1 is the manager, h2 and h3 are workers, `db` has a slot on each.
+ * A stateful service on real engines, driven by the unmodified docker CLI. Each slot keeps its node, name, address and
+ * volume. h1 is the manager, h2 and h3 are workers, and `db` has one slot on each. The tests build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
@@ -11,7 +11,7 @@ import { describeLab, formSwarm } from "./lab.ts";
 let lab: Lab;
 const docker = (...args: string[]) => lab.host(1).docker(...args);
 
-/** Its slot's name is written down once; a slot that came to another volume would say so for ever. */
+/** The task writes its slot and node to the volume only once, so a slot that gets the wrong volume is detected. */
 const PROGRAM = `
 trap 'exit 0' TERM
 [ -e /data/identity ] || echo "$SLOT on $NODE" > /data/identity
@@ -27,12 +27,12 @@ type Task = {
   NetworksAttachments?: { Addresses?: string[] }[];
 };
 
-/** The wanted task of each slot. */
+/** Returns each slot's current task, that is, the one whose desired state is running or ready. */
 async function wantedTasks(): Promise<Map<number, Task>> {
   const filters = encodeURIComponent(JSON.stringify({ service: ["db"] }));
   const unix = lab.host(1).agentSocket();
   const answer = await fetch(`http://lab/tasks?filters=${filters}`, { unix });
-  // The agent's own answer, whose form the API tests check.
+  // The cast is safe: the API tests check the shape of this response.
   const tasks = (await answer.json()) as Task[];
   const wanted = tasks.filter(({ DesiredState }) => ["running", "ready"].includes(DesiredState));
   return new Map(wanted.map((task) => [task.Slot, task]));
@@ -41,7 +41,7 @@ async function wantedTasks(): Promise<Map<number, Task>> {
 const containerOf = (task: Task | undefined) => task?.Status.ContainerStatus?.ContainerID ?? "";
 const errOf = (tasks: Map<number, Task>, slot: number) => tasks.get(slot)?.Status.Err ?? "";
 
-/** Node and address of each slot, once `count` of them run. */
+/** Waits until `count` slots are running, and returns the node and address of each. */
 async function placesOf(count: number): Promise<Record<number, string>> {
   return waitFor(
     `${count} slots to run`,
@@ -74,7 +74,7 @@ async function inSlot(slot: number, ...command: string[]): Promise<string> {
   return (await hostOf(task)).engine("exec", containerOf(task), ...command);
 }
 
-/** What `shoal slots` says to what it does not do. */
+/** Runs a `shoal slots` command that must fail, and returns its error message. */
 async function refusalOf(...args: string[]): Promise<string> {
   const { code, stderr } = await lab.host(1).tryRun(["shoal", "slots", ...args]);
   expect(code).toBe(1);
@@ -92,7 +92,7 @@ const nodeIs = (name: string, state: string) =>
   );
 
 describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
-  /** Where the slots were first. */
+  /** The node and address that each slot is expected to keep. */
   let homes: Record<number, string>;
 
   beforeAll(async () => {
@@ -107,7 +107,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     await docker("service", "create", ...options.split(" "), "sh", "-c", PROGRAM);
   });
 
-  test("three slots on three nodes have their names as hostnames, and are found by them", async () => {
+  test("three slots run on three nodes, with slot names as hostnames and DNS names", async () => {
     homes = await placesOf(3);
     expect(new Set(Object.values(homes).map((home) => home.split(" ")[0])).size).toBe(3);
     for (const slot of [1, 2, 3]) {
@@ -118,7 +118,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     }
   });
 
-  test("a slot whose container dies has the same node, address and volume", async () => {
+  test("a slot whose container dies restarts with the same node, address and volume", async () => {
     const before = (await wantedTasks()).get(2);
     await (await hostOf(before)).engine("kill", containerOf(before));
     await waitFor("another task", async () => (await wantedTasks()).get(2)?.ID !== before?.ID);
@@ -146,7 +146,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts");
   });
 
-  test("scaled from 3 to 1 to 3, the slots are where they were, with their data", async () => {
+  test("after scaling from 3 to 1 and back, the slots have their previous nodes and data", async () => {
     await docker("service", "scale", "--detach", "db=1");
     expect(await placesOf(1)).toEqual({ 1: homes[1] ?? "" });
     await docker("service", "scale", "--detach", "db=3");
@@ -155,7 +155,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts\ndb-3 starts");
   });
 
-  test("a slot whose host is away is not replaced, and its container serves again", async () => {
+  test("a slot on a down node is not replaced, and keeps its container when the node returns", async () => {
     const before = await wantedTasks();
     const away = lab.host(3);
     const id = await away.docker("info", "--format", "{{.Swarm.NodeID}}");
@@ -164,7 +164,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     await away.killAgent("SIGKILL");
     await away.stopDockerd();
     await nodeIs("h3", "Down");
-    // The others go on: one of them dies, and is replaced where it was.
+    // The other slots still work: kill one, and it restarts on its own node.
     const other = [...before.values()].find(({ NodeID }) => NodeID !== id);
     await (await hostOf(other)).engine("kill", containerOf(other));
     await waitFor("the other slot's next task", async () => {
@@ -182,7 +182,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(running.split("\n")).toContain(containerOf(lost));
   });
 
-  test("a slot whose home is drained waits there and says so, and returns with it", async () => {
+  test("a slot whose node is drained waits with an explanation, and restarts when the node is active again", async () => {
     const id = await lab.host(2).docker("info", "--format", "{{.Swarm.NodeID}}");
     const { Slot = 0 } = [...(await wantedTasks()).values()].find((one) => one.NodeID === id) ?? {};
     await docker("node", "update", "--availability", "drain", "h2");
@@ -203,7 +203,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     expect(await inSlot(Slot, "cat", "/data/identity")).toBe(`${Slot} on h2`);
   });
 
-  test("a slot that is given another home goes there with its name and address", async () => {
+  test("a slot that is moved to another node keeps its name and address", async () => {
     const id = await lab.host(1).docker("info", "--format", "{{.Swarm.NodeID}}");
     const slot = [2, 3].find((number) => !homes[number]?.startsWith(id)) ?? 0;
     await lab.host(1).run(["shoal", "slots", "move", "db", String(slot), "--node", "h1"]);
@@ -212,11 +212,11 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     await waitFor("the slot on h1", async () => (await wantedTasks()).get(slot)?.NodeID === id);
     expect(await placesOf(3)).toEqual(homes);
     expect(await inSlot(slot, "hostname")).toBe(`db-${slot}`);
-    // A volume of its own: data is not moved.
+    // The slot gets a new volume, because data is not moved.
     expect(await inSlot(slot, "cat", "/data/identity")).toBe(`${slot} on h1`);
   });
 
-  test("a slot that is scaled away is forgotten when its user says so", async () => {
+  test("shoal slots forget removes a slot only after it is scaled away", async () => {
     expect(await refusalOf("forget", "db", "3")).toContain("it is still in use");
     await docker("service", "scale", "--detach", "db=2");
     await waitFor("slot 3 to be gone", async () => {
@@ -227,7 +227,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
   });
 
   fullTest(
-    "a slot's room is nobody else's while it waits, and it does not move to where there is none",
+    "a waiting slot keeps its reserved resources, and cannot move to a node that lacks them",
     async () => {
       const options =
         "--detach --no-resolve-image --stop-grace-period 100ms --publish mode=host,published=9999,target=9999";

@@ -1,4 +1,4 @@
-/** Networks of the cluster that each node makes with a driver of its engine, from a configuration of its own. */
+/** Swarm-scoped networks that each node creates with a local engine driver, from its own configuration network. */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
@@ -41,7 +41,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     await docker(1, "network create -d macvlan --scope swarm --config-from mv-cfg --attachable mv");
   });
 
-  test("a node without the configuration rejects its task, and says what to do", async () => {
+  test("a node without the configuration network rejects its task and says how to fix it", async () => {
     const line = "service create -d --no-resolve-image --name web --network mv --mode global";
     await docker(1, `${line} lab:latest`);
     const error = await waitFor("the rejected task", async () => {
@@ -55,13 +55,13 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     await untilRunning("web", 2);
   });
 
-  test("tasks on two hosts talk over the parent's segment, with addresses of each engine", async () => {
+  test("tasks on two hosts communicate over the parent interface, with addresses allocated by each engine", async () => {
     const [one, two] = [await containerOf(1, "web"), await containerOf(2, "web")];
     const address = await addressOf(2, two, "mv");
     expect([await addressOf(1, one, "mv"), address]).toEqual(["192.168.90.64", "192.168.90.128"]);
     const answer = await docker(1, `exec ${one} timeout 30 wget -qO- http://${address}/`);
     expect(answer).toContain("client=192.168.90.64 ");
-    // The engine knows the names of what runs on its own node.
+    // The engine resolves the names of containers on its own node.
     for (const name of ["web", "tasks.web"]) {
       expect(await docker(1, `exec ${one} nslookup ${name}`)).toContain("192.168.90.64");
     }
@@ -78,7 +78,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     expect(endpoint).not.toContain("Addr");
   });
 
-  test("docker run joins it on any node, with an address of the engine's or of the user's", async () => {
+  test("docker run attaches to the network on a worker, with a static address", async () => {
     await docker(2, "run -d --name tool --network mv --ip 192.168.90.140 lab:latest");
     expect(await addressOf(2, "tool", "mv")).toBe("192.168.90.140");
     const one = await containerOf(1, "web");
@@ -86,7 +86,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     expect(await docker(1, `exec ${one} timeout 30 wget -qO- ${url}`)).toContain("client=");
   });
 
-  test("it and its configuration stay while they are used, and go from a node when they are not", async () => {
+  test("the network and its configuration cannot be removed while in use, and a node deletes the network once unused", async () => {
     for (const [line, text] of [
       ["network rm mv", "is in use by container tool"],
       ["network rm mv-cfg", 'configuration network "mv-cfg" is in use by network mv'],
@@ -97,7 +97,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     expect(await engineNetworks(1)).toContain("mv");
     await docker(1, "service rm web");
     await waitFor("it to go from host 1", async () => !(await engineNetworks(1)).includes("mv"));
-    // A container of a user keeps it.
+    // A standalone container keeps the network on h2.
     expect(await engineNetworks(2)).toContain("mv");
     await docker(2, "rm -f tool");
     await waitFor("it to go from host 2", async () => !(await engineNetworks(2)).includes("mv"));
@@ -105,7 +105,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
     for (const host of [1, 2]) await docker(host, "network rm mv-cfg");
   });
 
-  test("a bridge on every node, and a published port beside it where its name leaves the route", async () => {
+  test("a swarm-scoped bridge works with a published port, unless its name gives it the default route", async () => {
     for (const name of ["br", "plain"]) {
       await docker(1, `network create -d bridge --scope swarm ${name}`);
       await docker(
@@ -124,7 +124,7 @@ describeLab("networks of local drivers", { hosts: 2, agents: true }, (made) => {
       await waitFor(`the port on host ${host}`, () => lab.client.curl(url));
     }
     const version = await docker(1, "version --format", "{{.Server.Version}}");
-    // Later engines are told which network has the default route.
+    // From engine 28 on, shoal selects the network with the default route explicitly, so the name does not matter.
     if (Number.parseInt(version, 10) >= 28) return;
     await waitFor("the refusal", async () =>
       (await docker(1, "service ps on-br --no-trunc")).includes("rename the network"),

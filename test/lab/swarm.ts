@@ -1,33 +1,38 @@
-/** The swarm that most lab tests begin with. */
+/** Forms the swarm that most lab tests start with. */
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { promised } from "../fixtures/pace.ts";
 
-/** The default of a swarm. */
+/** The default heartbeat period. */
 const HEARTBEAT_MS = 1_000;
-/** However busy the machine is when the swarm is made: tests wait for silence. */
+/** Upper limit even on a very busy machine, because tests wait for heartbeats to time out. */
 const HEARTBEAT_MS_MAX = 5_000;
 
 /**
- * The flags for a swarm on this machine: where an agent takes longer to start again, or to send a heartbeat, its
- * node is dead after as much longer without one.
+ * Returns flags that scale the heartbeat period to this machine's speed, so that a slow agent restart or a late
+ * heartbeat does not mark a node down.
  */
 export function heartbeatFlags(): string[] {
   return ["--dispatcher-heartbeat", `${heartbeatMs() / 1_000}s`];
 }
 
 let chosenMs: number | undefined;
-/** The period that these flags set: one for all that a test file measures, however busy the machine is later. */
+/**
+ * Returns the heartbeat period of `heartbeatFlags`. It is chosen once, so that it stays the same for a whole test file.
+ */
 export function heartbeatMs(): number {
   chosenMs ??= Math.min(Math.ceil(promised(HEARTBEAT_MS) / 1_000) * 1_000, HEARTBEAT_MS_MAX);
   return chosenMs;
 }
 
-/** What is promised to take `ms` with the default heartbeat, where silence is a part of it. */
+/**
+ * Scales a deadline that includes failure detection. `ms` is the deadline with the default heartbeat on an idle
+ * machine.
+ */
 export function promisedSilence(ms: number): number {
   return Math.max(promised(ms), (ms * heartbeatMs()) / HEARTBEAT_MS);
 }
 
-/** Host 1 makes a swarm, and the next ones join it in these roles. */
+/** Initialises a swarm on host 1 and joins the following hosts with the given roles. */
 export async function formSwarm(lab: Lab, ...roles: ("manager" | "worker")[]): Promise<void> {
   const first = lab.host(1);
   await first.docker("swarm", "init", "--advertise-addr", first.address, ...heartbeatFlags());

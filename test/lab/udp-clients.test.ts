@@ -1,6 +1,6 @@
 /**
- * A client that goes on sending from one port, as loggers and game clients do, while the service behind the
- * published port comes, changes and goes. The kernel translates a flow by its first packet only.
+ * A UDP client keeps sending from one source port, as loggers and game clients do, while the service behind the
+ * published port is created, updated and removed. The kernel chooses a flow's NAT target only on its first packet.
  */
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -10,8 +10,8 @@ import { bunMounts } from "./traffic/bun-container.ts";
 const PORT = 9_000;
 let lab: Lab;
 
-describeLab("UDP clients that go on sending", { hosts: 2, agents: true }, (made) => {
-  /** The newest answer through each host. */
+describeLab("long-lived UDP clients", { hosts: 2, agents: true }, (made) => {
+  /** The latest response received through each host. */
   const newest = new Map<number, string>();
   const clients: Bun.Subprocess[] = [];
   const docker = (line: string, ...more: string[]) =>
@@ -49,10 +49,10 @@ describeLab("UDP clients that go on sending", { hosts: 2, agents: true }, (made)
     for (const client of clients) client.kill();
   });
 
-  test("reach a service that comes after them, its next version, and its successor", async () => {
+  test("reach a service created later, its next version, and a replacement service", async () => {
     await create("one", 1);
     await answers(1);
-    // One replica, stopped first: for a moment nobody is behind the port.
+    // With one replica and stop-first, the port briefly has no task.
     await docker("service update -d --env-add VERSION=2 one");
     await answers(2);
     await docker("service rm one");

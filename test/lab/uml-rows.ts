@@ -1,6 +1,6 @@
 /**
- * Rows of tests that run inside User-Mode Linux, a real kernel with what few machines that run tests
- * have: each row becomes a test of the same name here.
+ * Runs a test file inside User-Mode Linux, whose kernel has features that test machines often lack, and reports each
+ * result as a test of the same name here.
  */
 import { describe, expect, test } from "bun:test";
 import { join } from "node:path";
@@ -9,22 +9,25 @@ import { runInUml, umlObstacle } from "../../scripts/uml.ts";
 import { fullOnlyObstacle } from "../fixtures/full.ts";
 
 const ROOT = join(import.meta.dir, "../..");
-/** Five minutes do on a machine with nothing else to do; the gate ends a process after thirty. */
+/** A run takes five minutes on an idle machine. This timeout stays below the gate's limit of thirty minutes. */
 const RUN_MS = 25 * 60_000;
 
-/** To be awaited at the top of a test file: the rows run before their names are known. */
+/**
+ * Runs the file and declares its results as tests. Await it at the top level, because the names are known only after
+ * the run.
+ */
 export async function describeUmlRows(options: {
   title: string;
-  /** From the root of the repository. */
+  /** The test file, relative to the repository root. */
   file: string;
-  /** Fewer are a run that broke off. */
+  /** The minimum number of results. Fewer means that the run was aborted. */
   rowsMin: number;
 }): Promise<void> {
   const { title, file, rowsMin } = options;
   const obstacle = fullOnlyObstacle ?? umlObstacle();
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => {
-      test("the rows", () => undefined);
+      test("all tests", () => undefined);
     });
     return;
   }
@@ -43,7 +46,7 @@ export async function describeUmlRows(options: {
   uml.remove();
   const rows = report === undefined ? [] : parseJunit(report);
   describe(`${title} in User-Mode Linux`, () => {
-    test("the rows ran to their end", () => {
+    test("the test file ran to completion", () => {
       const isWhole = rows.length >= rowsMin && uml.code !== undefined;
       if (!isWhole) throw new Error(uml.output.slice(-4_000));
     });

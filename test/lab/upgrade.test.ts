@@ -1,6 +1,6 @@
 /**
- * From the released version to today's, host by host, in short; `bun scripts/upgrade.ts` is the long form. See
- * upgrade/steps.ts for what must hold after each step.
+ * Short form of the host-by-host upgrade from each release to the current build; `bun scripts/upgrade.ts` is the long
+ * form. upgrade/steps.ts lists the checks that run after each step.
  */
 import { beforeAll, expect, test } from "bun:test";
 import {
@@ -39,7 +39,7 @@ describeLab(
       expect(Math.min(...reports.map(({ requests }) => requests))).toBeGreaterThan(0);
     });
 
-    test("the old version takes no part in a cluster of the new level, and says what to do", async () => {
+    test("the old version cannot take part in a cluster with a newer feature level, and says how to fix it", async () => {
       expect(problemsOf(await runRefusals(lab(), versions, say))).toEqual([]);
     });
   },

@@ -1,4 +1,4 @@
-/** `shoal why` on two managers: what keeps a service from running, node by node, and what would help. */
+/** `shoal why` on two managers: it explains, per node, why a service is not running, and suggests a fix. */
 import { beforeAll, expect, test } from "bun:test";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
@@ -17,7 +17,7 @@ const untilSaid = (ref: string, text: string | RegExp, host = 1) =>
     throw new Error(said);
   });
 
-/** This machine's kernel has ESP, so it is not refused here. */
+/** Whether this machine's kernel has ESP, in which case encrypted networks are not rejected. */
 const canEncrypt = (() => {
   const key = `0x${"00".repeat(36)}`;
   const state = `src 192.0.2.1 dst 192.0.2.2 proto esp spi 0x1001 mode transport aead rfc4106(gcm(aes)) ${key} 128`;
@@ -36,7 +36,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     await create("absent", "--restart-condition", "none", "absent:1", "true");
   });
 
-  test("a pending task: each node with each reason, on either manager; the fix it names helps", async () => {
+  test("lists each node's reasons for a pending task on either manager, and the suggested fix works", async () => {
     const said = await untilSaid("zoned", "no suitable node", 2);
     expect(said).toMatch(/h1 +constraint +node\.labels\.zone==a: it has none/);
     expect(said).toMatch(/h2 +ready +its availability is drain +docker node update --availability/);
@@ -62,7 +62,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     await lab.host(1).docker("service", "rm", "hungry");
   });
 
-  test("failures: the last errors, of the service and of one task", async () => {
+  test("shows the latest errors of a service and of a single task", async () => {
     const said = await untilSaid("broken", /broken\.1\.\w+ +h1 +failed .*non-zero exit \(3\)/);
     const task = /FAILED[^\n]*\n(broken\.1\.\w+)/.exec(said)?.[1] ?? "";
     expect(await untilSaid(task, "It was replaced by")).toContain(`${task} has failed on h1`);
@@ -76,7 +76,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
 
   const whyNot = canEncrypt ? " (skipped: this kernel has ESP)" : "";
   test.skipIf(canEncrypt)(
-    `an encrypted network is refused with what the kernels lack and what to do${whyNot}`,
+    `an encrypted network is rejected with the missing kernel modules and the fix${whyNot}`,
     async () => {
       const argv = ["docker", "network", "create", "-d", "overlay", "--opt", "encrypted", "secret"];
       const refused = await waitFor("both nodes to have said that they cannot", async () => {
@@ -89,7 +89,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
       );
       const networks = await lab.host(1).docker("network", "ls", "--format", "{{.Name}}");
       expect(networks.split("\n")).not.toContain("secret");
-      // What does not ask for encryption is as ever.
+      // Unencrypted networks still work.
       await lab.host(1).docker("network", "create", "-d", "overlay", "clear");
     },
   );
