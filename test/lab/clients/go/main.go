@@ -202,7 +202,8 @@ func running(ctx context.Context, cli *client.Client, wanted int) {
 	})
 }
 
-// scale does a read-modify-write of the service and reports whether a stale version is rejected.
+// scale updates the service by read-modify-write and records whether a stale version is rejected.
+// It returns whether a listed task can be inspected and belongs to the service.
 func scale(ctx context.Context, cli *client.Client, id string) bool {
 	service, _, err := cli.ServiceInspectWithRaw(ctx, id, types.ServiceInspectOptions{})
 	must(err)
