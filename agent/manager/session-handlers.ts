@@ -92,15 +92,6 @@ export function holdSessions(options: {
     // Close the connection if the message was dropped, because the node would notice the gap only at the next update.
     if (!held.connection.note("assignments", { sessionId, message })) held.connection.close();
   };
-  const sendShared = ({ steps, sessionIds }: Extract<StateOutput, { type: "shared" }>) => {
-    const all = sessionIds.flatMap((id) => sessions.get(id) ?? []);
-    const connections = all.map(({ connection }) => connection);
-    for (const step of steps) {
-      for (const held of all) held.generation += 1;
-      // Send one object to all connections, so that it is encoded only once.
-      for (const failed of noteToAll(connections, "shared", { step })) failed.close();
-    }
-  };
   const endSession = ({ sessionId, reason }: Extract<StateOutput, { type: "session-end" }>) => {
     const held = sessions.get(sessionId);
     sessions.delete(sessionId);
@@ -188,7 +179,7 @@ export function holdSessions(options: {
     },
     onStateOutput: (output) => {
       if (output.type === "assignments") sendAssignments(output);
-      else if (output.type === "shared") sendShared(output);
+      else if (output.type === "shared") sendShared(sessions, output);
       else if (output.type === "session-end") endSession(output);
     },
     keysLearned: () => {
@@ -220,4 +211,17 @@ function seenFrom(
   if (dialsFrom === seen) return { ...description, behind: "" };
   const isLetThrough = advertiseAddr.startsWith(`${seen}:`);
   return { ...description, behind: seen, ...(isLetThrough ? { isLetThrough } : {}) };
+}
+
+function sendShared(
+  sessions: ReadonlyMap<string, HeldSession>,
+  { steps, sessionIds }: Extract<StateOutput, { type: "shared" }>,
+): void {
+  const all = sessionIds.flatMap((id) => sessions.get(id) ?? []);
+  const connections = all.map(({ connection }) => connection);
+  for (const step of steps) {
+    for (const held of all) held.generation += 1;
+    // Send one object to all connections, so that it is encoded only once.
+    for (const failed of noteToAll(connections, "shared", { step })) failed.close();
+  }
 }

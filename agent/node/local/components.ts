@@ -107,17 +107,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
     "reconciler",
   );
   const mesh = workerClient<MeshInput, MeshAnswer, MeshOutput>(options.spawn("mesh"), "mesh");
-  for (const [name, client] of [
-    ["reconciler", reconciler],
-    ["mesh", mesh],
-    ["dns", dns.client],
-  ] as const) {
-    client.onExit((exit) => {
-      if (exit.wasAsked) return;
-      const details = { code: exit.code, err: exit.error?.stack };
-      options.fatal(`The ${name} worker thread exited unexpectedly`, details);
-    });
-  }
+  exitWithWorkers({ reconciler, mesh, dns: dns.client }, options.fatal);
   const acks = createAcks();
   const offline = createOfflineMode(options, { reconciler, mesh });
   const site =
@@ -254,6 +244,22 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
       if (failures.length > 0) throw failures[0];
     },
   };
+}
+
+/** Ends the process if one of the threads dies. */
+function exitWithWorkers(
+  clients: Record<string, Pick<LocalWorkers["mesh"], "onExit">>,
+  fatal: LocalOptions["fatal"],
+): void {
+  for (const [name, client] of Object.entries(clients)) {
+    client.onExit((exit) => {
+      if (exit.wasAsked) return;
+      fatal(`The ${name} worker thread exited unexpectedly`, {
+        code: exit.code,
+        err: exit.error?.stack,
+      });
+    });
+  }
 }
 
 function workerQueries({
