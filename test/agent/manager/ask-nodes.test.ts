@@ -8,11 +8,13 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 
 const TASK = { taskId: "t", cpus: 1, memoryBytes: 2 };
-const local: QueryHandlers = {
+/** Partial, so that declaring a new query does not require a change here. */
+const tested: Partial<QueryHandlers> = {
   "use-here": async ({ past }) => ({ tasks: [TASK], ...(past === undefined ? {} : { past: [] }) }),
   "net-count": async () => ({ ports: [] }),
   "net-check": async () => ({ findings: [], receivedAtMs: 1, answeredAtMs: 2 }),
 };
+const local = tested as QueryHandlers;
 
 /** A leader whose sessions respond with `responses`. A node without an entry has no session. */
 function leader(responses: Record<string, () => Promise<unknown>>, monotonicMs = () => 0) {
