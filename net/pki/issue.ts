@@ -175,16 +175,18 @@ export async function issueCertificate(options: {
       `Cannot issue a certificate valid for ${lifetimeMs} ms: the minimum is ${CERTIFICATE_LIFE_MS_MIN} ms; raise it with docker swarm update --cert-expiry`,
     );
   }
-  return signLeaf({
-    ca,
-    spki: await readCsrKey(csrPem),
-    subject: [{ CN: [nodeId] }, { OU: [ROLE_UNITS[role]] }, { O: [clusterId] }],
-    usages: ["clientAuth", "serverAuth"],
-    sans: [...new Set([nodeId, ...sans])],
-    lifetimeMs,
-    nowMs,
-    random: options.random,
-  });
+  return oneAtATime(async () =>
+    signLeaf({
+      ca,
+      spki: await readCsrKey(csrPem),
+      subject: [{ CN: [nodeId] }, { OU: [ROLE_UNITS[role]] }, { O: [clusterId] }],
+      usages: ["clientAuth", "serverAuth"],
+      sans: [...new Set([nodeId, ...sans])],
+      lifetimeMs,
+      nowMs,
+      random: options.random,
+    }),
+  );
 }
 
 /**
@@ -216,6 +218,20 @@ export async function issueApiCertificate(options: {
     nowMs,
   });
   return { certificatePem, keyPem };
+}
+
+let signingQueue: Promise<unknown> = Promise.resolve();
+
+/**
+ * Signs certificates one at a time, yielding to the event loop in between. Each takes several milliseconds of CPU, so
+ * a burst of requests would otherwise block the thread for seconds and time out connections. The RPC server's limit
+ * on concurrent requests bounds the queue.
+ */
+function oneAtATime(issue: () => Promise<string>): Promise<string> {
+  const result = signingQueue.then(issue);
+  const yieldToEventLoop = () => new Promise((resolve) => setImmediate(resolve));
+  signingQueue = result.then(yieldToEventLoop, yieldToEventLoop);
+  return result;
 }
 
 let lastIssuer: { der: Buffer; name: Name; keyId: string | undefined } | undefined;

@@ -190,6 +190,32 @@ describe("issueCertificate()", () => {
     expect(serials.size).toBe(nodeIds.length);
   });
 
+  test("yields to the event loop between concurrent requests, also after a failure", async () => {
+    const { csrPem } = await createKeyAndCsr();
+    let iterations = 0;
+    let next = setImmediate(function count() {
+      iterations += 1;
+      next = setImmediate(count);
+    });
+    const request = { ca, nodeId: "n", role: "worker", clusterId: "c" } as const;
+    const validity = { lifetimeMs: DAY_MS, nowMs: Date.now() };
+    const finishedAt = await Promise.all(
+      Array.from({ length: 20 }, (_, index) =>
+        issueCertificate({
+          ...request,
+          ...validity,
+          csrPem: index === 5 ? "invalid" : csrPem,
+        }).then(
+          () => iterations,
+          () => -1,
+        ),
+      ),
+    );
+    clearImmediate(next);
+    expect(finishedAt.filter((at) => at === -1)).toHaveLength(1);
+    expect(new Set(finishedAt).size).toBe(20);
+  });
+
   test("sets the worker role", async () => {
     const { certificatePem } = await issue({ role: "worker" });
     expect(parseCertificate(certificatePem).subject).toContain("OU=swarm-worker");
