@@ -142,11 +142,12 @@ function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
      * Repairs the rules and returns the drift count. Rules that Docker inserts for a new network do not count as drift.
      */
     mend: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
-      const bridges = bridgesOf(interfaces);
+      const count = await mend(plan);
+      // Docker may have begun to create a network since `interfaces` was read, so read them again after a repair.
+      const bridges = bridgesOf(count > 0 ? await routing.interfaces() : interfaces);
       const nowMs = performance.now();
       if (bridges.some((index) => !knownBridges.has(index))) bridgeSeenMs = nowMs;
       if (!isEngineBusy()) knownBridges = new Set(bridges);
-      const count = await mend(plan);
       return nowMs - bridgeSeenMs < ENGINE_RULES_MS ? 0 : count;
     },
     forget: () => {
