@@ -25,6 +25,9 @@ export type Runner = {
   cleanUp(): Promise<void>;
 };
 
+/** The terminal's Ctrl-C does not reach these processes, because each has its own session. */
+const children = new Set<Bun.Subprocess>();
+
 export async function startRunner(): Promise<Runner> {
   const deadlineMs = performance.now() + GATE_TIMEOUT_MS;
   const enclosure = await makeEnclosure();
@@ -41,6 +44,7 @@ export async function startRunner(): Promise<Runner> {
       if (isInterrupted) return;
       isInterrupted = true;
       console.log(`\n── ${signal}: cleaning up`);
+      for (const child of children) process.kill(-child.pid, "SIGKILL");
       void cleanUp().finally(() => process.exit(130));
     });
   }
@@ -76,7 +80,11 @@ async function runToFile(
     cwd: ROOT,
     env: { ...process.env, ...env, BUN_OPTIONS: undefined },
     stdio: ["ignore", output, output],
+    // Linux shares CPU time among sessions (autogroup), and every lab daemon has its own. In the gate's session, all
+    // jobs together would get no more than one daemon.
+    detached: true,
   });
+  children.add(child);
   let hasTimedOut = false;
   const timer = setTimeout(() => {
     hasTimedOut = true;
@@ -84,6 +92,7 @@ async function runToFile(
     setTimeout(() => child.kill("SIGKILL"), KILL_GRACE_MS).unref();
   }, timeoutMs);
   const code = await child.exited;
+  children.delete(child);
   clearTimeout(timer);
   closeSync(output);
   return hasTimedOut ? "timeout" : code;

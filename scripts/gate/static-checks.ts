@@ -45,7 +45,7 @@ export async function runStaticChecks(
     runCommand(runner, report, name, [BUN, join(BIN, program), ...args]);
   const runOthers = async () => {
     await tool("types", "tsc", "--noEmit");
-    await tool("types of the console", "tsc", "--noEmit", "-p", "agent/ui/page");
+    await tool("types of the console", "tsc", "--noEmit", "-p", "agent/client/console/page");
     await tool("format", "biome", "format", "--config-path=.biome.json", "--max-diagnostics=20");
     if (isQuick && Bun.which("shellcheck") === null) report.skip("shellcheck: not installed");
     else await runCommand(runner, report, "shellcheck", ["shellcheck", ...findShellScripts()]);
