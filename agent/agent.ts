@@ -4,33 +4,38 @@ import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../core/errors.ts";
 import type { BackendName } from "../net/mesh/backends/backend.ts";
 import { createFirstApp } from "./api/first-app.ts";
-import { startFront } from "./api/proxy/listener.ts";
-import { type ApiListen, type ApiTlsFiles, apiListenOf, keepTlsFront } from "./api/tls-listener.ts";
-import { serveApp } from "./api/inner-server.ts";
-import { createReach } from "./api/remote/remote-containers.ts";
-import { createLineServer } from "./api/remote/serve-stream.ts";
-import { serveStreams } from "./api/stream-server.ts";
-import { createVisits, nameOfClient } from "./api/remote/audit.ts";
+import { startApiProxy } from "./api/proxy/listener.ts";
 import {
-  createFormation,
-  type Formation,
-  type FormationOptions,
+  type ApiListen,
+  type ApiTlsFiles,
+  parseApiListen,
+  superviseTlsListener,
+} from "./api/tls-listener.ts";
+import { serveApp } from "./api/inner-server.ts";
+import { createRemoteRouter } from "./api/remote/remote-containers.ts";
+import { createForwardedRequestServer } from "./api/remote/serve-stream.ts";
+import { serveStreams } from "./api/stream-server.ts";
+import { createContainerAudit, nameOfClient } from "./api/remote/audit.ts";
+import {
+  createBootstrap,
+  type Bootstrap,
+  type BootstrapOptions,
   parsePeers,
   wasInCluster,
 } from "./bootstrap/bootstrap.ts";
-import type { FormRole } from "./bootstrap/decide.ts";
-import { formKey } from "./bootstrap/message.ts";
+import type { BootstrapRole } from "./bootstrap/decide.ts";
+import { deriveBootstrapKey } from "./bootstrap/message.ts";
 import { createLogger, type Logger } from "./host/logger.ts";
 import { createNode } from "./node/node.ts";
 import { spawnWorker } from "./spawn-workers.ts";
 import { systemRandom } from "./host/random.ts";
 import { outliveAgent } from "./socket/held-socket.ts";
 import { guardHostSocket } from "./socket/take-host-socket.ts";
-import { keepReleasingProgramPages } from "./host/binary-pages.ts";
+import { keepReleasingBinaryPages } from "./host/binary-pages.ts";
 import { notifySystemd } from "./host/systemd.ts";
 import { VERSION } from "./host/version.ts";
 import { createHostUpgrade } from "./upgrade/host-upgrade.ts";
-import { reasonToStay } from "./upgrade/quorum-check.ts";
+import { restartBlocker } from "./upgrade/quorum-check.ts";
 
 export type AgentOptions = {
   dataDir: string;
@@ -47,14 +52,14 @@ export type AgentOptions = {
   /** For automatic bootstrap: the comma-separated managers, and the file with the secret that all hosts share. */
   clusterPeers?: string;
   clusterSecretFile?: string;
-  clusterRole: FormRole;
+  clusterRole: BootstrapRole;
 } & Partial<ApiTlsFiles>;
 
 /** sysexits.h EX_SOFTWARE: a broken invariant or a dead worker. systemd starts the agent again. */
 const EXIT_BROKEN = 70;
 const STOP_TIMEOUT_MS = 10_000;
 /** Delay before stopping for an upgrade, so that the response to the upgrade request is sent first. */
-const LAST_WORD_MS = 200;
+const UPGRADE_STOP_DELAY_MS = 200;
 
 export async function runAgent(options: AgentOptions): Promise<void> {
   const log = createLogger(options.logLevel).child({ component: "agent" });
@@ -68,10 +73,10 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   );
 
   let tlsListen: ApiListen | undefined;
-  let formation: Formation | undefined;
+  let formation: Bootstrap | undefined;
   try {
-    tlsListen = apiListenOf(options);
-    formation = makeFormation(options, log);
+    tlsListen = parseApiListen(options);
+    formation = createBootstrapIfConfigured(options, log);
   } catch (error) {
     if (error instanceof ClusterError) fatal(error.message, { code: error.code });
     throw error;
@@ -79,7 +84,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   mkdirSync(options.dataDir, { recursive: true, mode: 0o700 });
   mkdirSync(dirname(options.socket), { recursive: true, mode: 0o755 });
   void guardHostSocket(options.engine, options.socket, log);
-  let tlsFront: ReturnType<typeof keepTlsFront> | undefined;
+  let tlsFront: ReturnType<typeof superviseTlsListener> | undefined;
   const innerSocketPath = join(dirname(options.socket), "inner.sock");
   const node = createNode({
     spawn: spawnWorker,
@@ -89,9 +94,9 @@ export async function runAgent(options: AgentOptions): Promise<void> {
     meshBackend: options.meshBackend,
     version: VERSION.version,
     ...(options.advertiseAddr ? { advertiseAddr: options.advertiseAddr } : {}),
-    ...(formation ? { formation } : {}),
+    ...(formation ? { bootstrap: formation } : {}),
     apiCertificate: () => tlsFront?.certificateEnd(),
-    serveLine: createLineServer({
+    serveLine: createForwardedRequestServer({
       engineSocket: options.engine,
       innerSocketPath,
       log: log.child({ component: "streams" }),
@@ -104,21 +109,21 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   const upgrade = createHostUpgrade({
     dataDir: options.dataDir,
     log: log.child({ component: "upgrade" }),
-    reasonToStay: () => reasonToStay(node.api),
-    end: (then) => void setTimeout(() => stop("upgrade", then), LAST_WORD_MS),
+    reasonToStay: () => restartBlocker(node.api),
+    end: (then) => void setTimeout(() => stop("upgrade", then), UPGRADE_STOP_DELAY_MS),
   });
   const app = createFirstApp(node.api, upgrade);
   const inner = serveApp(app, innerSocketPath);
   const streams = await serveStreams(app, streamSocketPath);
-  const visits = createVisits(() => node.api.nowMs());
+  const visits = createContainerAudit(() => node.api.nowMs());
   const upstreams = {
     innerSocketPath,
     streamSocketPath,
     isManager: () => node.api.localNode().isManager,
     engineSocket: options.engine,
-    choose: createReach(node.api, visits),
+    choose: createRemoteRouter(node.api, visits),
   };
-  const front = await startFront({
+  const front = await startApiProxy({
     socketPath: options.socket,
     ...upstreams,
     callerOf: (client) => ({ name: nameOfClient(client), access: "all" }),
@@ -132,7 +137,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
       ? undefined
       : outliveAgent({ path: options.socket, fd: front.fd, engine: options.engine }, log);
   const limits = { node: node.api, visits };
-  if (tlsListen) tlsFront = keepTlsFront({ ...tlsListen, upstreams, limits }, log);
+  if (tlsListen) tlsFront = superviseTlsListener({ ...tlsListen, upstreams, limits }, log);
   try {
     await node.start();
   } catch (error) {
@@ -142,8 +147,8 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   }
   formation?.start(node.api, (path, init) => app.fetch(new Request(`http://shoal${path}`, init)));
   notifySystemd("READY=1");
-  upgrade.start(node.missing);
-  keepReleasingProgramPages();
+  upgrade.start(node.notReadyReason);
+  keepReleasingBinaryPages();
 
   let isStopping = false;
   /** Shuts down. If `then` is given, it replaces the process with another binary, and systemd is not notified. */
@@ -178,10 +183,10 @@ export async function runAgent(options: AgentOptions): Promise<void> {
  * cluster also starts with an invalid configuration, such as a deleted secret file.
  * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
  */
-function makeFormation(options: AgentOptions, log: Logger): Formation | undefined {
+function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootstrap | undefined {
   try {
-    const wanted = formationOf(options);
-    return wanted && createFormation({ ...wanted, log, random: systemRandom });
+    const wanted = parseBootstrapOptions(options);
+    return wanted && createBootstrap({ ...wanted, log, random: systemRandom });
   } catch (error) {
     if (!(error instanceof ClusterError) || !wasInCluster(options.dataDir)) throw error;
     log.warn(
@@ -193,7 +198,9 @@ function makeFormation(options: AgentOptions, log: Logger): Formation | undefine
 }
 
 /** @throws {ClusterError} invalid-argument for missing or invalid bootstrap options. */
-function formationOf(options: AgentOptions): Omit<FormationOptions, "log" | "random"> | undefined {
+function parseBootstrapOptions(
+  options: AgentOptions,
+): Omit<BootstrapOptions, "log" | "random"> | undefined {
   const { clusterPeers, clusterSecretFile, clusterRole, advertiseAddr, dataDir } = options;
   if (clusterPeers === undefined && clusterSecretFile === undefined) return undefined;
   if (clusterPeers === undefined || clusterSecretFile === undefined) {
@@ -215,7 +222,7 @@ function formationOf(options: AgentOptions): Omit<FormationOptions, "log" | "ran
   }
   return {
     peers: parsePeers(clusterPeers),
-    key: formKey(secret),
+    key: deriveBootstrapKey(secret),
     role: clusterRole,
     ...(advertiseAddr === undefined ? {} : { advertiseAddr }),
     dataDir,

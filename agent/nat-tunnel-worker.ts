@@ -1,4 +1,4 @@
 /** Entry point of the NAT tunnel thread (net/nat-tunnel). See spawn-workers.ts for why it is here. */
-import { startPassageWorker } from "../net/nat-tunnel/worker.ts";
+import { startNatTunnelWorker } from "../net/nat-tunnel/worker.ts";
 
-startPassageWorker();
+startNatTunnelWorker();

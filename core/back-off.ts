@@ -5,6 +5,6 @@ export function backOffMs(failures: number, minMs: number, maxMs: number): numbe
 }
 
 /** Adds jitter: returns 50% to 100% of `fullMs`, so that clients do not retry in lockstep. `chance` is in [0, 1). */
-export function scatterMs(fullMs: number, chance: number): number {
+export function withJitterMs(fullMs: number, chance: number): number {
   return fullMs * (0.5 + chance / 2);
 }

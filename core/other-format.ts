@@ -4,11 +4,11 @@
  */
 import { ClusterError } from "./errors.ts";
 
-export function otherFormat(message: string): ClusterError {
+export function unsupportedFormatError(message: string): ClusterError {
   return new ClusterError("failed-precondition", message, { details: { isOtherFormat: true } });
 }
 
-/** Recognizes the errors of `otherFormat`, including those received from another thread. */
-export function isOtherFormat(error: unknown): error is ClusterError {
+/** Recognizes the errors of `unsupportedFormatError`, including those received from another thread. */
+export function isUnsupportedFormatError(error: unknown): error is ClusterError {
   return error instanceof ClusterError && error.details["isOtherFormat"] === true;
 }

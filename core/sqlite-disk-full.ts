@@ -5,7 +5,7 @@
  * be repeated. To its peers, a blocked manager looks like a paused one, which Raft tolerates.
  *
  * 1. If there is a ballast file (reserved disk space), it is deleted and the write is retried immediately.
- * 2. Otherwise `onFull` is called, and the write is retried every RETRY_MS whenever ROOM_BYTES are free.
+ * 2. Otherwise `onFull` is called, and the write is retried every RETRY_MS whenever RETRY_FREE_BYTES are free.
  *
  * The wait has no timeout, because a write cannot be abandoned, but the thread can be terminated. Other errors are
  * rethrown: after a failed fsync, the disk's contents are unknown.
@@ -15,9 +15,9 @@ import { existsSync, rmSync, statfsSync } from "node:fs";
 
 const RETRY_MS = 250;
 /** The free space required before a write is retried. It leaves headroom for other writers. */
-export const ROOM_BYTES = 4 * 1024 * 1024;
+export const RETRY_FREE_BYTES = 4 * 1024 * 1024;
 
-export type Room = {
+export type DiskFullOptions = {
   /** A file on the same file system that is deleted to free space when the disk is full. */
   ballastPath?: string;
   /** Called with true before the thread blocks, and with false when it resumes. */
@@ -28,7 +28,7 @@ export type Room = {
 };
 
 /** Runs `write`, retrying for as long as the file system of `dir` is full. A failed `write` must have no effect. */
-export function writeWithRoom<T>(dir: string, room: Room, write: () => T): T {
+export function retryWhileDiskFull<T>(dir: string, room: DiskFullOptions, write: () => T): T {
   try {
     return write();
   } catch (error) {
@@ -48,7 +48,7 @@ export function writeWithRoom<T>(dir: string, room: Room, write: () => T): T {
       if (!isTold) onFull?.(true);
       isTold = true;
       wait(RETRY_MS);
-      mayTry = freeBytes(dir) >= ROOM_BYTES;
+      mayTry = freeBytes(dir) >= RETRY_FREE_BYTES;
     }
   } finally {
     if (isTold) onFull?.(false);
@@ -56,7 +56,7 @@ export function writeWithRoom<T>(dir: string, room: Room, write: () => T): T {
 }
 
 /** Reports whether a file operation failed because the disk is full or the quota is exhausted. */
-export function isOutOfRoom(error: unknown): boolean {
+export function isOutOfSpace(error: unknown): boolean {
   return ["ENOSPC", "EDQUOT"].includes((error as NodeJS.ErrnoException).code ?? "");
 }
 

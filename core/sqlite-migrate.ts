@@ -4,7 +4,7 @@
  */
 import type { Database } from "bun:sqlite";
 import { assert } from "./assert.ts";
-import { otherFormat } from "./other-format.ts";
+import { unsupportedFormatError } from "./other-format.ts";
 
 export type MigrationStep = {
   /** The version that this step migrates from. The result has the next version. */
@@ -26,7 +26,7 @@ export function migrate(
   const oldest = steps[0]?.from ?? version;
   if (found > version || found < oldest) {
     const known = oldest === version ? `${version}` : `${oldest} to ${version}`;
-    throw otherFormat(
+    throw unsupportedFormatError(
       `Cannot open "${path}": its format is version ${found}, but this version of shoal reads ${known}; start the version that wrote it`,
     );
   }

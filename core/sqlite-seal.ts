@@ -80,7 +80,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
     open: (context, sealed) => {
       const bytes = Buffer.from(sealed.buffer, sealed.byteOffset, sealed.byteLength);
       const end = bytes.length - TAG_BYTES;
-      if (end < HEAD_BYTES || bytes[0] !== VERSION) throw unopened(context);
+      if (end < HEAD_BYTES || bytes[0] !== VERSION) throw decryptionError(context);
       try {
         const salt = bytes.subarray(1, 1 + SALT_BYTES);
         const decipher = createDecipheriv(CIPHER, keyOf(salt), nonceOf(bytes));
@@ -90,13 +90,13 @@ export function createRowSealer(key: Uint8Array): RowSealer {
         decipher.final();
         return plain;
       } catch (cause) {
-        throw unopened(context, cause);
+        throw decryptionError(context, cause);
       }
     },
     sealText: (context, text) =>
       TEXT_MARK + Buffer.from(sealer.seal(context, Buffer.from(text))).toString("base64"),
     openText: (context, stored) => {
-      if (!isSealedText(stored)) throw unopened(context);
+      if (!isSealedText(stored)) throw decryptionError(context);
       const sealed = Buffer.from(stored.slice(TEXT_MARK.length), "base64");
       return Buffer.from(sealer.open(context, sealed)).toString();
     },
@@ -105,7 +105,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
   return sealer;
 }
 
-function unopened(context: string, cause?: unknown): ClusterError {
+function decryptionError(context: string, cause?: unknown): ClusterError {
   return new ClusterError(
     "internal",
     `Failed to decrypt a stored record (context "${context}"): it is corrupt, or was encrypted with another key`,

@@ -173,8 +173,9 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a former member is heard as a leader",
     simulator: "raft",
     file: "core/raft/raft.ts",
-    find: "  const isTaken = isHeard(raft, from, message.type);",
-    replace: "  const isTaken = isHeard(raft, from, message.type) || from !== raft.nodeId;",
+    find: "  const isTaken = isSenderAccepted(raft, from, message.type);",
+    replace:
+      "  const isTaken = isSenderAccepted(raft, from, message.type) || from !== raft.nodeId;",
   },
   {
     name: "a manager that was named is heard although the log has its removal",
@@ -201,7 +202,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a removed member has a say while it is told so",
     simulator: "raft",
     file: "core/raft/peer-filter.ts",
-    find: "  if (ANSWERS.has(type) && raft.progress.get(from)?.leaving) return true;",
+    find: "  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;",
     replace: "  if (raft.progress.get(from)?.leaving) return true;",
   },
   {
@@ -340,7 +341,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "silences",
     file: "core/placement/disconnected-tasks.ts",
-    find: "    service !== undefined && !isStateful(service.spec) && !staysWhenSilent(service.spec.Labels)",
+    find: "    service !== undefined && !isStateful(service.spec) && !staysOnDisconnect(service.spec.Labels)",
     replace: "    service === undefined",
   },
   {
@@ -356,7 +357,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "silences",
     file: "core/dispatcher/sessions.ts",
-    find: "      if (nowMs < presence.toldByMs && isReturning(view, node)) continue;",
+    find: "      if (nowMs < presence.reportDeadlineMs && isReturning(view, node)) continue;",
     replace: "",
   },
   {
@@ -372,7 +373,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "silences",
     file: "core/dispatcher/absence.ts",
-    find: "    return count >= WAVE_NODES_MIN && count * 2 > nodeCount + lostCount;",
+    find: "    return count >= MASS_DISCONNECT_NODES_MIN && count * 2 > nodeCount + lostCount;",
     replace: "    return count > nodeCount + lostCount;",
   },
   {

@@ -26,14 +26,14 @@ import {
   killOne,
   killTwo,
   partitionBothWays,
-  partitionDeaf,
+  partitionInbound,
   partitionFlapping,
-  partitionMute,
+  partitionOutbound,
   slowDisk,
 } from "../test/lab/faults/inject.ts";
 import { startLoad } from "../test/lab/faults/load.ts";
 import { seededRandom } from "../test/lab/faults/random.ts";
-import { slowDiskObstacle } from "../test/lab/faults/slow-disk.ts";
+import { slowDiskSkipReason } from "../test/lab/faults/slow-disk.ts";
 import { verify } from "../test/lab/faults/verify.ts";
 import { createLab, DEFAULT_BINARY } from "./lab/lab.ts";
 
@@ -42,8 +42,8 @@ const KINDS: Record<string, Kind> = {
   kill: killOne,
   "kill-two": killTwo,
   partition: partitionBothWays,
-  deaf: partitionDeaf,
-  mute: partitionMute,
+  deaf: partitionInbound,
+  mute: partitionOutbound,
   flapping: partitionFlapping,
   freeze,
   "full-disk": fillDisk,
@@ -71,7 +71,7 @@ for (const name of names) {
   console.error(`Unknown fault "${name}": choose from ${Object.keys(KINDS).join(", ")}`);
   process.exit(2);
 }
-const obstacle = slowDiskObstacle();
+const obstacle = slowDiskSkipReason();
 const usable = names.filter((name) => name !== "slow-disk" || obstacle === undefined);
 if (usable.length < names.length) console.log(`slow-disk left out: ${obstacle}`);
 const killsWanted = usable.includes("kill") ? Number(flags.kills) : 0;
@@ -138,7 +138,7 @@ async function round(cluster: Cluster, index: number): Promise<void> {
     `${elapsed().toFixed(0).padStart(5)} s  round ${index}: ${found.operationCount} operations, ${found.acknowledgedCount} writes acknowledged, ${found.unknownCount} unknown, ${found.failedCount} refused, slowest write ${found.slowestWriteMs.toFixed(0)} ms`,
   );
   if (flags.verbose)
-    for (const [text, count] of load.strange) console.log(`    ${count} × ${text}`);
+    for (const [text, count] of load.unexpectedResponses) console.log(`    ${count} × ${text}`);
   for (const text of found.violations) violate(text);
 }
 

@@ -3,18 +3,18 @@
  * because the proxy sends them on directly.
  */
 import type { Hono } from "hono";
-import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
 import { createContext, createRouter } from "./router.ts";
 import { ALL_ROUTES } from "./routes/all.ts";
 import type { ApiContext } from "./routes/context.ts";
-import { ownResponses } from "./routes/response-filter.ts";
+import { responseFilter } from "./routes/response-filter.ts";
 
 /** Creates the app with all routes. Tests call it through `app.request()`. */
 export function createApp(
-  ports: ApiPorts,
+  ports: ApiDeps,
   upgrade?: HostUpgrade,
   context: ApiContext = createContext(ports, upgrade),
 ): Hono {
-  return createRouter(context, ALL_ROUTES, ownResponses(context));
+  return createRouter(context, ALL_ROUTES, responseFilter(context));
 }

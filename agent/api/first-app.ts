@@ -2,7 +2,7 @@
  * The app that an agent starts with. It serves a few routes itself and loads the full app (app.ts) on the first request
  * for any other route. The full app takes several megabytes, and most workers never need it.
  */
-import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
 import { rootOf, splitVersion } from "./request/paths.ts";
 import { createContext, createRouter } from "./router.ts";
@@ -13,7 +13,7 @@ export type App = { fetch(request: Request): Response | Promise<Response> };
 const STARTUP_ROOTS = new Set(STARTUP_ROUTES.map(({ path }) => rootOf(path)));
 
 /** Creates an app that responds exactly as the full app does. */
-export function createFirstApp(ports: ApiPorts, upgrade?: HostUpgrade): App {
+export function createFirstApp(ports: ApiDeps, upgrade?: HostUpgrade): App {
   const context = createContext(ports, upgrade);
   const startup = createRouter(context, STARTUP_ROUTES);
   let full: Promise<App> | undefined;

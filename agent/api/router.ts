@@ -10,11 +10,11 @@ import { ClusterError } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { createEngine, type EngineVersion } from "../engine/client.ts";
-import { createTurns } from "../host/serial-queue.ts";
+import { createSerialQueue } from "../host/serial-queue.ts";
 import { type ReadMark, runMayBeStale, STALE_HEADER, staleHeader } from "../manager/stale.ts";
-import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import { renderProblem } from "../specs/request/problem.ts";
-import { CALLER_HEADER, requireOwnStack, runForCaller } from "./request/caller.ts";
+import { CALLER_HEADER, requireStackInScope, runForCaller } from "./request/caller.ts";
 import type { ApiContext } from "./routes/context.ts";
 import { isContainerRead, rootOf, splitVersion, withoutListSlash } from "./request/paths.ts";
 import { checkVersion } from "./request/version.ts";
@@ -28,9 +28,9 @@ const BODY_BYTES_MAX = 5 * 1024 * 1024;
 const MANAGER_ROOTS = new Set(["nodes", "services", "tasks", "secrets", "configs"]);
 const MANAGER_PREFIXES = ["/shoal/v1/stacks", "/shoal/v1/services"];
 
-export function createContext(ports: ApiPorts, upgrade?: HostUpgrade): ApiContext {
+export function createContext(ports: ApiDeps, upgrade?: HostUpgrade): ApiContext {
   const engine = createEngine(ports.engineSocket, () => ports.nowMs());
-  return { ports, engine, upgrade, inTurn: createTurns() };
+  return { ports, engine, upgrade, serialize: createSerialQueue() };
 }
 
 /** Creates an app that serves `routes`. `filter` is middleware that runs around their handlers. */
@@ -95,7 +95,7 @@ export function createRouter(
   if (filter) app.route("/", filter);
   for (const route of routes) {
     app.on(route.method, route.path, (c) => {
-      if (route.scope === "stack") requireOwnStack(c.req.param("name"));
+      if (route.scope === "stack") requireStackInScope(c.req.param("name"));
       return route.handler(c, context);
     });
   }

@@ -15,7 +15,7 @@ export async function serveStreams(
 ): Promise<{ stop(): Promise<void> }> {
   rmSync(socketPath, { force: true });
   const server = createServer({ maxHeaderSize: HEAD_BYTES_MAX }, (request, response) => {
-    answer(app, request, response).catch(() => response.destroy());
+    respond(app, request, response).catch(() => response.destroy());
   });
   // Never time out a quiet client or a quiet stream.
   server.timeout = 0;
@@ -36,7 +36,7 @@ export async function serveStreams(
   };
 }
 
-async function answer(app: App, request: IncomingMessage, response: ServerResponse) {
+async function respond(app: App, request: IncomingMessage, response: ServerResponse) {
   const headers = new Headers();
   for (const [name, value] of Object.entries(request.headers)) {
     if (value !== undefined) headers.set(name, Array.isArray(value) ? value.join(", ") : value);

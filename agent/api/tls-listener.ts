@@ -14,14 +14,14 @@ import { createServer, type TLSSocket } from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { decodeCertificates } from "../../net/pki/pem.ts";
 import { isChainOf } from "../../net/pki/read.ts";
-import { certificateOf, shownChain } from "../../net/rpc/tls.ts";
+import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
 import type { Logger } from "../host/logger.ts";
-import type { ApiCertificateEnd } from "../node/lifecycle/node-api.ts";
+import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
 import { callerOfCertificate } from "./request/user-certificate.ts";
-import { createClientRoom } from "./proxy/connection-limit.ts";
-import { createLimits, type LimitPorts } from "./authz/enforce.ts";
-import { type FrontUpstreams, serveClient } from "./proxy/connection.ts";
-import { certificateEndWarning } from "./authz/certificate-expiry.ts";
+import { createConnectionLimiter } from "./proxy/connection-limit.ts";
+import { createRoleEnforcer, type EnforcerDeps } from "./authz/enforce.ts";
+import { type ProxyUpstreams, serveClient } from "./proxy/connection.ts";
+import { certificateExpiryWarning } from "./authz/certificate-expiry.ts";
 import { requiredRole } from "./routes/required-role.ts";
 
 /** Maximum concurrent handshakes. At the limit the oldest is dropped, so stalled handshakes cannot lock clients out. */
@@ -29,8 +29,8 @@ const HANDSHAKES_MAX = 256;
 const HANDSHAKE_TIMEOUT_MS = 10_000;
 const RELOAD_PERIOD_MS = 60_000;
 /** Maximum number of client addresses whose rejection is logged per reload period. */
-const TOLD_MAX = 1_000;
-const END_TOLD_PERIOD_MS = 86_400_000;
+const LOGGED_ADDRESSES_MAX = 1_000;
+const EXPIRY_WARNING_PERIOD_MS = 86_400_000;
 /** Idle time before TCP keepalive probes start. A vanished client is detected within a few minutes. */
 const KEEP_ALIVE_MS = 30_000;
 
@@ -39,17 +39,17 @@ export type ApiTlsFiles = { tlscacert: string; tlscert: string; tlskey: string }
 
 /** The address and certificates of the TLS listener. Port 0 selects a free port. */
 export type ApiListen = { host: string; port: number; files: ApiTlsFiles };
-export type TlsFrontOptions = ApiListen & {
-  upstreams: FrontUpstreams;
+export type TlsListenerOptions = ApiListen & {
+  upstreams: ProxyUpstreams;
   /** Dependencies for enforcing roles on container requests (authz/enforce.ts). */
-  limits?: LimitPorts;
+  limits?: EnforcerDeps;
   /** Receives log messages about rejected clients and unusable certificate files. */
   onProblem?: (message: string) => void;
   reloadPeriodMs?: number;
 };
-export type TlsFront = {
+export type TlsListener = {
   readonly port: number;
-  certificateEnd(): ApiCertificateEnd;
+  certificateEnd(): ApiCertificateExpiry;
   close(): Promise<void>;
 };
 
@@ -57,7 +57,7 @@ export type TlsFront = {
  * Parses the TLS listener's options. Returns undefined if none is set. The host in `apiListen` is optional.
  * @throws {ClusterError} invalid-argument
  */
-export function apiListenOf(
+export function parseApiListen(
   options: Partial<ApiTlsFiles> & { apiListen?: string },
 ): ApiListen | undefined {
   const { apiListen, tlscacert, tlscert, tlskey } = options;
@@ -95,7 +95,7 @@ function parseAddress(text: string): { host: string; port: number } {
  * @throws {ClusterError} invalid-argument if a certificate file is unusable; unavailable if the address cannot be
  * bound.
  */
-export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront> {
+export async function startTlsListener(options: TlsListenerOptions): Promise<TlsListener> {
   const { host, files, upstreams } = options;
   let context = readContext(files);
   const periodMs = options.reloadPeriodMs ?? RELOAD_PERIOD_MS;
@@ -106,8 +106,8 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
   };
   let endToldAtMs = Number.NEGATIVE_INFINITY;
   const tellEnd = () => {
-    const text = certificateEndWarning(context.end, Date.now());
-    if (text === undefined || performance.now() - endToldAtMs < END_TOLD_PERIOD_MS) return;
+    const text = certificateExpiryWarning(context.end, Date.now());
+    if (text === undefined || performance.now() - endToldAtMs < EXPIRY_WARNING_PERIOD_MS) return;
     endToldAtMs = performance.now();
     options.onProblem?.(text);
   };
@@ -116,12 +116,12 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
   const refuse = (socket: TLSSocket, why: string) => {
     const address = socket.remoteAddress ?? "";
     socket.destroy();
-    if (refused.has(address) || refused.size >= TOLD_MAX) return;
+    if (refused.has(address) || refused.size >= LOGGED_ADDRESSES_MAX) return;
     refused.add(address);
     options.onProblem?.(`Refused API client ${address}: ${why}`);
   };
-  const frontFor = createLimits(upstreams, requiredRole, options.limits);
-  const room = createClientRoom();
+  const frontFor = createRoleEnforcer(upstreams, requiredRole, options.limits);
+  const room = createConnectionLimiter();
   const sockets = new Set<TLSSocket>();
   const handshakes = new Map<TLSSocket, Timer>();
   const settle = (socket: TLSSocket) => {
@@ -147,7 +147,7 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
   const onSecure = (socket: TLSSocket) => {
     if (socket.destroyed) return;
     settle(socket);
-    const refusal = refusalOf(socket, context.authorities);
+    const refusal = rejectionReasonOf(socket, context.authorities);
     if (refusal !== undefined) {
       refuse(socket, refusal);
       return;
@@ -199,7 +199,9 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
     }
     tellEnd();
     for (const socket of sockets) {
-      const refusal = handshakes.has(socket) ? undefined : refusalOf(socket, context.authorities);
+      const refusal = handshakes.has(socket)
+        ? undefined
+        : rejectionReasonOf(socket, context.authorities);
       if (refusal !== undefined) refuse(socket, refusal);
     }
   }, periodMs);
@@ -221,18 +223,18 @@ export async function startTlsFront(options: TlsFrontOptions): Promise<TlsFront>
  * Starts the TLS listener, logging failures and retrying every minute. A missing or broken certificate file must not
  * stop the agent from managing containers.
  */
-export function keepTlsFront(
-  options: TlsFrontOptions,
+export function superviseTlsListener(
+  options: TlsListenerOptions,
   log: Pick<Logger, "info" | "warn" | "error">,
-): { certificateEnd(): ApiCertificateEnd | undefined; close(): Promise<void> } {
-  let front: TlsFront | undefined;
+): { certificateEnd(): ApiCertificateExpiry | undefined; close(): Promise<void> } {
+  let front: TlsListener | undefined;
   let timer: Timer | undefined;
   let isClosed = false;
   let told = "";
   const onProblem = (message: string) => log.warn({ component: "api" }, message);
   const start = async () => {
     try {
-      front = await startTlsFront({ ...options, onProblem });
+      front = await startTlsListener({ ...options, onProblem });
       log.info(
         { component: "api", host: options.host, port: front.port },
         "Serving the API over TLS",
@@ -295,14 +297,14 @@ function readContext(files: ApiTlsFiles) {
   return {
     key: [ca, cert, keyPem].join("\n"),
     authorities,
-    end: firstEnd(files, own, authorities),
+    end: earliestExpiry(files, own, authorities),
     options: {
       cert,
       key: keyPem,
       ca: authorities.map((authority) => authority.toString()),
       minVersion: "TLSv1.2" as const,
       requestCert: true,
-      // `refusalOf` verifies clients instead, because the TLS library would also trust the system's CAs.
+      // `rejectionReasonOf` verifies clients instead, because the TLS library would also trust the system's CAs.
       rejectUnauthorized: false,
     },
   };
@@ -312,11 +314,11 @@ function readContext(files: ApiTlsFiles) {
  * Returns the earlier expiry of the server certificate and the CA. With several CAs the latest counts, because the
  * others are being replaced.
  */
-function firstEnd(
+function earliestExpiry(
   files: ApiTlsFiles,
   own: X509Certificate,
   authorities: readonly X509Certificate[],
-): ApiCertificateEnd {
+): ApiCertificateExpiry {
   const endOf = ({ validTo }: X509Certificate) => Date.parse(validTo);
   const server = { notAfterMs: endOf(own), path: files.tlscert };
   const ca = { notAfterMs: Math.max(...authorities.map(endOf)), path: files.tlscacert };
@@ -330,8 +332,8 @@ function unusable(option: string, path: string, why: string, cause?: unknown): C
 }
 
 /** Returns why the client is rejected, or undefined if it may use the API. */
-function refusalOf(socket: TLSSocket, authorities: X509Certificate[]): string | undefined {
-  const chain = shownChain(socket);
+function rejectionReasonOf(socket: TLSSocket, authorities: X509Certificate[]): string | undefined {
+  const chain = presentedPeerChain(socket);
   const [certificate] = chain;
   if (!certificate) return "it presented no certificate";
   if (!socket.authorized)

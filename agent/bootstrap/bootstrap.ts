@@ -19,13 +19,13 @@ import { writeAtomically } from "../../net/pki/atomic-file.ts";
 import { splitAddress } from "../../net/rpc/client.ts";
 import { DEFAULT_RPC_PORT } from "../host/address.ts";
 import type { Logger } from "../host/logger.ts";
-import { decideFormation, type FormRole, ownReports } from "./decide.ts";
-import { askPeer, createFormPort } from "./listener.ts";
-import { type FormKey, openAsk, peersDigestOf, sealAnswer } from "./message.ts";
-import { type LocalRequest, takeOver } from "./take-over.ts";
+import { decideBootstrap, type BootstrapRole, ownReports } from "./decide.ts";
+import { queryPeer, createBootstrapListener } from "./listener.ts";
+import { type BootstrapKey, openRequest, peersDigestOf, sealResponse } from "./message.ts";
+import { type LocalRequest, removeReplacedNode } from "./take-over.ts";
 
 /** Marker file in the data directory, created when the host first becomes a cluster member. */
-const MARK = "formed";
+const MARKER_FILE = "formed";
 const PEERS_MAX = 15;
 /** Interval between polls of the peers. Jitter is added so that hosts do not poll in lockstep. */
 const ROUND_MS = 1_000;
@@ -33,11 +33,11 @@ const ROUND_MS = 1_000;
 const FAILURE_PAUSE_MS = 2_000;
 const FAILURE_PAUSE_MS_MAX = 300_000;
 
-export type FormationOptions = {
+export type BootstrapOptions = {
   /** Host names or IPv4 addresses. The first is the bootstrap node. */
   peers: readonly string[];
-  key: FormKey;
-  role: FormRole;
+  key: BootstrapKey;
+  role: BootstrapRole;
   /** The address to advertise. @default the address that this host's entry in `peers` resolves to */
   advertiseAddr?: string;
   dataDir: string;
@@ -46,7 +46,7 @@ export type FormationOptions = {
 };
 
 /** The node operations that bootstrap needs. */
-export type FormingNode = {
+export type BootstrapNode = {
   init(request: { AdvertiseAddr?: string }): Promise<string>;
   join(request: {
     AdvertiseAddr?: string;
@@ -56,9 +56,9 @@ export type FormingNode = {
   localNode(): { state: string; isManager: boolean; nodeId?: string };
 };
 
-export type Formation = {
+export type Bootstrap = {
   /** Starts polling. A host that is or has been in a cluster neither initializes nor joins one. */
-  start(node: FormingNode, request: LocalRequest): void;
+  start(node: BootstrapNode, request: LocalRequest): void;
   /**
    * Responds, as a manager, to a bootstrapping host with the cluster's join tokens.
    * @throws {ClusterError} unauthenticated if the other host has a different secret.
@@ -68,9 +68,9 @@ export type Formation = {
     tokens: () => Promise<{ manager: string; worker: string }>,
   ): Promise<Uint8Array>;
   /** Returns why bootstrap is waiting, or undefined if it is not. */
-  waitsFor(): string | undefined;
+  waitReason(): string | undefined;
   /** Releases the manager port for an init or join. Resolves when the listener is closed. */
-  giveWay(): Promise<void>;
+  releasePort(): Promise<void>;
   stop(): Promise<void>;
 };
 
@@ -106,12 +106,12 @@ export function parsePeers(text: string): string[] {
 
 /** Whether this host is or has been a cluster member, in which case it does not bootstrap. */
 export function wasInCluster(dataDir: string): boolean {
-  return existsSync(join(dataDir, MARK)) || existsSync(join(dataDir, "node.json"));
+  return existsSync(join(dataDir, MARKER_FILE)) || existsSync(join(dataDir, "node.json"));
 }
 
-export function createFormation(options: FormationOptions): Formation {
+export function createBootstrap(options: BootstrapOptions): Bootstrap {
   const { peers, key, role, log } = options;
-  const markPath = join(options.dataDir, MARK);
+  const markPath = join(options.dataDir, MARKER_FILE);
   const bootId = randomUUID();
   const peersDigest = peersDigestOf(peers);
   /** The entry of `peers` that is this host, once known. */
@@ -124,7 +124,7 @@ export function createFormation(options: FormationOptions): Formation {
   let running: Promise<void> = Promise.resolve();
 
   const wasMember = () => existsSync(markPath);
-  const port = createFormPort({
+  const port = createBootstrapListener({
     key,
     random: options.random,
     answer: () => ({
@@ -146,12 +146,12 @@ export function createFormation(options: FormationOptions): Formation {
     log.info({ component: "bootstrap" }, text);
   };
 
-  const round = async (node: FormingNode) => {
+  const round = async (node: BootstrapNode) => {
     await setListening(true);
     const reports = await Promise.all(
-      peers.map((addr) => askPeer(addr, key, { bootId, peersDigest })),
+      peers.map((addr) => queryPeer(addr, key, { bootId, peersDigest })),
     );
-    const decision = decideFormation({ bootId, peersDigest, role }, reports);
+    const decision = decideBootstrap({ bootId, peersDigest, role }, reports);
     self = ownReports({ bootId }, reports)[0]?.addr;
     if (isStopped) return;
     if (decision.type === "wait") {
@@ -162,7 +162,7 @@ export function createFormation(options: FormationOptions): Formation {
     const own = advertised === undefined ? {} : { AdvertiseAddr: advertised };
     failureCount += 1;
     if (decision.type === "found") {
-      await refuseAmbiguous(decision.self);
+      await rejectAmbiguousName(decision.self);
       await node.init(own);
       log.info({ component: "bootstrap", peers }, "All peers responded: cluster initialized");
     } else {
@@ -181,7 +181,7 @@ export function createFormation(options: FormationOptions): Formation {
     }
   };
 
-  const run = async (node: FormingNode, request: LocalRequest) => {
+  const run = async (node: BootstrapNode, request: LocalRequest) => {
     const { state, isManager } = node.localNode();
     if (state === "inactive" && !wasMember()) {
       await told("failed and will retry", () => round(node));
@@ -189,7 +189,7 @@ export function createFormation(options: FormationOptions): Formation {
       const { nodeId, isManager: isOne } = node.localNode();
       if (nodeId === undefined) return;
       mark();
-      if (isOne) await takeOver(request, nodeId, { isStopped: () => isStopped, log });
+      if (isOne) await removeReplacedNode(request, nodeId, { isStopped: () => isStopped, log });
     } else if (state === "inactive") {
       // Keep listening after leaving a cluster, because bootstrapping peers wait for a response from every host.
       say(undefined);
@@ -226,12 +226,12 @@ export function createFormation(options: FormationOptions): Formation {
       again();
     },
     answer: async (sealed, tokens) => {
-      const { number } = openAsk(key, sealed);
+      const { number } = openRequest(key, sealed);
       const answer = { number, bootId, peersDigest, tokens: await tokens() };
-      return sealAnswer(key, { ...answer, state: "member" });
+      return sealResponse(key, { ...answer, state: "member" });
     },
-    waitsFor: () => why,
-    giveWay: () => setListening(false),
+    waitReason: () => why,
+    releasePort: () => setListening(false),
     stop: async () => {
       isStopped = true;
       clearTimeout(timer);
@@ -258,7 +258,7 @@ async function addressOf(peer: string | undefined): Promise<string | undefined> 
  * clusters.
  * @throws {ClusterError} failed-precondition
  */
-async function refuseAmbiguous(founder: string): Promise<void> {
+async function rejectAmbiguousName(founder: string): Promise<void> {
   const { host } = splitAddress(founder);
   const addresses = await addressesOf(host);
   const refuse = (why: string) =>

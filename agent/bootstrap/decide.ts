@@ -6,23 +6,23 @@
  * existing cluster. Each peer must also confirm that it is the list entry that was dialed, because a name may resolve
  * to the wrong host. All other hosts wait and then join.
  */
-import type { FormAnswer } from "./message.ts";
+import type { BootstrapResponse } from "./message.ts";
 
-export type FormRole = "auto" | "manager" | "worker";
+export type BootstrapRole = "auto" | "manager" | "worker";
 
 /** A peer's response, or the reason why there is none. Reports are in the order of the peer list. */
-export type PeerReport = { addr: string } & ({ answer: FormAnswer } | { failure: string });
+export type PeerReport = { addr: string } & ({ answer: BootstrapResponse } | { failure: string });
 
-export type FormDecision =
+export type BootstrapDecision =
   | { type: "found"; self: string }
   | { type: "join"; addrs: string[]; token: string; self?: string }
   | { type: "wait"; why: string };
 
 /** Decides whether to initialize, join or wait. `me` holds this agent's boot ID, role and peer list digest. */
-export function decideFormation(
-  me: { bootId: string; peersDigest: string; role: FormRole },
+export function decideBootstrap(
+  me: { bootId: string; peersDigest: string; role: BootstrapRole },
   reports: readonly PeerReport[],
-): FormDecision {
+): BootstrapDecision {
   const own = ownReports(me, reports);
   const self = own[0]?.addr;
   if (own.length > 1) {
@@ -43,7 +43,7 @@ export function decideFormation(
   }
   // Skip this host's own report: it only learns from this round which list entry it is.
   const others = reports.filter((report) => !own.includes(report));
-  const trouble = others.flatMap((report) => troubleOf(me.peersDigest, report));
+  const trouble = others.flatMap((report) => blockersOf(me.peersDigest, report));
   const first = reports[0]?.addr ?? "";
   if (self === undefined || role === "worker") {
     return wait(
@@ -76,7 +76,7 @@ export function ownReports(
 }
 
 /** Returns the reason why this peer blocks initialization, if it does. */
-function troubleOf(peersDigest: string, report: PeerReport): string[] {
+function blockersOf(peersDigest: string, report: PeerReport): string[] {
   if ("failure" in report) return [`${report.addr}: ${report.failure}`];
   const { state, peersDigest: theirs, self } = report.answer;
   if (state === "left") {
@@ -96,4 +96,4 @@ function troubleOf(peersDigest: string, report: PeerReport): string[] {
   return [];
 }
 
-const wait = (why: string): FormDecision => ({ type: "wait", why });
+const wait = (why: string): BootstrapDecision => ({ type: "wait", why });

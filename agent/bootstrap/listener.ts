@@ -7,35 +7,35 @@ import { reasonOf } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
 import { createKeyAndCsr, createRootCa, issueCertificate } from "../../net/pki/issue.ts";
-import { connectRpc, fetchShownCa } from "../../net/rpc/client.ts";
+import { connectRpc, fetchPresentedCa } from "../../net/rpc/client.ts";
 import { type RpcServer, startRpcServer } from "../../net/rpc/server.ts";
 import { DEFAULT_RPC_PORT } from "../host/address.ts";
 import type { PeerReport } from "./decide.ts";
 import {
-  type FormAnswer,
-  type FormAsk,
-  type FormKey,
-  openAnswer,
-  openAsk,
-  sealAnswer,
-  sealAsk,
+  type BootstrapResponse,
+  type BootstrapRequest,
+  type BootstrapKey,
+  openResponse,
+  openRequest,
+  sealResponse,
+  sealRequest,
 } from "./message.ts";
 
 const ASK_TIMEOUT_MS = 3_000;
 /** Lifetime of the throwaway certificate. It identifies nobody, but TLS requires it to be valid. */
-const CERTIFICATE_LIFE_MS = 10 * 365 * 86_400_000;
+const CERTIFICATE_LIFETIME_MS = 10 * 365 * 86_400_000;
 
-export type FormPort = {
+export type BootstrapListener = {
   /** Opens or closes the listener. @throws {ClusterError} unavailable if the port is in use. */
   setListening(isWanted: boolean): Promise<void>;
 };
 
 /** Creates the bootstrap listener. `answer` returns this host's state for peers that know the secret. */
-export function createFormPort(options: {
-  key: FormKey;
+export function createBootstrapListener(options: {
+  key: BootstrapKey;
   random: Random;
-  answer(): Omit<FormAnswer, "number">;
-}): FormPort {
+  answer(): Omit<BootstrapResponse, "number">;
+}): BootstrapListener {
   const { key } = options;
   let server: RpcServer | undefined;
   let changing: Promise<void> = Promise.resolve();
@@ -50,7 +50,7 @@ export function createFormPort(options: {
       nodeId: newId(options.random),
       role: "manager",
       clusterId: "formation",
-      lifetimeMs: CERTIFICATE_LIFE_MS,
+      lifetimeMs: CERTIFICATE_LIFETIME_MS,
       nowMs,
     });
     server = await startRpcServer({
@@ -59,8 +59,8 @@ export function createFormPort(options: {
       tls: { certificatePem, keyPem, caCertificatePem: ca.certificatePem },
       handlers: {
         form: async ({ sealed }) => {
-          const { number } = openAsk(key, sealed);
-          return { sealed: sealAnswer(key, { ...options.answer(), number }) };
+          const { number } = openRequest(key, sealed);
+          return { sealed: sealResponse(key, { ...options.answer(), number }) };
         },
       },
     });
@@ -81,20 +81,20 @@ export function createFormPort(options: {
 }
 
 /** Queries a peer's bootstrap state. A failure is returned in the report, not thrown. */
-export async function askPeer(
+export async function queryPeer(
   addr: string,
-  key: FormKey,
-  self: Omit<FormAsk, "number">,
+  key: BootstrapKey,
+  self: Omit<BootstrapRequest, "number">,
 ): Promise<PeerReport> {
   const timeoutMs = ASK_TIMEOUT_MS;
   try {
-    const caCertificatePem = await fetchShownCa({ addr, timeoutMs });
+    const caCertificatePem = await fetchPresentedCa({ addr, timeoutMs });
     const connection = await connectRpc({ addr, caCertificatePem, timeoutMs });
     try {
       const ask = { number: randomUUID(), ...self };
-      const question = { sealed: sealAsk(key, ask) };
+      const question = { sealed: sealRequest(key, ask) };
       const { sealed } = await connection.request("form", question, { timeoutMs });
-      return { addr, answer: openAnswer(key, sealed, ask) };
+      return { addr, answer: openResponse(key, sealed, ask) };
     } finally {
       connection.close();
     }

@@ -17,8 +17,8 @@ const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 
 const text = z.string().max(256);
-const askSchema = z.object({ number: text, bootId: text, peersDigest: text });
-const answerSchema = z.object({
+const requestSchema = z.object({ number: text, bootId: text, peersDigest: text });
+const responseSchema = z.object({
   number: text,
   bootId: text,
   peersDigest: text,
@@ -28,17 +28,17 @@ const answerSchema = z.object({
 });
 
 /** A bootstrap request. `bootId` identifies one run of one agent, and `peersDigest` is the hash of its peer list. */
-export type FormAsk = z.infer<typeof askSchema>;
+export type BootstrapRequest = z.infer<typeof requestSchema>;
 /**
  * A bootstrap response. `state` is `fresh` (never in a cluster), `member` (a manager; includes the join tokens) or
  * `left` (was in a cluster and will not bootstrap again). `self` is the host's own entry in the peer list, if known.
  */
-export type FormAnswer = z.infer<typeof answerSchema>;
+export type BootstrapResponse = z.infer<typeof responseSchema>;
 
-export type FormKey = { readonly key: Uint8Array };
+export type BootstrapKey = { readonly key: Uint8Array };
 
 /** Derives the message key. @throws {ClusterError} invalid-argument if the secret is too short or too long. */
-export function formKey(secret: string): FormKey {
+export function deriveBootstrapKey(secret: string): BootstrapKey {
   const trimmed = secret.trim();
   if (trimmed.length < SECRET_LENGTH_MIN || trimmed.length > SECRET_LENGTH_MAX) {
     throw new ClusterError(
@@ -54,22 +54,30 @@ export function peersDigestOf(peers: readonly string[]): string {
   return createHash("sha256").update(peers.join("\n")).digest("hex");
 }
 
-export const sealAsk = (key: FormKey, ask: FormAsk) =>
+export const sealRequest = (key: BootstrapKey, ask: BootstrapRequest) =>
   seal(key, SEAL_CONTEXTS.bootstrapRequest, ask);
-export const sealAnswer = (key: FormKey, answer: FormAnswer) =>
+export const sealResponse = (key: BootstrapKey, answer: BootstrapResponse) =>
   seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
 /** @throws {ClusterError} unauthenticated if the request was encrypted with another secret. */
-export function openAsk(key: FormKey, sealed: Uint8Array): FormAsk {
-  return shaped(askSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
+export function openRequest(key: BootstrapKey, sealed: Uint8Array): BootstrapRequest {
+  return parseMessage(requestSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
 /** @throws {ClusterError} unauthenticated for another secret, or for a response to a different request. */
-export function openAnswer(key: FormKey, sealed: Uint8Array, ask: FormAsk): FormAnswer {
-  const answer = shaped(answerSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
-  if (answer.number !== ask.number) throw notOurs();
+export function openResponse(
+  key: BootstrapKey,
+  sealed: Uint8Array,
+  ask: BootstrapRequest,
+): BootstrapResponse {
+  const answer = parseMessage(responseSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
+  if (answer.number !== ask.number) throw secretMismatchError();
   return answer;
 }
 
-function seal({ key }: FormKey, context: string, message: FormAsk | FormAnswer): Uint8Array {
+function seal(
+  { key }: BootstrapKey,
+  context: string,
+  message: BootstrapRequest | BootstrapResponse,
+): Uint8Array {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv("aes-256-gcm", key, nonce);
   cipher.setAAD(Buffer.from(context));
@@ -77,8 +85,9 @@ function seal({ key }: FormKey, context: string, message: FormAsk | FormAnswer):
   return Buffer.concat([nonce, ...sealed, cipher.getAuthTag()]);
 }
 
-function open({ key }: FormKey, context: string, sealed: Uint8Array): unknown {
-  if (sealed.length < NONCE_BYTES + TAG_BYTES || sealed.length > FORM_BYTES_MAX) throw notOurs();
+function open({ key }: BootstrapKey, context: string, sealed: Uint8Array): unknown {
+  if (sealed.length < NONCE_BYTES + TAG_BYTES || sealed.length > FORM_BYTES_MAX)
+    throw secretMismatchError();
   const nonce = sealed.subarray(0, NONCE_BYTES);
   const body = sealed.subarray(NONCE_BYTES, sealed.length - TAG_BYTES);
   const decipher = createDecipheriv("aes-256-gcm", key, nonce);
@@ -87,11 +96,11 @@ function open({ key }: FormKey, context: string, sealed: Uint8Array): unknown {
   try {
     return decode(Buffer.concat([decipher.update(body), decipher.final()]));
   } catch {
-    throw notOurs();
+    throw secretMismatchError();
   }
 }
 
-function shaped<T>(schema: z.ZodType<T>, message: unknown): T {
+function parseMessage<T>(schema: z.ZodType<T>, message: unknown): T {
   const { data, success } = schema.safeParse(message);
   if (success) return data;
   throw new ClusterError(
@@ -100,6 +109,6 @@ function shaped<T>(schema: z.ZodType<T>, message: unknown): T {
   );
 }
 
-function notOurs(): ClusterError {
+function secretMismatchError(): ClusterError {
   return new ClusterError("unauthenticated", "the two hosts have different bootstrap secrets");
 }

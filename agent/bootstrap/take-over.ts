@@ -22,7 +22,7 @@ type NodeView = {
 type Options = { isStopped(): boolean; log: Logger };
 
 /** Removes the down manager that has the same address as the new node `nodeId`. */
-export async function takeOver(
+export async function removeReplacedNode(
   request: LocalRequest,
   nodeId: string,
   options: Options,

@@ -11,7 +11,7 @@ import { type Target, targetName } from "./endpoint.ts";
 import { openSshSocket, type SshTarget } from "./ssh.ts";
 
 /** Timeout for the response headers. The body may stream for hours. */
-const ANSWER_TIMEOUT_MS = 15_000;
+const RESPONSE_TIMEOUT_MS = 15_000;
 
 export type CallOptions = {
   method?: "GET" | "POST" | "PUT" | "DELETE";
@@ -46,7 +46,7 @@ export type ApiClient = ClusterApi & {
 };
 
 /** @throws {ClusterError} unavailable if this machine cannot connect to the endpoint. */
-export function createClusterApi(wished: Target, answerTimeoutMs = ANSWER_TIMEOUT_MS): ApiClient {
+export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIMEOUT_MS): ApiClient {
   const target: Exclude<Target, SshTarget> =
     wished.type === "ssh" ? { type: "unix", path: openSshSocket(wished) } : wished;
   const name = targetName(wished);

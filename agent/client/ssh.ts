@@ -8,7 +8,7 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
-import { createAnswerReader } from "../api/proxy/response-reader.ts";
+import { createResponseReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../host/socket-peer.ts";
 
 /** `path` is shoal's socket on the remote host, where the default Docker socket is usually the engine's. */
@@ -18,7 +18,7 @@ export type SshTarget = { type: "ssh"; host: string; user?: string; port?: strin
 const CONNECTIONS_MAX = 16;
 const CONNECT_TIMEOUT_S = 10;
 /** Only the end of ssh's error output is kept, because a login banner can be long. */
-const SAID_LENGTH_MAX = 4_000;
+const STDERR_LENGTH_MAX = 4_000;
 /** The shell's exit code for "command not found". */
 const NOT_FOUND = 127;
 
@@ -54,7 +54,7 @@ function argumentsOf({ host, user, port, path }: SshTarget): string[] {
   return [...options, "--", host, "docker", "--host", `unix://${path}`, "system", "dial-stdio"];
 }
 
-type Line = {
+type SshConnection = {
   client: net.Socket;
   ssh: ChildProcess;
   /** `idle`: between a complete response and the next request. `raw`: upgraded to a two-way byte stream. */
@@ -77,7 +77,7 @@ export function openSshSocket(target: SshTarget): string {
   }
   const dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
   const path = join(dir, "docker.sock");
-  const lines = new Set<Line>();
+  const lines = new Set<SshConnection>();
   const serve = (client: net.Socket) => {
     client.on("error", () => client.destroy());
     client.unref();
@@ -94,7 +94,7 @@ export function openSshSocket(target: SshTarget): string {
       lines.delete(idle);
       idle.client.destroy();
     }
-    const line = openLine(client, spawn(program, argumentsOf(target)), (why) =>
+    const line = openSshConnection(client, spawn(program, argumentsOf(target)), (why) =>
       refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${why}`),
     );
     lines.add(line);
@@ -119,24 +119,24 @@ export function openSshSocket(target: SshTarget): string {
 }
 
 /** Pipes a client to an ssh process. Calls `refuse` if ssh exits before the response starts. */
-function openLine(
+function openSshConnection(
   client: net.Socket,
   ssh: ChildProcessWithoutNullStreams,
   refuse: (why: string) => void,
-): Line {
-  const line: Line = { client, ssh, state: "asked" };
-  let answer = createAnswerReader("GET", true);
+): SshConnection {
+  const line: SshConnection = { client, ssh, state: "asked" };
+  let answer = createResponseReader("GET", true);
   let said = "";
   client.on("data", () => {
     if (line.state !== "idle") return;
     line.state = "asked";
-    answer = createAnswerReader("GET", true);
+    answer = createResponseReader("GET", true);
   });
   ssh.stdout.on("data", (bytes: Uint8Array) => {
     if (line.state !== "raw") line.state = NEXT_STATE[answer.read(bytes)];
   });
   ssh.stderr.on("data", (text: Buffer) => {
-    said = (said + text.toString()).slice(-SAID_LENGTH_MAX);
+    said = (said + text.toString()).slice(-STDERR_LENGTH_MAX);
   });
   // Ignore write errors: if ssh exits early, its exit code gives the reason.
   ssh.stdin.on("error", () => undefined);

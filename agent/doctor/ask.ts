@@ -8,26 +8,26 @@ import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcPool } from "../../net/rpc/pool.ts";
 import type { Manager } from "../manager/manager.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
-import { DOCTOR_TIMEOUT_MS, examineCluster, examineHere, type NodeDoctor } from "./doctor.ts";
+import { DOCTOR_TIMEOUT_MS, examineCluster, examineLocalNode, type NodeDoctor } from "./doctor.ts";
 
-export type AskDoctorPorts = {
+export type DoctorRouterDeps = {
   doctor: NodeDoctor;
   nodeId: string;
   /** The local manager and its connections, or the reason why this node has no manager. */
   manager: { manager: Manager; rpc: ManagerRpc; pool: RpcPool } | { why: string };
 };
 
-export type AskDoctor = {
+export type DoctorRouter = {
   /** Checks all nodes, or the node named by `ref`. Runs on the leader. */
   examineAll(parts: { manager: Manager; rpc: ManagerRpc }, ref?: string): Promise<NetReport>;
   /** @throws {ClusterError} unavailable if `ref` names another node and the leader cannot be reached. */
   examine(ref?: string): Promise<NetReport>;
 };
 
-export function createAskDoctor(ports: AskDoctorPorts): AskDoctor {
+export function createDoctorRouter(ports: DoctorRouterDeps): DoctorRouter {
   const { doctor, nodeId } = ports;
 
-  const examineAll: AskDoctor["examineAll"] = ({ manager, rpc }, ref) =>
+  const examineAll: DoctorRouter["examineAll"] = ({ manager, rpc }, ref) =>
     examineCluster(
       {
         // Read the local state so that the doctor also works without a quorum.
@@ -49,7 +49,7 @@ export function createAskDoctor(ports: AskDoctorPorts): AskDoctor {
     if (ref !== undefined && ref !== name && ref !== "self" && !nodeId.startsWith(ref)) {
       throw new ClusterError("unavailable", `Cannot check node ${ref}: ${why}`, { retry: "later" });
     }
-    return examineHere({
+    return examineLocalNode({
       doctor,
       nodeId,
       hostname: name,

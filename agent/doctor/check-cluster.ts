@@ -8,12 +8,12 @@ import {
 import { describeOutage, engineOutageOf, outageRemedy } from "../../core/objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../../core/objects/node.ts";
 import { isJob, replicasOf } from "../../core/objects/service.ts";
-import { isAway } from "../../core/placement/disconnected-tasks.ts";
+import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { isInBlock, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 import type { NetFinding, NetNodeReport } from "../../net/rpc/methods.ts";
 import { nodeName } from "../specs/request/lookup.ts";
-import { partedNetworks } from "../specs/validate/partitioned-networks.ts";
+import { partitionedNetworks } from "../specs/validate/partitioned-networks.ts";
 import { error, ok, warning } from "./report.ts";
 
 const POOL_WARNING = 0.8;
@@ -53,7 +53,9 @@ export function checkPools(view: ClusterView): NetFinding[] {
     } else good += 1;
   }
   if (good > 0) {
-    findings.push(ok("addresses", many(good, "network"), "free addresses are available", good));
+    findings.push(
+      ok("addresses", pluralize(good, "network"), "free addresses are available", good),
+    );
   }
   return findings;
 }
@@ -65,7 +67,7 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
     view
       .tasks()
       .filter((task) => task.status.state === "running" && task.desiredState === "running")
-      .filter((task) => !task.status.hasExited && !isAway(view, task))
+      .filter((task) => !task.status.hasExited && !isDisconnected(view, task))
       .map((task) => task.serviceId),
   );
   let good = 0;
@@ -106,7 +108,7 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
     );
   }
   if (good > 0)
-    findings.push(ok("services", many(good, "service"), "at least one ready task each", good));
+    findings.push(ok("services", pluralize(good, "service"), "at least one ready task each", good));
   return findings;
 }
 
@@ -122,8 +124,10 @@ export function checkEngines(view: ClusterView): NetFinding[] {
 }
 
 /** Reports encrypted networks with tasks on both sides of a NAT, which encrypted traffic cannot cross. */
-export function checkParted(view: ClusterView): NetFinding[] {
-  return partedNetworks(view).map(({ name, seen, fix }) => error("encryption", name, seen, fix));
+export function checkPartitionedNetworks(view: ClusterView): NetFinding[] {
+  return partitionedNetworks(view).map(({ name, seen, fix }) =>
+    error("encryption", name, seen, fix),
+  );
 }
 
 /** Compares a node's clock with the leader's. */
@@ -220,7 +224,7 @@ export function checkDataPath(
 }
 
 /** Returns the finding for a node that did not respond. */
-export function unanswered(
+export function unresponsiveNodeFinding(
   node: Pick<NodeObject, "status" | "spec">,
   hostname: string,
   why: string,
@@ -235,7 +239,7 @@ export function unanswered(
   );
 }
 
-function many(count: number, word: string): string {
+function pluralize(count: number, word: string): string {
   return `${count} ${word}${count === 1 ? "" : "s"}`;
 }
 

@@ -4,11 +4,11 @@ import {
   DNS_SERVER_PORT,
   MARK_PERMIT,
   MESH_DEVICE,
-  passagePort,
+  natTunnelPort,
 } from "../../net/mesh/plan/names.ts";
 import { overlayMtu } from "../../net/mesh/plan/docker-network.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
-import { FIREWALL_CURE, FIREWALL_PROBLEM } from "../engine/firewall.ts";
+import { FIREWALL_REMEDY, FIREWALL_PROBLEM } from "../engine/firewall.ts";
 import { checkEngineRules } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, TcpOutcome } from "./facts.ts";
 import { error, ok, warning } from "./report.ts";
@@ -112,9 +112,13 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
 }
 
 /** Describes the firewall opening that the tunnel to this peer needs. */
-function waysTo({ translation, dataPathAddr }: PeerFact, from: string, port: number): string {
-  if (translation === "here") return `UDP ${passagePort(port)} from ${from} to ${dataPathAddr}`;
-  if (translation === "there") return `UDP ${passagePort(port)} from anywhere to ${from}`;
+function requiredFirewallOpening(
+  { translation, dataPathAddr }: PeerFact,
+  from: string,
+  port: number,
+): string {
+  if (translation === "here") return `UDP ${natTunnelPort(port)} from ${from} to ${dataPathAddr}`;
+  if (translation === "there") return `UDP ${natTunnelPort(port)} from anywhere to ${from}`;
   return `UDP ${port} between ${from} and ${dataPathAddr}, in both directions`;
 }
 
@@ -124,7 +128,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
   const findings = peers.flatMap((peer) => {
     if (isReached(peer.tcp)) return [];
     const from = self?.dataPathAddr ?? "this node";
-    const ways = waysTo(peer, from, dataPathPort);
+    const ways = requiredFirewallOpening(peer, from, dataPathPort);
     if (peer.tcp.type === "failed") {
       return [
         error(
@@ -179,7 +183,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
       ok(
         "tunnel",
         listNames(good.map((peer) => peer.hostname)),
-        `responded through the tunnel in ${range} ms${leftOut(facts.leftOut.peers)}`,
+        `responded through the tunnel in ${range} ms${skippedSuffix(facts.leftOut.peers)}`,
         good.length,
       ),
     );
@@ -279,7 +283,7 @@ export function checkManagers({ managers }: NodeFacts): NetFinding[] {
       error(
         "managers",
         hostname,
-        `manager ${hostname} at ${addr}: ${said(tcp)}`,
+        `manager ${hostname} at ${addr}: ${describeOutcome(tcp)}`,
         `check that the manager's agent is running, and open TCP ${addr.split(":").at(-1) ?? "2377"} from this node to the manager; the node needs that connection when the leader changes`,
       ),
     );
@@ -315,7 +319,7 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
       error(
         "endpoints",
         `${service} on ${where}`,
-        `port ${port} of ready tasks ${saidOfMany(tcp)}: ${names}`,
+        `port ${port} of ready tasks ${describePortOutcome(tcp)}: ${names}`,
         fix,
         group.length,
       ),
@@ -327,7 +331,7 @@ export function checkEndpoints(facts: NodeFacts): NetFinding[] {
       ok(
         "endpoints",
         listNames(services),
-        `${good.length} ready ${good.length === 1 ? "task accepts" : "tasks accept"} connections${leftOut(facts.leftOut.endpoints)}`,
+        `${good.length} ready ${good.length === 1 ? "task accepts" : "tasks accept"} connections${skippedSuffix(facts.leftOut.endpoints)}`,
         good.length,
       ),
     );
@@ -347,7 +351,7 @@ export function checkPorts(facts: NodeFacts): NetFinding[] {
       error(
         "ports",
         `${publishedPort}/tcp of ${service}`,
-        `${address}:${publishedPort} on this node: ${said(tcp)}, although ${service} has ready tasks`,
+        `${address}:${publishedPort} on this node: ${describeOutcome(tcp)}, although ${service} has ready tasks`,
         failing.has(service)
           ? `fix the endpoints errors of ${service} first (listed above)`
           : "the tasks are reachable directly, so this node's load balancing rules are at fault: see its mesh, settings and firewall checks",
@@ -364,7 +368,7 @@ export function checkPorts(facts: NodeFacts): NetFinding[] {
       ok(
         "ports",
         names,
-        `${good.length} ${many} on this node${leftOut(facts.leftOut.ports)}`,
+        `${good.length} ${many} on this node${skippedSuffix(facts.leftOut.ports)}`,
         good.length,
       ),
     );
@@ -430,7 +434,7 @@ export function checkDns(facts: NodeFacts): NetFinding[] {
       ok(
         "dns",
         listNames(good),
-        `the DNS server responds${countInside(facts)}${leftOut(facts.leftOut.networks)}`,
+        `the DNS server responds${countInside(facts)}${skippedSuffix(facts.leftOut.networks)}`,
         good.length,
       ),
     );
@@ -474,7 +478,7 @@ type SettingRule = {
   effect: string;
   fix: string;
 };
-const MENDED =
+const SYSCTL_REPAIR_HINT =
   "the agent restores the value within 5 s; find and remove the setting that overrides it (/etc/sysctl.d)";
 const SETTING_RULES: readonly SettingRule[] = [
   {
@@ -487,13 +491,13 @@ const SETTING_RULES: readonly SettingRule[] = [
     path: `net/ipv4/conf/${MESH_DEVICE}/rp_filter`,
     wanted: 2,
     effect: "replies from published ports are dropped",
-    fix: MENDED,
+    fix: SYSCTL_REPAIR_HINT,
   },
   {
     path: `net/ipv4/conf/${MESH_DEVICE}/forwarding`,
     wanted: 1,
     effect: "traffic from other nodes cannot reach containers on this node",
-    fix: MENDED,
+    fix: SYSCTL_REPAIR_HINT,
   },
 ];
 
@@ -524,7 +528,7 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
     return [ok("firewall", "iptables", "not checked: failed to list the iptables rules", 0)];
   if (!self) return [];
   const { forward, user } = firewall;
-  if (firewall.isEngines) return [error("firewall", "nftables", FIREWALL_PROBLEM, FIREWALL_CURE)];
+  if (firewall.isEngines) return [error("firewall", "nftables", FIREWALL_PROBLEM, FIREWALL_REMEDY)];
   const place = forward.findIndex((rule) => rule === "-j DOCKER-USER");
   const own = (rule: string) => / -j S[HI]-|^-j S[HI]-/.test(rule);
   const before = forward.slice(0, Math.max(0, place)).filter((rule) => !own(rule));
@@ -594,7 +598,7 @@ function isReached(outcome: TcpOutcome): boolean {
   return outcome.type === "connected" || outcome.type === "refused";
 }
 
-function said(outcome: TcpOutcome): string {
+function describeOutcome(outcome: TcpOutcome): string {
   switch (outcome.type) {
     case "connected":
       return "connected";
@@ -608,8 +612,10 @@ function said(outcome: TcpOutcome): string {
   return unreachable(outcome);
 }
 
-function saidOfMany(outcome: TcpOutcome): string {
-  return outcome.type === "refused" ? "refuses connections" : `is unreachable, ${said(outcome)}`;
+function describePortOutcome(outcome: TcpOutcome): string {
+  return outcome.type === "refused"
+    ? "refuses connections"
+    : `is unreachable, ${describeOutcome(outcome)}`;
 }
 
 function listNames(names: readonly string[]): string {
@@ -618,6 +624,6 @@ function listNames(names: readonly string[]): string {
   return more > 0 ? `${shown} and ${more} more` : shown;
 }
 
-function leftOut(count: number): string {
+function skippedSuffix(count: number): string {
   return count > 0 ? `; ${count} more will be checked in later runs` : "";
 }

@@ -17,17 +17,17 @@ import {
   checkClock,
   checkDataPath,
   checkEngines,
-  checkParted,
+  checkPartitionedNetworks,
   checkPools,
   checkServices,
   checkUnderlays,
-  unanswered,
+  unresponsiveNodeFinding,
 } from "./check-cluster.ts";
 import { checkNode } from "./check-node.ts";
 import type { NodeFacts } from "./facts.ts";
 import { gatherFacts } from "./gather.ts";
 import type { Probes } from "./probes.ts";
-import { inOrder, makeReport, sanitizeReport } from "./report.ts";
+import { sortFindings, makeReport, sanitizeReport } from "./report.ts";
 
 /** Timeout for the leader's response. */
 export const DOCTOR_TIMEOUT_MS = 9_000;
@@ -51,7 +51,7 @@ export function createNodeDoctor(options: {
     const facts = await gatherFacts({ ...options, turn: turn++ });
     const underlay = facts.devices?.underlay;
     return {
-      findings: inOrder(checkNode(facts)),
+      findings: sortFindings(checkNode(facts)),
       ...(underlay
         ? { underlayMtu: underlay.mtu, underlayPrefixLength: underlay.prefixLength }
         : {}),
@@ -70,7 +70,7 @@ export function createNodeDoctor(options: {
 }
 
 /** Returns a report for this node only. `note` explains why the other nodes were not checked. */
-export async function examineHere(options: {
+export async function examineLocalNode(options: {
   doctor: NodeDoctor;
   nodeId: string;
   hostname: string;
@@ -81,7 +81,7 @@ export async function examineHere(options: {
   return makeReport({ scope: "node", note, cluster: [], nodes: [{ nodeId, hostname, findings }] });
 }
 
-export type ClusterDoctorPorts = {
+export type ClusterDoctorDeps = {
   read<T>(read: (view: ClusterView) => T): Promise<T>;
   sessionOf(nodeId: string): RpcConnection | undefined;
   selfId: string;
@@ -89,13 +89,18 @@ export type ClusterDoctorPorts = {
   nowMs(): number;
 };
 
-type Seen = { node: NodeObject; hostname: string; findings: NetFinding[]; report?: NetNodeReport };
+type NodeResult = {
+  node: NodeObject;
+  hostname: string;
+  findings: NetFinding[];
+  report?: NetNodeReport;
+};
 
 /**
  * Checks all nodes, or the node named by `ref`. Runs on the leader.
  * @throws {ClusterError} not-found or invalid-argument for a bad `ref`, and any error of `read`.
  */
-export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): Promise<NetReport> {
+export async function examineCluster(ports: ClusterDoctorDeps, ref?: string): Promise<NetReport> {
   const { nodes, cluster, leftOut } = await ports.read((view) => {
     const all = ref === undefined ? [...view.nodes()] : [findNode(view, ref)];
     const findings =
@@ -104,7 +109,7 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
             ...checkEngines(view),
             ...checkPools(view),
             ...checkServices(view, ports.nowMs()),
-            ...checkParted(view),
+            ...checkPartitionedNetworks(view),
           ]
         : [];
     return {
@@ -124,13 +129,13 @@ export async function examineCluster(ports: ClusterDoctorPorts, ref?: string): P
   });
 }
 
-async function examineNode(ports: ClusterDoctorPorts, node: NodeObject): Promise<Seen> {
+async function examineNode(ports: ClusterDoctorDeps, node: NodeObject): Promise<NodeResult> {
   const hostname = node.description?.Hostname ?? node.id;
   const sentAtMs = ports.nowMs();
   const local = { "net-check": () => ports.doctor.examine() };
   const outcome = await askNode({ ...ports, local }, node.id, "net-check", {});
   if ("problem" in outcome) {
-    return { node, hostname, findings: [unanswered(node, hostname, outcome.problem)] };
+    return { node, hostname, findings: [unresponsiveNodeFinding(node, hostname, outcome.problem)] };
   }
   const report = node.id === ports.selfId ? outcome.result : sanitizeReport(outcome.result);
   const gotAtMs = ports.nowMs();

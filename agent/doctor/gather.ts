@@ -22,7 +22,7 @@ const TCP_TIMEOUT_MS = 1_000;
 const DNS_TIMEOUT_MS = 1_600;
 const MESH_STATUS_TIMEOUT_MS = 2_000;
 /** The delay before a retry. It exceeds the delay with which the endpoint table is saved to disk. */
-const SECOND_TRY_DELAY_MS = 1_100;
+const RETRY_DELAY_MS = 1_100;
 /** Limits on concurrent ping processes and on the peers pinged in one run. */
 const PINGS_AT_ONCE_MAX = 8;
 const PINGS_MAX = 32;
@@ -69,7 +69,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
    */
   const second: { table?: Promise<MeshTable> } = {};
   const again = async () => {
-    second.table ??= Bun.sleep(SECOND_TRY_DELAY_MS).then(() => options.loadTable());
+    second.table ??= Bun.sleep(RETRY_DELAY_MS).then(() => options.loadTable());
     await second.table;
   };
   const tryTwice = async (address: string, tcpPort: number, isGood: typeof isConnected) => {
@@ -79,7 +79,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     return probes.tcp(address, tcpPort, TCP_TIMEOUT_MS);
   };
 
-  const gate = createGate(PINGS_AT_ONCE_MAX);
+  const gate = createConcurrencyLimit(PINGS_AT_ONCE_MAX);
   const lookAtPeer = createPeerProbe({ probes, gate, inTime, tryTwice, port, overlayMtu });
 
   /** Probes all targets in parallel and returns the results that arrive before the deadline. */
@@ -115,7 +115,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
           ask({ type: "A", name: unknownName }),
           // The host's queries do not come from an overlay address, so service names are hidden from it. An
           // authoritative PTR answer still proves that the server knows the network.
-          ask({ type: "PTR", name: pointerOf(target.gateway) }),
+          ask({ type: "PTR", name: reverseLookupName(target.gateway) }),
         ]);
         const { task } = target;
         const inside =
@@ -129,7 +129,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     ]);
 
   // Parallel probes delay each other, so measure the round-trip times again, one at a time.
-  const quiet = await inTime(measure(probes, peers.slice(0, ROUND_TRIPS_MAX), port));
+  const quiet = await inTime(measureRoundTrips(probes, peers.slice(0, ROUND_TRIPS_MAX), port));
 
   const newest = second.table ? await inTime(second.table) : undefined;
   const stillReady = new Set(
@@ -194,7 +194,7 @@ function createDeadline(timeoutMs: number) {
 /** Returns a function that probes a peer through the mesh: first with TCP, then with pings to check the MTU. */
 function createPeerProbe(options: {
   probes: Probes;
-  gate: ReturnType<typeof createGate>;
+  gate: ReturnType<typeof createConcurrencyLimit>;
   inTime: ReturnType<typeof createDeadline>;
   tryTwice: (address: string, port: number, isGood: typeof isConnected) => Promise<TcpOutcome>;
   port: number;
@@ -237,14 +237,14 @@ function createPeerProbe(options: {
 async function confirmedEngineRules(probes: Probes): Promise<NodeFacts["engineRules"]> {
   const first = await probes.engineRules();
   if (!first || first.shared.length + first.networks.length === 0) return first;
-  await Bun.sleep(SECOND_TRY_DELAY_MS);
+  await Bun.sleep(RETRY_DELAY_MS);
   const second = await probes.engineRules();
   return second && missingInBoth(first, second);
 }
 
 const SMALL_BYTES = 84;
 
-function pointerOf(address: string): string {
+function reverseLookupName(address: string): string {
   return `${address.split(".").reverse().join(".")}.in-addr.arpa`;
 }
 
@@ -258,7 +258,7 @@ function isReached(outcome: TcpOutcome): boolean {
 }
 
 /** Probes the reachable peers again, sequentially, for accurate round-trip times. */
-async function measure(
+async function measureRoundTrips(
   probes: Probes,
   peers: readonly PeerFact[],
   port: number,
@@ -308,7 +308,7 @@ function describeDevices(
 }
 
 /** Limits concurrency to `max`. Further calls wait in order. */
-function createGate(max: number) {
+function createConcurrencyLimit(max: number) {
   let free = max;
   const waiting: (() => void)[] = [];
   return async <T>(run: () => Promise<T>): Promise<T> => {

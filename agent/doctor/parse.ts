@@ -54,7 +54,7 @@ const asked: z.ZodType<DnsOutcome> = z.discriminatedUnion("type", [
 ]);
 
 /** Parses the output of `shoal net ask`. */
-export function parseAsked(text: string): DnsOutcome | undefined {
+export function parseDnsOutcome(text: string): DnsOutcome | undefined {
   try {
     return asked.safeParse(JSON.parse(text)).data;
   } catch {

@@ -10,7 +10,7 @@ import { hasEngineTable } from "../engine/firewall.ts";
 import { createEngine } from "../engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
 import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
-import { parseAsked, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
+import { parseDnsOutcome, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
 
 export type DnsQuestion = { type: "A" | "PTR"; name: string };
 
@@ -62,7 +62,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
       if (pid === undefined) return undefined;
       const ask = [...options.askCommand, gateway, name, String(timeoutMs)];
       const result = await run(["nsenter", "-t", String(pid), "-n", "--", ...ask]);
-      return result.code === 0 ? parseAsked(result.stdout) : undefined;
+      return result.code === 0 ? parseDnsOutcome(result.stdout) : undefined;
     },
     interfaces: async () => {
       const result = await run(["ip", "-j", "-d", "addr", "show"]);

@@ -15,7 +15,7 @@ export function renderReport(report: NetReport): string {
     [title, ...findings.map((finding) => renderFinding(finding, width))].join("\n"),
   );
   if (report.note !== undefined) blocks.unshift(`Note: ${report.note}`);
-  blocks.push(renderSums(report));
+  blocks.push(renderTotals(report));
   return blocks.join("\n\n");
 }
 
@@ -25,7 +25,7 @@ function renderFinding({ check, severity, about, seen, fix }: NetFinding, width:
   return fix === undefined ? line : `${line}\n${" ".repeat(head.length)}→ ${fix}`;
 }
 
-function renderSums({ checks, warnings, errors }: NetReport): string {
+function renderTotals({ checks, warnings, errors }: NetReport): string {
   const many = (count: number, word: string) => `${count} ${word}${count === 1 ? "" : "s"}`;
   return `${many(checks, "check")}, ${many(warnings, "warning")}, ${many(errors, "error")}`;
 }

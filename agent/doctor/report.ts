@@ -33,7 +33,7 @@ export function error(
 const SEVERITIES = { error: 0, warning: 1, ok: 2 } as const;
 
 /** Sorts findings by severity and truncates the list to {@link FINDINGS_MAX}. */
-export function inOrder(findings: readonly NetFinding[]): NetFinding[] {
+export function sortFindings(findings: readonly NetFinding[]): NetFinding[] {
   const sorted = findings.toSorted((a, b) => SEVERITIES[a.severity] - SEVERITIES[b.severity]);
   if (sorted.length <= FINDINGS_MAX) return sorted;
   const rest = sorted.slice(FINDINGS_MAX - 1);
@@ -59,9 +59,9 @@ export function inOrder(findings: readonly NetFinding[]): NetFinding[] {
 export function makeReport(
   parts: Pick<NetReport, "scope" | "cluster" | "nodes"> & { note?: string },
 ): NetReport {
-  const cluster = inOrder(parts.cluster);
+  const cluster = sortFindings(parts.cluster);
   const nodes = parts.nodes
-    .map((node) => ({ ...node, findings: inOrder(node.findings) }))
+    .map((node) => ({ ...node, findings: sortFindings(node.findings) }))
     .toSorted(
       (a, b) => worst(a.findings) - worst(b.findings) || compareText(a.hostname, b.hostname),
     );

@@ -6,7 +6,7 @@ import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
 import { isMarked } from "../../core/objects/node.ts";
 import { bridgeName, encryptedProbeAddress } from "../../net/mesh/plan/names.ts";
-import { isReachedByPassage, isTranslatedBetween } from "../../net/mesh/plan/nat-tunnel-plan.ts";
+import { usesNatTunnel, isNatBetween } from "../../net/mesh/plan/nat-tunnel-plan.ts";
 import { publishAddressOf } from "../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import type {
@@ -56,9 +56,10 @@ export function chooseTargets(
     hostname: nameOf(peer.nodeId),
     dataPathAddr: peer.dataPathAddr,
     meshAddress: peer.meshAddress,
-    ...translationOf(me, peer),
+    ...natSideOf(me, peer),
     ...(isMarked(peer) ? {} : { hidesClients: true as const }),
-    // Encrypted packets cannot cross NAT, so such peers are not probed. `checkParted` reports the affected networks.
+    // Encrypted packets cannot cross NAT, so such peers are not probed. `checkPartitionedNetworks` reports the affected
+    // networks.
     ...(encryption && encryption.lack === undefined && mayBeEncrypted(me, peer)
       ? { encryptedAddress: encryptedProbeAddress(peer.index) }
       : {}),
@@ -96,12 +97,12 @@ export function chooseTargets(
 }
 
 function mayBeEncrypted(me: Peer | undefined, peer: Peer): boolean {
-  return me !== undefined && peer !== me && canEncrypt(peer) && !isReachedByPassage(me, peer);
+  return me !== undefined && peer !== me && canEncrypt(peer) && !usesNatTunnel(me, peer);
 }
 
-function translationOf(me: Peer | undefined, peer: Peer): Pick<PeerTarget, "translation"> {
+function natSideOf(me: Peer | undefined, peer: Peer): Pick<PeerTarget, "translation"> {
   if (!me || me === peer) return {};
-  if (isTranslatedBetween(me, peer)) return { translation: me.behind ? "here" : "there" };
+  if (isNatBetween(me, peer)) return { translation: me.behind ? "here" : "there" };
   return me.behind && peer.behind ? { translation: "both" } : {};
 }
 

@@ -25,13 +25,13 @@ export function engineRejected(status: number, message: string, cause?: unknown)
 }
 
 /** Returns true if the engine could not be reached or did not respond in time. */
-export function isEngineAway(error: unknown): boolean {
+export function isEngineUnavailable(error: unknown): boolean {
   return error instanceof ClusterError && error.code === "unavailable";
 }
 
 /** Returns true if a single dockerode call timed out. The engine may still respond to other calls. */
 export function isEngineSlow(error: unknown): boolean {
-  return isEngineAway(error) && (error as ClusterError).details["isSlow"] === true;
+  return isEngineUnavailable(error) && (error as ClusterError).details["isSlow"] === true;
 }
 
 /** Returns the call's result, or `undefined` if the engine rejected it with one of `statuses`. */

@@ -9,7 +9,7 @@ import { createEngine } from "./client.ts";
 
 /** Source: moby, libnetwork/drivers/bridge/internal/nftabler. */
 const ENGINE_TABLE = /^table ip6? docker-bridges$/m;
-export const FIREWALL_CURE =
+export const FIREWALL_REMEDY =
   'set "firewall-backend": "iptables" in /etc/docker/daemon.json, then: systemctl restart docker';
 export const FIREWALL_PROBLEM =
   "Docker Engine uses its nftables firewall backend, which drops traffic from other nodes to this host's containers";
@@ -31,14 +31,14 @@ export async function firewallProblem(
 ): Promise<string | undefined> {
   const driver = infoSchema.safeParse(info).data?.FirewallBackend?.Driver ?? "";
   if (!driver.startsWith("nftables") || !(await hasEngineTable(run))) return undefined;
-  return `${FIREWALL_PROBLEM}: ${FIREWALL_CURE}`;
+  return `${FIREWALL_PROBLEM}: ${FIREWALL_REMEDY}`;
 }
 
 /**
  * Checks the engine's firewall backend before this host creates or joins a cluster.
  * @throws {ClusterError} failed-precondition
  */
-export async function refuseFirewall(engineSocket: string): Promise<void> {
+export async function checkEngineFirewall(engineSocket: string): Promise<void> {
   let info: unknown;
   try {
     info = await createEngine(engineSocket).getJson("/info");

@@ -6,11 +6,11 @@ import type { Service } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
 import { shownSlot, type Task } from "../../core/objects/task.ts";
 import type { Change } from "../../core/store/action.ts";
-import type { JournalEntry } from "./entry.ts";
+import type { EventLogEntry } from "./entry.ts";
 import { createRecent } from "../host/recent.ts";
 import { type ClusterEvent, describeService } from "../manager/cluster-events.ts";
 import { lastingFacts } from "./history.ts";
-import { withWords } from "../specs/render/render.ts";
+import { withEnumDefaults } from "../specs/render/render.ts";
 import { diffFields, type FieldChange } from "../stacks/diff.ts";
 
 /** Maximum number of changed fields listed in one entry. */
@@ -25,10 +25,10 @@ const TOLD_MAX = 10_000;
 const OWN_FIELDS = /^TaskTemplate\.(?:ForceUpdate$|ContainerSpec\.(?:PullOptions|EngineOptions))/;
 
 /**
- * Converts a cluster event (creation, removal, node change, new leader) into an entry. `createTeller` covers changes to
- * service specs.
+ * Converts a cluster event (creation, removal, node change, new leader) into an entry. `createEntryBuilder` covers
+ * changes to service specs.
  */
-export function entryOfEvent(event: ClusterEvent): JournalEntry | undefined {
+export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   const { type, action, id, atMs, attributes, by } = event;
   // A node has no name before its first session.
   const name = attributes["name"] || id;
@@ -50,15 +50,15 @@ export function entryOfEvent(event: ClusterEvent): JournalEntry | undefined {
   });
   if (type === "stack") return entry(`revision ${attributes["revision"]}`);
   if (news.length > 0) return entry(news.join(", "));
-  // Service spec changes get a detailed entry from `createTeller`. A node's new role is logged once its certificate has
-  // it.
+  // Service spec changes get a detailed entry from `createEntryBuilder`. A node's new role is logged once its
+  // certificate has it.
   return by === undefined || type === "service" ? undefined : entry("settings changed");
 }
 
 /** Returns an object's tracked attributes before and after the event. Objects such as secrets have none. */
-function factsOf(event: ClusterEvent): Pick<JournalEntry, "was" | "is"> {
-  const { action, attributes, told = {} } = event;
-  const is = lastingFacts(told);
+function factsOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
+  const { action, attributes, tracked = {} } = event;
+  const is = lastingFacts(tracked);
   if (Object.keys(is).length === 0) return {};
   if (action === "create") return { is };
   if (action === "remove") return { was: is };
@@ -73,16 +73,16 @@ function factsOf(event: ClusterEvent): Pick<JournalEntry, "was" | "is"> {
  * Returns a function that creates entries for service spec changes and for failed or locally restarted tasks.
  * `hostname` looks up a node's name.
  */
-export function createTeller(
+export function createEntryBuilder(
   hostname: (nodeId: NodeId) => string | undefined = () => undefined,
-): (change: Change) => JournalEntry | undefined {
+): (change: Change) => EventLogEntry | undefined {
   const told = createRecent<true>(TOLD_MAX);
   const toldStarts = createRecent<number>(TOLD_MAX);
   const failures = createRecent<{ atMs: UnixMs; count: number }>(TOLD_MAX);
 
   const hostOf = ({ nodeId }: Task) => nodeId && (hostname(nodeId) ?? nodeId);
 
-  const entryOf = (task: Task, atMs: UnixMs, text: string): JournalEntry => ({
+  const entryOf = (task: Task, atMs: UnixMs, text: string): EventLogEntry => ({
     atMs,
     type: "task",
     id: task.serviceId,
@@ -92,7 +92,7 @@ export function createTeller(
   });
 
   /** Creates an entry for restarts that the node performed while disconnected, with the node's timestamp. */
-  const startedAgain = (task: Task): JournalEntry | undefined => {
+  const startedAgain = (task: Task): EventLogEntry | undefined => {
     const { count = 0, atMs = 0, why } = task.status.startedAgain ?? {};
     if (count <= (toldStarts.get(task.id) ?? 0)) return undefined;
     toldStarts.set(task.id, count);
@@ -101,7 +101,7 @@ export function createTeller(
     return entryOf(task, atMs, text);
   };
 
-  const failure = (task: Task): JournalEntry | undefined => {
+  const failure = (task: Task): EventLogEntry | undefined => {
     const { id, serviceId, status } = task;
     if ((status.state !== "failed" && status.state !== "rejected") || told.get(id))
       return undefined;
@@ -137,14 +137,14 @@ export function createTeller(
 }
 
 /** Logs a change to the cluster object without details, because it contains keys and tokens. */
-function clusterEntry({ id, spec, updatedAtMs }: Cluster, by: string): JournalEntry {
+function clusterEntry({ id, spec, updatedAtMs }: Cluster, by: string): EventLogEntry {
   const text = "settings, tokens or keys changed";
   return { atMs: updatedAtMs, type: "cluster", id, name: spec.Name, text, by };
 }
 
-function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Service): JournalEntry {
+function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Service): EventLogEntry {
   const was = previousSpec
-    ? { was: lastingFacts(describeService({ spec: previousSpec }).told) }
+    ? { was: lastingFacts(describeService({ spec: previousSpec }).tracked) }
     : {};
   const entry = (text: string) => ({
     atMs: updatedAtMs,
@@ -154,7 +154,7 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
     text,
     stack: spec.Labels?.[STACK_LABEL] ?? "",
     ...was,
-    is: lastingFacts(describeService({ spec }).told),
+    is: lastingFacts(describeService({ spec }).tracked),
   });
   if (!previousSpec) {
     return entry(
@@ -162,7 +162,7 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
     );
   }
   // Compare the specs with the API's defaults filled in, because clients send those defaults back.
-  const fields = diffFields(withWords(previousSpec), withWords(spec)).filter(
+  const fields = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec)).filter(
     ({ path }) => !OWN_FIELDS.test(path),
   );
   if (fields.length === 0) return entry("restarted");

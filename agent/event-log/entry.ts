@@ -2,7 +2,7 @@
 import type { UnixMs } from "../../core/ids.ts";
 
 export type Facts = Record<string, string>;
-export type JournalEntry = {
+export type EventLogEntry = {
   atMs: UnixMs;
   /** The object type, such as `service`, `task` or `node`. */
   type: string;
@@ -26,15 +26,15 @@ export type JournalEntry = {
   counts?: string;
 };
 
-export type CountingEntry = JournalEntry & { counts: string };
+export type AggregatedEntry = EventLogEntry & { counts: string };
 
 /** Texts of audit entries for read-only access to a task's container. */
-export const READS = {
+export const READ_ACCESS_TEXTS = {
   files: "files copied out of its container",
   log: "container logs read",
 } as const;
 
 /** Formats an entry's text, followed by the actor if there is one. */
-export function sentenceOf({ text, by }: Pick<JournalEntry, "text" | "by">): string {
+export function formatEntry({ text, by }: Pick<EventLogEntry, "text" | "by">): string {
   return by === undefined ? text : `${text} (by ${by})`;
 }

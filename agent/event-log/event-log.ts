@@ -14,38 +14,38 @@ import type { UnixMs } from "../../core/ids.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterEvents } from "../manager/cluster-events.ts";
-import { createTeller, entryOfEvent } from "./entries.ts";
-import type { CountingEntry, JournalEntry } from "./entry.ts";
-import { createMoveTeller } from "./moves.ts";
+import { createEntryBuilder, entryOfEvent } from "./entries.ts";
+import type { AggregatedEntry, EventLogEntry } from "./entry.ts";
+import { createMoveAggregator } from "./moves.ts";
 
 /** Maximum size of each of the two files: about 8,000 entries. */
 const FILE_BYTES_MAX = 2 * 1024 * 1024;
 const AGE_MS_MAX = 90 * 86_400_000;
 const WRITE_DELAY_MS = 500;
 /** How long an aggregated entry stays in memory, collecting updates, before it is written. */
-const COUNT_MS = 70_000;
-const COUNTING_MAX = 1_000;
+const AGGREGATE_MS = 70_000;
+const AGGREGATED_MAX = 1_000;
 /** Lines to decrypt before yielding to the event loop. */
 const LINES_AT_ONCE = 500;
 
-export type Journal = {
+export type EventLog = {
   /** Writes entries for those of the applied changes that are worth logging. */
   take(changes: readonly Change[]): void;
-  write(entry: JournalEntry | undefined): void;
+  write(entry: EventLogEntry | undefined): void;
   /** Returns the entries in a time range, oldest first. */
-  read(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<JournalEntry[]>;
+  read(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
   close(): Promise<void>;
 };
 
 /** Opens the event log and subscribes it to cluster events until it is closed. Tests override `fileBytesMax`. */
-export function keepJournal(options: {
+export function openEventLog(options: {
   dir: string;
   storageKey: Uint8Array;
   events: Pick<ClusterEvents, "listen" | "nameOf">;
   fileBytesMax?: number;
   /** @default the host's clock */
   nowMs?: () => UnixMs;
-}): Journal {
+}): EventLog {
   const { dir, fileBytesMax = FILE_BYTES_MAX, nowMs = () => Date.now() } = options;
   const sealer = createRowSealer(options.storageKey);
   const [now, before] = [join(dir, "journal"), join(dir, "journal.before")];
@@ -79,19 +79,19 @@ export function keepJournal(options: {
     return writing;
   };
 
-  const write = (entry: JournalEntry | undefined) => {
+  const write = (entry: EventLogEntry | undefined) => {
     if (!entry || waiting.length >= fileBytesMax) return;
     waiting += `${sealer.sealText(SEAL_CONTEXTS.eventLog, JSON.stringify(entry))}\n`;
     timer ??= setTimeout(() => void flushInTurn(), WRITE_DELAY_MS);
   };
-  const counting = new Map<string, { entry: JournalEntry; timer: Timer }>();
+  const counting = new Map<string, { entry: EventLogEntry; timer: Timer }>();
   const writeCounted = (counts: string) => {
     const counted = counting.get(counts);
     counting.delete(counts);
     clearTimeout(counted?.timer);
     write(counted?.entry);
   };
-  const count = (entry: CountingEntry) => {
+  const count = (entry: AggregatedEntry) => {
     const { counts } = entry;
     const known = counting.get(counts);
     if (known) {
@@ -99,12 +99,12 @@ export function keepJournal(options: {
       return;
     }
     const [oldest] = counting.keys();
-    if (oldest !== undefined && counting.size >= COUNTING_MAX) writeCounted(oldest);
-    counting.set(counts, { entry, timer: setTimeout(() => writeCounted(counts), COUNT_MS) });
+    if (oldest !== undefined && counting.size >= AGGREGATED_MAX) writeCounted(oldest);
+    counting.set(counts, { entry, timer: setTimeout(() => writeCounted(counts), AGGREGATE_MS) });
   };
   const { nameOf } = options.events;
-  const tell = createTeller(nameOf);
-  const tellMoves = createMoveTeller(nameOf);
+  const tell = createEntryBuilder(nameOf);
+  const tellMoves = createMoveAggregator(nameOf);
   const stopListening = options.events.listen((event) => write(entryOfEvent(event)));
 
   return {
@@ -116,8 +116,8 @@ export function keepJournal(options: {
     read: async ({ sinceMs, untilMs }) => {
       await flushInTurn();
       const oldestMs = Math.max(sinceMs, nowMs() - AGE_MS_MAX);
-      const isAsked = ({ atMs }: JournalEntry) => atMs >= oldestMs && atMs <= untilMs;
-      const found = new Map<string, JournalEntry>();
+      const isAsked = ({ atMs }: EventLogEntry) => atMs >= oldestMs && atMs <= untilMs;
+      const found = new Map<string, EventLogEntry>();
       for (const path of [before, now]) {
         const lines = (await readFile(path, "utf8").catch(orNothing)).split("\n");
         for (const [index, line] of lines.entries()) {
@@ -125,7 +125,7 @@ export function keepJournal(options: {
           const text = openLine(line);
           if (text === undefined) continue;
           // The line is authenticated and was written by this module, so it needs no validation.
-          const entry = JSON.parse(text) as JournalEntry;
+          const entry = JSON.parse(text) as EventLogEntry;
           if (isAsked(entry)) found.set(entry.counts ?? text, entry);
         }
       }

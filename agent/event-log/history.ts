@@ -6,10 +6,10 @@
  */
 import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import type { Facts, JournalEntry } from "./entry.ts";
+import type { Facts, EventLogEntry } from "./entry.ts";
 
-export type NowObject = { id: string; name: string; facts: Facts };
-export type PastObject = {
+export type CurrentObject = { id: string; name: string; facts: Facts };
+export type HistoricalObject = {
   id: string;
   name: string;
   was: Facts;
@@ -21,11 +21,11 @@ export type PastObject = {
   failure?: { atMs: UnixMs; name: string; text: string };
 };
 /** The cluster at `atMs`. `beginMs` is the time of the oldest log entry, and is absent if the log is empty. */
-export type PastCluster = {
+export type HistoricalCluster = {
   atMs: UnixMs;
   beginMs?: UnixMs;
-  nodes: PastObject[];
-  services: PastObject[];
+  nodes: HistoricalObject[];
+  services: HistoricalObject[];
 };
 
 type Kind = "service" | "node";
@@ -40,11 +40,11 @@ export function lastingFacts(told: Facts): Facts {
 }
 
 /** Returns the objects that existed at `atMs`, sorted by name. `entries` is the whole log, oldest first. */
-export function pastOf(
+export function objectsAt(
   kind: Kind,
   atMs: UnixMs,
-  { entries, now }: { entries: readonly JournalEntry[]; now: readonly NowObject[] },
-): PastObject[] {
+  { entries, now }: { entries: readonly EventLogEntry[]; now: readonly CurrentObject[] },
+): HistoricalObject[] {
   const current = new Map(now.map((object) => [object.id, object]));
   const about = Map.groupBy(
     entries.filter(({ type }) => type === kind || (kind === "service" && type === "task")),
@@ -56,7 +56,7 @@ export function pastOf(
     const here = current.get(id);
     const after = own.filter((entry) => entry.atMs > atMs);
     const before = own.filter((entry) => entry.atMs <= atMs);
-    if (!wasThere(before, after, here !== undefined)) return [];
+    if (!existedAt(before, after, here !== undefined)) return [];
     const failure = all.findLast(
       (entry) => isFailure(entry) && entry.atMs <= atMs && entry.atMs > atMs - FAILURE_MS,
     );
@@ -78,7 +78,7 @@ export function pastOf(
 }
 
 /** Whether a task entry is a failure. Audit entries have `by`, and move entries have `counts`. */
-function isFailure({ type, by, counts }: JournalEntry): boolean {
+function isFailure({ type, by, counts }: EventLogEntry): boolean {
   return type === "task" && by === undefined && counts === undefined;
 }
 
@@ -86,12 +86,12 @@ function isFailure({ type, by, counts }: JournalEntry): boolean {
  * Whether the object existed at the time, judging by its next creation or removal, then by the previous one, then by
  * the present.
  */
-function wasThere(
-  before: readonly JournalEntry[],
-  after: readonly JournalEntry[],
+function existedAt(
+  before: readonly EventLogEntry[],
+  after: readonly EventLogEntry[],
   isHere: boolean,
 ): boolean {
-  const isTurn = ({ text }: JournalEntry) =>
+  const isTurn = ({ text }: EventLogEntry) =>
     text === EVENT_TEXTS.created || text === EVENT_TEXTS.removed;
   const next = after.find(isTurn);
   if (next) return next.text === EVENT_TEXTS.removed;
@@ -101,8 +101,8 @@ function wasThere(
 
 /** Returns the attributes at the time: the next entry's `was`, or, if that is missing, the previous entry's `is`. */
 function factsThen(
-  before: readonly JournalEntry[],
-  after: readonly JournalEntry[],
+  before: readonly EventLogEntry[],
+  after: readonly EventLogEntry[],
   now: Facts | undefined,
 ): Facts {
   const [next] = after;

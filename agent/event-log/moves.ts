@@ -7,7 +7,7 @@ import { STACK_LABEL } from "../../core/objects/stack.ts";
 import { shownSlot, type Task } from "../../core/objects/task.ts";
 import type { Change } from "../../core/store/action.ts";
 import { createRecent } from "../host/recent.ts";
-import type { CountingEntry } from "./entry.ts";
+import type { AggregatedEntry } from "./entry.ts";
 
 /** Moves within this period share one entry, because a drain moves tasks one by one. */
 const PERIOD_MS = 60_000;
@@ -20,9 +20,9 @@ const HOSTS_MAX = 3;
 type Group = { atMs: UnixMs; first: Task; count: number; hosts: Set<string> };
 
 /** Returns a function that maps changes to aggregated entries. Each replaces the earlier entry with the same key. */
-export function createMoveTeller(
+export function createMoveAggregator(
   hostname: (nodeId: NodeId) => string | undefined,
-): (changes: readonly Change[]) => CountingEntry[] {
+): (changes: readonly Change[]) => AggregatedEntry[] {
   const told = createRecent<true>(TOLD_MAX);
   const groups = createRecent<Group>(GROUPS_MAX);
 
@@ -53,7 +53,7 @@ export function createMoveTeller(
   };
 }
 
-function entryOf({ atMs, first, count, hosts }: Group): CountingEntry {
+function entryOf({ atMs, first, count, hosts }: Group): AggregatedEntry {
   const { serviceId, serviceName, serviceLabels, movedFrom } = first;
   const why = movedFrom?.why ?? "";
   const names = [...hosts].slice(0, HOSTS_MAX);

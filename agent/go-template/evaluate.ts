@@ -19,7 +19,7 @@ import {
 } from "./value.ts";
 
 /** Custom template functions, by name. Errors that they throw reach the caller unchanged. */
-export type OwnFunctions = Readonly<Record<string, (args: readonly string[]) => string>>;
+export type CustomFunctions = Readonly<Record<string, (args: readonly string[]) => string>>;
 
 /** The number of steps in a budget. Commands, operands, loop iterations and template calls each cost one step. */
 const STEPS_MAX = 1_000_000;
@@ -47,10 +47,10 @@ export function createBudget(): Budget {
 export function runTemplate(
   text: string,
   data: Struct,
-  own: OwnFunctions = {},
+  own: CustomFunctions = {},
   budget = createBudget(),
 ): string {
-  const template = readTemplate(text, data, own);
+  const template = checkTemplate(text, data, own);
   const run = new Run(template, own, budget);
   run.write(template.body, data, [{ name: "$", value: data }]);
   return run.text();
@@ -61,7 +61,7 @@ export function runTemplate(
  * such as label names, are not checked.
  * @throws {TemplateError}
  */
-export function readTemplate(text: string, data: Struct, own: OwnFunctions = {}): Template {
+export function checkTemplate(text: string, data: Struct, own: CustomFunctions = {}): Template {
   const template = parseTemplate(text, new Set([...FUNCTION_NAMES, ...Object.keys(own)]));
   for (const { names, offset } of template.rootFields) {
     let value: Value = data;
@@ -86,13 +86,13 @@ type Flow = "on" | "break" | "continue";
 
 class Run {
   readonly #template: Template;
-  readonly #own: OwnFunctions;
+  readonly #own: CustomFunctions;
   readonly #budget: Budget;
   readonly #parts: string[] = [];
   #length = 0;
   #depth = 0;
 
-  constructor(template: Template, own: OwnFunctions, budget: Budget) {
+  constructor(template: Template, own: CustomFunctions, budget: Budget) {
     this.#template = template;
     this.#own = own;
     this.#budget = budget;
@@ -225,7 +225,7 @@ class Run {
     const own = Object.hasOwn(this.#own, name) ? this.#own[name] : undefined;
     let result: Value;
     try {
-      result = own ? own(args.map(mustBeText)) : callFunction(name, args);
+      result = own ? own(args.map(requireString)) : callFunction(name, args);
     } catch (error) {
       if (!(error instanceof ArgumentError)) throw error;
       throw new TemplateError(error.message, at.offset);
@@ -305,7 +305,7 @@ function tooLong(offset: number): TemplateError {
   );
 }
 
-function mustBeText(value: Value): string {
+function requireString(value: Value): string {
   if (typeof value === "string") return value;
   throw new ArgumentError("expected a string argument");
 }

@@ -15,7 +15,7 @@ export type Token =
   | { type: "constant"; value: string | bigint | number }
   | { type: "sign"; sign: string };
 
-export type Piece =
+export type Segment =
   | { type: "text"; text: string }
   /** `offset` is the position of the action's `{{`. */
   | { type: "action"; offset: number; tokens: Token[] };
@@ -38,8 +38,8 @@ const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
 ];
 
 /** @throws {TemplateError} when an action is malformed or the template has too many tokens. */
-export function readPieces(text: string): Piece[] {
-  const pieces: Piece[] = [];
+export function lexTemplate(text: string): Segment[] {
+  const pieces: Segment[] = [];
   // Drop empty text: in a loop it would take time without counting towards the output limit.
   const addText = (piece: string) =>
     void (piece === "" || pieces.push({ type: "text", text: piece }));

@@ -2,7 +2,7 @@
  * Parses a template into a tree. Reports the errors that do not depend on the data: bad syntax, undefined variables and
  * unknown functions. Source: Go text/template/parse/parse.go.
  */
-import { type Piece, readPieces, type Token } from "./lex.ts";
+import { type Segment, lexTemplate, type Token } from "./lex.ts";
 import { TemplateError, type Value } from "./value.ts";
 
 export type Operand =
@@ -48,18 +48,18 @@ const DEPTH_MAX = 100;
  * @throws {TemplateError}
  */
 export function parseTemplate(text: string, functions: ReadonlySet<string>): Template {
-  const parser = new Parser(readPieces(text), functions);
+  const parser = new Parser(lexTemplate(text), functions);
   const body = parser.readAll();
   return { body, named: parser.named, rootFields: parser.rootFields };
 }
 
-type Action = Extract<Piece, { type: "action" }>;
+type Action = Extract<Segment, { type: "action" }>;
 
 class Parser {
   readonly named = new Map<string, Node[]>();
   readonly rootFields: Template["rootFields"] = [];
   readonly #functions: ReadonlySet<string>;
-  readonly #pieces: readonly Piece[];
+  readonly #pieces: readonly Segment[];
   #next = 0;
   /** Variables in scope. */
   #variables = ["$"];
@@ -68,7 +68,7 @@ class Parser {
   /** The number of enclosing blocks that rebind the dot. Infinity inside a definition, which also rebinds `$`. */
   #otherDot = 0;
 
-  constructor(pieces: readonly Piece[], functions: ReadonlySet<string>) {
+  constructor(pieces: readonly Segment[], functions: ReadonlySet<string>) {
     this.#pieces = pieces;
     this.#functions = functions;
   }

@@ -16,7 +16,7 @@ const PERIOD_MS = 300_000;
 export type Mapping = { begin: bigint; end: bigint };
 
 /** Finds the read-only, unmodified mappings of the binary in the text of /proc/PID/smaps. */
-export function programMappings(smaps: string, program: string): Mapping[] {
+export function binaryMappings(smaps: string, program: string): Mapping[] {
   const found: Mapping[] = [];
   for (const entry of smaps.split(/^(?=[0-9a-f]+-[0-9a-f]+ )/m)) {
     const head = /^([0-9a-f]+)-([0-9a-f]+) r-[x-]p \S+ \S+ \d+ +(.*)$/m.exec(entry);
@@ -26,9 +26,9 @@ export function programMappings(smaps: string, program: string): Mapping[] {
   return found;
 }
 
-export function releaseProgramPages(): void {
+export function releaseBinaryPages(): void {
   const smaps = readFileSync("/proc/self/smaps", "utf8");
-  const mappings = programMappings(smaps, readlinkSync("/proc/self/exe"));
+  const mappings = binaryMappings(smaps, readlinkSync("/proc/self/exe"));
   const libc = dlopen("libc.so.6", {
     madvise: { args: [FFIType.u64, FFIType.u64, FFIType.i32], returns: FFIType.i32 },
   });
@@ -37,7 +37,7 @@ export function releaseProgramPages(): void {
   libc.close();
 }
 
-export function keepReleasingProgramPages(): void {
-  setTimeout(releaseProgramPages, FIRST_AFTER_MS).unref();
-  setInterval(releaseProgramPages, PERIOD_MS).unref();
+export function keepReleasingBinaryPages(): void {
+  setTimeout(releaseBinaryPages, FIRST_AFTER_MS).unref();
+  setInterval(releaseBinaryPages, PERIOD_MS).unref();
 }

@@ -6,7 +6,7 @@
 import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
-import { otherFormat } from "../../core/other-format.ts";
+import { unsupportedFormatError } from "../../core/other-format.ts";
 import type { NamedManagers } from "../../core/threads/protocol.ts";
 import type { Proposal } from "../../core/store/action.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
@@ -43,7 +43,7 @@ export type NodeIdentity = {
   formerManagers?: string[];
 };
 
-/** @throws {ClusterError} internal when the file is damaged; `otherFormat` when a newer version wrote it. */
+/** @throws {ClusterError} internal when the file is damaged; `unsupportedFormatError` when a newer version wrote it. */
 export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   const text = readText(join(dataDir, "node.json"));
   if (text === undefined) return undefined;
@@ -61,7 +61,7 @@ export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   }
   if (typeof value !== "object" || value === null || !("formatVersion" in value)) throw damaged();
   if (value.formatVersion !== FORMAT_VERSION) {
-    throw otherFormat(
+    throw unsupportedFormatError(
       `Cannot use "${dataDir}/node.json": it has format ${String(value.formatVersion)}, but this shoal supports format ${FORMAT_VERSION}. Start the version that wrote it`,
     );
   }

@@ -6,9 +6,9 @@
 /** Longest wait for the previous change. After that both may pick the same value, which costs a retry. */
 const WAIT_MS_MAX = 2_000;
 
-export type Turns = <T>(run: () => Promise<T>) => Promise<T>;
+export type SerialQueue = <T>(run: () => Promise<T>) => Promise<T>;
 
-export function createTurns(waitMsMax = WAIT_MS_MAX): Turns {
+export function createSerialQueue(waitMsMax = WAIT_MS_MAX): SerialQueue {
   let last: Promise<void> = Promise.resolve();
   return async (run) => {
     const before = last;

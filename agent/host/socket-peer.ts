@@ -25,11 +25,11 @@ export function destroyWhenGone(client: net.Socket): void {
   client.once("end", () => {
     const timer = setInterval(() => {
       if (fdOf(client) === undefined) client.destroy();
-    }, GONE_LOOK_MS).unref();
+    }, CLOSED_POLL_MS).unref();
     client.once("close", () => clearInterval(timer));
   });
 }
-const GONE_LOOK_MS = 1_000;
+const CLOSED_POLL_MS = 1_000;
 
 let libc: ReturnType<typeof openLibc> | undefined;
 function openLibc() {

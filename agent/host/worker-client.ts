@@ -2,7 +2,7 @@
 import { type MessagePort, type Worker } from "node:worker_threads";
 import { ClusterError, fromErrorBody } from "../../core/errors.ts";
 import type {
-  AnswerEnvelope,
+  ResponseEnvelope,
   OneOrMore,
   RequestEnvelope,
 } from "../../core/threads/worker-server.ts";
@@ -59,7 +59,7 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     if (outgoing.length === 1) setImmediate(flush);
   };
 
-  const receive = (message: AnswerEnvelope<A, O>) => {
+  const receive = (message: ResponseEnvelope<A, O>) => {
     if ("output" in message) {
       for (const handler of outputHandlers) handler(message.output);
       return;
@@ -71,7 +71,7 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     if ("error" in message) waiter.reject(fromErrorBody(message.error));
     else waiter.resolve(message.answer);
   };
-  worker.on("message", (message: OneOrMore<AnswerEnvelope<A, O>>) => {
+  worker.on("message", (message: OneOrMore<ResponseEnvelope<A, O>>) => {
     if (Array.isArray(message)) for (const one of message) receive(one);
     else receive(message);
   });

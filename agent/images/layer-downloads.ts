@@ -17,21 +17,21 @@ import type { Registry } from "./registry.ts";
 /** Matches the engine's default number of concurrent downloads. */
 const DOWNLOADS_MAX = 3;
 /** The limit on queued and running downloads. Further requests are rejected. */
-const WANTED_MAX = 1_000;
+const PENDING_DOWNLOADS_MAX = 1_000;
 /** How long a request waits for the next byte before it returns empty. */
 const PART_WAIT_MS = 5_000;
 /** A download stops when no client has requested the layer for this long. */
-const ASKED_WITHIN_MS = 60_000;
+const ABANDON_AFTER_MS = 60_000;
 const RETRY_MS = { min: 100, max: 5_000 };
 
-export type LayerWish = { digest: string; size: number; at: number; source: LayerSource };
+export type LayerRequest = { digest: string; size: number; at: number; source: LayerSource };
 
 export type LayerDownloads = {
   /**
    * Returns the next bytes from offset `at`, or no bytes if none arrive within a few seconds.
    * @throws {ClusterError} if this host cannot download the layer. Another host may still be able to.
    */
-  part(wish: LayerWish): Promise<LayerPart>;
+  part(wish: LayerRequest): Promise<LayerPart>;
   /** Returns the blob IDs of the layers that are queued or downloading. */
   activeIds(): ReadonlySet<string>;
   end(): void;
@@ -68,7 +68,7 @@ export function createLayerDownloads(ports: {
     wake.clear();
   };
   const isWanted = (download: Download) =>
-    !ended.signal.aborted && performance.now() - download.askedAtMs < ASKED_WITHIN_MS;
+    !ended.signal.aborted && performance.now() - download.askedAtMs < ABANDON_AFTER_MS;
 
   const activeIds = () => new Set([...downloads.keys()].map(blobIdOf));
 
@@ -98,10 +98,10 @@ export function createLayerDownloads(ports: {
   };
 
   const start = (digest: string, size: number, source: LayerSource): Download => {
-    if (downloads.size >= WANTED_MAX) {
+    if (downloads.size >= PENDING_DOWNLOADS_MAX) {
       throw new ClusterError(
         "busy",
-        `this host has reached its limit of ${WANTED_MAX} pending layer downloads`,
+        `this host has reached its limit of ${PENDING_DOWNLOADS_MAX} pending layer downloads`,
       );
     }
     const askedAtMs = performance.now();
@@ -155,7 +155,7 @@ export function createLayerDownloads(ports: {
         if (restMs <= 0) return { bytes: new Uint8Array(), isWaiting: download.isWaiting };
         await nextWake(download, restMs);
       }
-      if (download.failure !== undefined) throw asRefusal(download.failure);
+      if (download.failure !== undefined) throw toClusterError(download.failure);
       return { bytes: await store.read(blobIdOf(digest), at) };
     },
     activeIds,
@@ -179,7 +179,7 @@ function nextWake({ wake }: Download, timeoutMs: number): Promise<void> {
 }
 
 /** Converts a file system error into a failed request, so that a full or broken disk does not crash the agent. */
-function asRefusal(error: unknown): ClusterError {
+function toClusterError(error: unknown): ClusterError {
   if (error instanceof ClusterError) return error;
   if (error instanceof Error && "code" in error) {
     return new ClusterError("failed-precondition", error.message, { cause: error });

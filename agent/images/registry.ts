@@ -41,18 +41,18 @@ const MANIFEST_TYPES = [
 const MANIFEST_BYTES_MAX = 4 * 1024 * 1024;
 const TOKEN_BYTES_MAX = 256 * 1024;
 const REDIRECTS_MAX = 5;
-const ANSWER_TIMEOUT_MS = 30_000;
+const RESPONSE_TIMEOUT_MS = 30_000;
 /** A download that receives no data for this long counts as interrupted. */
-const SILENCE_MS_MAX = 15_000;
+const STALL_TIMEOUT_MS = 15_000;
 /** How much of an error response is reported, and how long to wait for each chunk of it. */
-const REFUSAL_LENGTH_MAX = 200;
-const REFUSAL_MS_MAX = 2_000;
+const ERROR_BODY_LENGTH_MAX = 200;
+const ERROR_BODY_TIMEOUT_MS = 2_000;
 
 /** @param endpoints tried in order (endpoints.ts). */
 export function createRegistry(
   { repository, auth }: Pick<LayerSource, "repository" | "auth">,
   endpoints: readonly Endpoint[],
-  silenceMsMax = SILENCE_MS_MAX,
+  silenceMsMax = STALL_TIMEOUT_MS,
 ): Registry {
   const credentials = auth === undefined ? undefined : decodeRegistryAuth(auth);
   /** The cached Authorization header of each endpoint. */
@@ -62,7 +62,11 @@ export function createRegistry(
   /** Once the registry has responded over TLS, even with an error, its plain HTTP endpoint is never used. */
   let hasTls = false;
 
-  const askOne = async (endpoint: Endpoint, path: string, asked: Asked): Promise<Response> => {
+  const askOne = async (
+    endpoint: Endpoint,
+    path: string,
+    asked: RegistryRequest,
+  ): Promise<Response> => {
     const url = apiUrl(endpoint, `${repository}/${path}`);
     const given = endpoint.isMirror ? undefined : credentials;
     const ask = () => {
@@ -79,13 +83,13 @@ export function createRegistry(
     return ask();
   };
 
-  const ask = async (path: string, asked: Asked): Promise<Response> => {
+  const ask = async (path: string, asked: RegistryRequest): Promise<Response> => {
     let last: unknown;
     for (const endpoint of known ? [known] : endpoints) {
       if (hasTls && endpoint.url.protocol === "http:" && !endpoint.isMirror) continue;
       try {
         const answer = await askOne(endpoint, path, asked);
-        if (!answer.ok) throw await refusal(answer, endpoint.url.host);
+        if (!answer.ok) throw await responseError(answer, endpoint.url.host);
         known = endpoint;
         return answer;
       } catch (error) {
@@ -134,10 +138,15 @@ function apiUrl(endpoint: Endpoint, path: string): URL {
   return url;
 }
 
-type Asked = { accept: string; range?: string; authorization?: string; signal?: AbortSignal };
+type RegistryRequest = {
+  accept: string;
+  range?: string;
+  authorization?: string;
+  signal?: AbortSignal;
+};
 
 /** Sends a GET request and follows redirects. Resolves as soon as the response headers arrive. */
-async function send(endpoint: Endpoint, first: URL, asked: Asked): Promise<Response> {
+async function send(endpoint: Endpoint, first: URL, asked: RegistryRequest): Promise<Response> {
   let url = first;
   for (let hop = 0; hop <= REDIRECTS_MAX; hop += 1) {
     const headers = new Headers({ Accept: asked.accept, "Accept-Encoding": "identity" });
@@ -153,7 +162,7 @@ async function send(endpoint: Endpoint, first: URL, asked: Asked): Promise<Respo
       throw new ClusterError("failed-precondition", `${url.host} redirected to an invalid URL`);
     }
     const next = new URL(location, url);
-    assertNotInClear(endpoint, next);
+    assertTls(endpoint, next);
     url = next;
   }
   throw new ClusterError("failed-precondition", `${first.host} redirected too many times`);
@@ -175,7 +184,7 @@ async function fetchHead(
   }
   const proxy = endpoint.proxyFor(url);
   const late = new AbortController();
-  const timer = setTimeout(() => late.abort(), ANSWER_TIMEOUT_MS);
+  const timer = setTimeout(() => late.abort(), RESPONSE_TIMEOUT_MS);
   try {
     return await fetch(url, {
       ...init,
@@ -207,7 +216,7 @@ function isRefused(cause: unknown): boolean {
   return cause instanceof Error && "code" in cause && cause.code === "ECONNREFUSED";
 }
 
-function assertNotInClear(endpoint: Endpoint, url: URL): void {
+function assertTls(endpoint: Endpoint, url: URL): void {
   const isClear = url.protocol !== "https:";
   if (!isClear || endpoint.url.protocol !== "https:" || !endpoint.tls.rejectUnauthorized) return;
   throw new ClusterError(
@@ -216,7 +225,7 @@ function assertNotInClear(endpoint: Endpoint, url: URL): void {
   );
 }
 
-async function refusal(answer: Response, host: string): Promise<ClusterError> {
+async function responseError(answer: Response, host: string): Promise<ClusterError> {
   const text = await beginningOf(answer);
   // Rate limits, timeouts and server errors are temporary.
   const mayPass = answer.status === 429 || answer.status === 408 || answer.status >= 500;
@@ -232,14 +241,14 @@ async function beginningOf(answer: Response): Promise<string> {
   let text = "";
   const decoder = new TextDecoder();
   try {
-    for await (const chunk of chunksOf(answer.body, REFUSAL_MS_MAX)) {
+    for await (const chunk of chunksOf(answer.body, ERROR_BODY_TIMEOUT_MS)) {
       text += decoder.decode(chunk, { stream: true });
-      if (text.length >= REFUSAL_LENGTH_MAX) break;
+      if (text.length >= ERROR_BODY_LENGTH_MAX) break;
     }
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
   }
-  return text.slice(0, REFUSAL_LENGTH_MAX);
+  return text.slice(0, ERROR_BODY_LENGTH_MAX);
 }
 
 type Challenge = { scheme: string; fields: Record<string, string> };
@@ -269,7 +278,7 @@ async function authorize(
     throw new ClusterError("failed-precondition", `${endpoint.url.host} requires credentials`);
   }
   const url = new URL(realm);
-  assertNotInClear(endpoint, url);
+  assertTls(endpoint, url);
   const asked = {
     ...(fields["service"] ? { service: fields["service"] } : {}),
     scope: fields["scope"] ?? `repository:${repository}:pull`,
@@ -290,7 +299,7 @@ async function authorize(
         }
       : { headers: basic ? { Authorization: basic } : {} },
   );
-  if (!answer.ok) throw await refusal(answer, url.host);
+  if (!answer.ok) throw await responseError(answer, url.host);
   const text = new TextDecoder().decode(await readAll(answer, TOKEN_BYTES_MAX));
   const given = tokenIn(text);
   if (given === undefined) {
@@ -326,7 +335,7 @@ function tokenIn(text: string): string | undefined {
 async function readAll(answer: Response, bytesMax: number): Promise<Uint8Array> {
   const chunks: Uint8Array[] = [];
   let size = 0;
-  for await (const chunk of chunksOf(answer.body, SILENCE_MS_MAX)) {
+  for await (const chunk of chunksOf(answer.body, STALL_TIMEOUT_MS)) {
     size += chunk.length;
     if (size > bytesMax) {
       throw new ClusterError(

@@ -9,7 +9,7 @@
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { within } from "../../net/rpc/timeout.ts";
+import { withTimeout } from "../../net/rpc/timeout.ts";
 import { LAYER_PORT } from "../../net/mesh/plan/names.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
@@ -29,7 +29,7 @@ import { createSiteLayers, type SiteHost } from "./site-layers.ts";
 /** How long a layer is kept after its last use. The next host in a rolling update may still need it. */
 const KEPT_MS = 3_600_000;
 /** How often to remove old layers, pick up a renewed certificate and check the listener. */
-const LOOK_MS = 60_000;
+const MAINTENANCE_MS = 60_000;
 const LISTEN_RETRY_MS = 2_000;
 
 export type SiteImages = {
@@ -46,7 +46,7 @@ export type SiteImages = {
   end(): Promise<void>;
 };
 
-export type SiteImagesPorts = {
+export type SiteImagesDeps = {
   /** The directory of the layer cache, created on first use. */
   dir: string;
   engineSocket: string;
@@ -60,14 +60,17 @@ export type SiteImagesPorts = {
 };
 
 /** How long to wait for the manifest before leaving the pull to the engine. */
-const NAMED_WITHIN_MS = 15_000;
+const MANIFEST_TIMEOUT_MS = 15_000;
 
-const notNamed = () =>
-  new ClusterError("deadline", `the registry did not respond within ${NAMED_WITHIN_MS / 1_000} s`);
+const manifestTimeoutError = () =>
+  new ClusterError(
+    "deadline",
+    `the registry did not respond within ${MANIFEST_TIMEOUT_MS / 1_000} s`,
+  );
 
 const NOTHING = { release: async () => {} };
 
-export function createSiteImages(ports: SiteImagesPorts): SiteImages {
+export function createSiteImages(ports: SiteImagesDeps): SiteImages {
   const { log, port = LAYER_PORT } = ports;
   const engine = createEngine(ports.engineSocket, () => Date.now());
   const engineImages = createEngineImages(ports.engineSocket, engine);
@@ -94,7 +97,7 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
       log.warn({ err: reasonOf(error) }, "Failed to remove old layers from the site cache");
     });
   };
-  const looking = setInterval(look, LOOK_MS);
+  const looking = setInterval(look, MAINTENANCE_MS);
   // Remove the loopback image names left by an agent that crashed during a pull.
   engineImages.sweep().catch((error: unknown) => {
     if (!(error instanceof ClusterError)) crash(error);
@@ -109,7 +112,11 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
     const { registry: host, repository, version } = name;
     const source = { registry: host, repository, ...(auth ? { auth } : {}) };
     const registry = await openRegistry(source);
-    const manifest = await within(registry.manifest(version), NAMED_WITHIN_MS, notNamed);
+    const manifest = await withTimeout(
+      registry.manifest(version),
+      MANIFEST_TIMEOUT_MS,
+      manifestTimeoutError,
+    );
     onAnswer();
     if (await engineImages.has(reference, manifest.digest)) return NOTHING;
     const isRegistryThere = () =>
@@ -169,14 +176,14 @@ export function createSiteImages(ports: SiteImagesPorts): SiteImages {
   };
 }
 
-type ServerPorts = Pick<SiteImagesPorts, "identity" | "log"> & {
+type LayerServerDeps = Pick<SiteImagesDeps, "identity" | "log"> & {
   port: number;
   part: Parameters<typeof createSiteLayers>[0]["own"];
   hosts(): readonly SiteHost[];
 };
 
 /** Serves layers to the other hosts of the site on this node's mesh address. */
-function createServer({ identity, log, port, part, hosts }: ServerPorts) {
+function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
   let running: { server: RpcServer; address: string; certificatePem: string } | undefined;
   let wanted: string | undefined;
   let turn: Promise<void> = Promise.resolve();

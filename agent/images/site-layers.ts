@@ -10,23 +10,23 @@ import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc } from "../../net/rpc/client.ts";
 import type { LayerPart } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
-import type { LayerWish } from "./layer-downloads.ts";
+import type { LayerRequest } from "./layer-downloads.ts";
 
 export type SiteHost = { nodeId: string; meshAddress: string };
 
 const CONNECT_TIMEOUT_MS = 3_000;
 const PART_TIMEOUT_MS = 30_000;
 /** Long enough for an agent to restart and resume its partial download. Another host would have to start over. */
-const PATIENCE_MS = 15_000;
+const HOST_RETRY_TIMEOUT_MS = 15_000;
 const RETRY_MS = 500;
 /** How long an unresponsive host is skipped afterwards. */
-const AWAY_MS = 120_000;
+const SKIP_HOST_MS = 120_000;
 /** After this long without data, this host checks whether it can reach the registry itself. */
-const DOUBT_AFTER_MS = 45_000;
+const PROBE_REGISTRY_AFTER_MS = 45_000;
 /** The serving host is skipped after this many consecutive successful registry checks without any data from it. */
-const DOUBTS_MAX = 3;
+const REGISTRY_PROBES_MAX = 3;
 /** After this long without data, the pull is left to the engine. */
-const SILENCE_MS_MAX = 300_000;
+const STALL_TIMEOUT_MS = 300_000;
 
 export type SiteLayers = {
   /**
@@ -34,7 +34,7 @@ export type SiteLayers = {
    * @throws {ClusterError} if no host can download the layer.
    */
   read(
-    wish: LayerWish,
+    wish: LayerRequest,
     reader: { isRegistryThere(): Promise<boolean>; signal: AbortSignal },
   ): AsyncGenerator<Uint8Array>;
   /** Closes all connections. They are reopened on demand. */
@@ -47,12 +47,12 @@ export function createSiteLayers(ports: {
   /** Returns the other hosts of the site. */
   hosts(): readonly SiteHost[];
   /** Requests a layer from this host's own downloads. */
-  own(wish: LayerWish): Promise<LayerPart>;
+  own(wish: LayerRequest): Promise<LayerPart>;
   port: number;
   /** @default PATIENCE_MS */
   patienceMs?: number | undefined;
 }): SiteLayers {
-  const { patienceMs = PATIENCE_MS } = ports;
+  const { patienceMs = HOST_RETRY_TIMEOUT_MS } = ports;
   const connections = new Map<string, Promise<RpcConnection>>();
   const awayUntilMs = new Map<string, number>();
 
@@ -75,14 +75,14 @@ export function createSiteLayers(ports: {
     made.then((connection) => connection.onClose(forget), forget);
     return made;
   };
-  const ask = async (host: SiteHost | undefined, wish: LayerWish): Promise<LayerPart> => {
+  const ask = async (host: SiteHost | undefined, wish: LayerRequest): Promise<LayerPart> => {
     if (!host) return ports.own(wish);
     const connection = await connect(host);
     return connection.request("layer-part", wish, { timeoutMs: PART_TIMEOUT_MS });
   };
   const askPatiently = async (
     host: SiteHost | undefined,
-    wish: LayerWish,
+    wish: LayerRequest,
     signal: AbortSignal,
   ): Promise<LayerPart> => {
     const endMs = performance.now() + patienceMs;
@@ -90,7 +90,7 @@ export function createSiteLayers(ports: {
       try {
         return await ask(host, wish);
       } catch (error) {
-        const isWorthIt = host && isSilence(error) && !signal.aborted;
+        const isWorthIt = host && isUnreachable(error) && !signal.aborted;
         if (!isWorthIt || performance.now() >= endMs) throw error;
       }
       await Bun.sleep(RETRY_MS);
@@ -129,18 +129,18 @@ export function createSiteLayers(ports: {
               if (bytes.length > 0) yield bytes;
               continue;
             }
-            if (now - movedAtMs > SILENCE_MS_MAX) {
+            if (now - movedAtMs > STALL_TIMEOUT_MS) {
               isSilent = true;
               throw new ClusterError(
                 "unavailable",
-                `no data received for ${SILENCE_MS_MAX / 1_000} s`,
+                `no data received for ${STALL_TIMEOUT_MS / 1_000} s`,
               );
             }
             // A host that has just evicted the layer returns no bytes immediately, so pause to avoid a busy loop.
             await Bun.sleep(RETRY_MS);
-            if (now - movedAtMs < DOUBT_AFTER_MS) continue;
+            if (now - movedAtMs < PROBE_REGISTRY_AFTER_MS) continue;
             doubts = (await isRegistryThere()) ? doubts + 1 : 0;
-            if (doubts >= DOUBTS_MAX)
+            if (doubts >= REGISTRY_PROBES_MAX)
               throw new ClusterError(
                 "unavailable",
                 "the serving host cannot reach the registry, although this host can",
@@ -150,8 +150,8 @@ export function createSiteLayers(ports: {
         } catch (error) {
           if (!(error instanceof ClusterError) || isSilent) throw error;
           last = error;
-          if (host && isSilence(error)) {
-            awayUntilMs.set(host.nodeId, performance.now() + AWAY_MS);
+          if (host && isUnreachable(error)) {
+            awayUntilMs.set(host.nodeId, performance.now() + SKIP_HOST_MS);
           }
         }
       }
@@ -169,6 +169,6 @@ export function createSiteLayers(ports: {
   };
 }
 
-function isSilence(error: unknown): boolean {
+function isUnreachable(error: unknown): boolean {
   return error instanceof ClusterError && ["unavailable", "deadline"].includes(error.code);
 }

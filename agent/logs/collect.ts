@@ -16,7 +16,7 @@ import type { LogLink } from "./link.ts";
 import { mergeByTime, type RecordSource } from "./merge.ts";
 import { createNodeLogs, type Line, type NodeLogs } from "./node-logs.ts";
 import type { LogItem } from "./render.ts";
-import { createResume, type WantedTask } from "./resume.ts";
+import { createResume, type RequestedTask } from "./resume.ts";
 
 export const WINDOW_BYTES = 128 * 1024;
 export const TOTAL_WINDOW_BYTES = 8 * 1024 * 1024;
@@ -24,7 +24,7 @@ const WINDOW_BYTES_MIN = 8 * 1024;
 /** The delay between a state change and the search for new tasks. */
 const REFRESH_MS = 200;
 
-export type LogPorts = {
+export type LogDeps = {
   /** @throws {ClusterError} unavailable if there is no leader or this node is not a manager. */
   link(): Promise<LogLink>;
   /** Reads this manager's local state. @throws {ClusterError} unavailable if the node is no longer a manager. */
@@ -33,7 +33,7 @@ export type LogPorts = {
   onTasksChanged(handler: () => void): () => void;
 };
 
-export type LogWish = {
+export type LogRequest = {
   kind: "service" | "task";
   id: string;
   stdout: boolean;
@@ -55,7 +55,7 @@ export type LogCollection = {
  * Starts collecting a log.
  * @throws {ClusterError} unavailable if the cluster has no leader.
  */
-export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCollection> {
+export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<LogCollection> {
   const link = await ports.link();
   const resume = createResume();
   const nodes = new Map<string, NodeLogs>();
@@ -108,7 +108,7 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
   /** Adds the tasks that have started since the last call. */
   const takeTasks = (isFirstTime: boolean) => {
     const tasks = readLocal((view) => selectTasks(view, wish)) ?? [];
-    const { byNode, unplaced } = begunTasks(
+    const { byNode, unplaced } = startedTasks(
       tasks.filter(({ id }) => !known.has(id)),
       isFirstTime ? wish : {},
     );
@@ -202,14 +202,18 @@ export async function collectLogs(ports: LogPorts, wish: LogWish): Promise<LogCo
   };
 }
 
-function selectTasks(view: ClusterView, { kind, id }: LogWish): readonly Task[] {
+function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task[] {
   if (kind === "service") return view.tasksByService(id);
   const task = view.task(id);
   return task ? [task] : [];
 }
 
 /** Returns whether the service or task is gone, or the task has exited and its log was requested. */
-function hasEnded(view: ClusterView, { kind, id }: LogWish, known: ReadonlySet<string>): boolean {
+function hasEnded(
+  view: ClusterView,
+  { kind, id }: LogRequest,
+  known: ReadonlySet<string>,
+): boolean {
   if (kind === "service") {
     return view.service(id) === undefined && view.tasksByService(id).length === 0;
   }
@@ -218,8 +222,8 @@ function hasEnded(view: ClusterView, { kind, id }: LogWish, known: ReadonlySet<s
 }
 
 /** Groups the tasks that have or had a container by node. `unplaced` lists the tasks that are not scheduled yet. */
-function begunTasks(tasks: readonly Task[], past: Pick<LogWish, "tail" | "since">) {
-  const byNode = new Map<string, WantedTask[]>();
+function startedTasks(tasks: readonly Task[], past: Pick<LogRequest, "tail" | "since">) {
+  const byNode = new Map<string, RequestedTask[]>();
   const unplaced: string[] = [];
   for (const task of tasks) {
     const { nodeId, status, desiredState } = task;
@@ -227,7 +231,7 @@ function begunTasks(tasks: readonly Task[], past: Pick<LogWish, "tail" | "since"
       if (!isTaskDead(status.state) && desiredState === "running") unplaced.push(task.id);
     } else if (taskStateAtLeast(status.state, "starting")) {
       const wanted = byNode.get(nodeId) ?? [];
-      wanted.push(wantedTask(task, nodeId, past));
+      wanted.push(requestedTask(task, nodeId, past));
       byNode.set(nodeId, wanted);
     }
   }
@@ -235,7 +239,11 @@ function begunTasks(tasks: readonly Task[], past: Pick<LogWish, "tail" | "since"
 }
 
 /** Builds the request for one task. `past` is empty for a task that starts later, so that all its lines are sent. */
-function wantedTask(task: Task, nodeId: string, past: Pick<LogWish, "tail" | "since">): WantedTask {
+function requestedTask(
+  task: Task,
+  nodeId: string,
+  past: Pick<LogRequest, "tail" | "since">,
+): RequestedTask {
   return {
     ref: { taskId: task.id, serviceId: task.serviceId, nodeId },
     wish: {

@@ -4,7 +4,7 @@ import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
 import type { LogLink } from "./link.ts";
 import { decodeRecords, type LogRecord, recordTime } from "./record.ts";
 import type { LogTaskRef } from "./render.ts";
-import type { Resume, WantedTask } from "./resume.ts";
+import type { Resume, RequestedTask } from "./resume.ts";
 import type { LogStream } from "./stream.ts";
 
 const RETRY_MS_MIN = 500;
@@ -22,7 +22,7 @@ export type Line = LogRecord & { ref: LogTaskRef };
 
 export type NodeLogs = {
   /** Requests the logs of more tasks on this node. */
-  add(tasks: WantedTask[]): void;
+  add(tasks: RequestedTask[]): void;
   /** Removes and returns the oldest batch of lines, which may be empty, and lets the node send as many bytes again. */
   take(): Line[];
   /** Returns whether unread lines are buffered. */
@@ -53,10 +53,10 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   /** `waiting` means that a retry is scheduled. */
   let state: "open" | "waiting" | "idle" = "idle";
   /** The tasks of the current stream, indexed by their task number. */
-  let tasks: WantedTask[] = [];
+  let tasks: RequestedTask[] = [];
   let stream: LogStream | undefined;
   let openedAtMs = 0;
-  let queue: { lines: Line[]; bytes: number; tasks: WantedTask[] }[] = [];
+  let queue: { lines: Line[]; bytes: number; tasks: RequestedTask[] }[] = [];
   let hasLines = false;
   let failures = 0;
   let isToldAway = false;
@@ -64,7 +64,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   /** Either the timeout for the node's confirmation or the delay before the next retry. */
   let timer: Timer | undefined;
 
-  const open = (wanted: WantedTask[]) => {
+  const open = (wanted: RequestedTask[]) => {
     state = "open";
     tasks = wanted;
     openedAtMs = performance.now();
@@ -99,7 +99,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
     }, OPEN_TIMEOUT_MS);
   };
 
-  const readLines = (bytes: Uint8Array, wanted: WantedTask[]): Line[] =>
+  const readLines = (bytes: Uint8Array, wanted: RequestedTask[]): Line[] =>
     // Nodes always send whole records, so a malformed batch is dropped.
     (decodeRecords(bytes) ?? []).flatMap((record) => {
       const ref = wanted[record.task]?.ref;
@@ -152,7 +152,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
 
   const tell = (reason: string) => options.onReason(reason, tasks[0]?.ref);
 
-  const retry = (wanted: WantedTask[], delayMs: number) => {
+  const retry = (wanted: RequestedTask[], delayMs: number) => {
     state = "waiting";
     tasks = wanted;
     timer = setTimeout(() => open(tasks), delayMs);

@@ -4,13 +4,13 @@ import { sinceOfTime } from "./record.ts";
 import type { LogTaskRef } from "./render.ts";
 
 /** A task's log request, and the IDs that label its lines. */
-export type WantedTask = { ref: LogTaskRef; wish: LogTask };
+export type RequestedTask = { ref: LogTaskRef; wish: LogTask };
 
 export type Resume = {
   /** Returns whether the line has not been delivered before, and records its time. */
   isNew(taskId: string, time: string): boolean;
   /** Returns the request that resumes the task's log after its last delivered line. */
-  after(task: WantedTask): WantedTask;
+  after(task: RequestedTask): RequestedTask;
   forget(taskId: string): void;
 };
 

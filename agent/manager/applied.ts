@@ -22,7 +22,7 @@ export type ExpectedOutcome = {
  */
 const AWAITED_LINGER_MS = 200;
 
-export type Applied = {
+export type ApplyTracker = {
   take(output: StateOutput): void;
   /** Sets the index that the state thread had applied at startup. */
   begin(index: RaftIndex): void;
@@ -36,7 +36,7 @@ export type Applied = {
 };
 
 /** Creates the tracker. `onAwaited` is called when the state thread should start or stop applying eagerly. */
-export function createApplied(options: { onAwaited(isAwaited: boolean): void }): Applied {
+export function createApplyTracker(options: { onAwaited(isAwaited: boolean): void }): ApplyTracker {
   let appliedIndex = 0;
   let restoreCount = 0;
   let isAwaited = false;

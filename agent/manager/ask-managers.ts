@@ -5,7 +5,13 @@ import type { RpcPool } from "../../net/rpc/pool.ts";
 
 const RETRY_MS = 500;
 /** Transient error codes, after which another manager or a later attempt may succeed. */
-const PASSING = new Set(["unavailable", "deadline", "busy", "proposal-dropped", "no-quorum"]);
+const TRANSIENT_CODES = new Set([
+  "unavailable",
+  "deadline",
+  "busy",
+  "proposal-dropped",
+  "no-quorum",
+]);
 
 export type AskManagers = <M extends RpcMethod>(
   method: M,
@@ -44,7 +50,7 @@ export function createAskManagers(options: {
           if (error.code === "not-leader") {
             hint = error.details["leader"] as ManagerAddress | undefined;
             if (hint) break;
-          } else if (!PASSING.has(error.code)) {
+          } else if (!TRANSIENT_CODES.has(error.code)) {
             throw error;
           }
         }

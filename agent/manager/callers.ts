@@ -8,13 +8,13 @@ import type { NodeId } from "../../core/ids.ts";
 import { hasLeft, type NodeObject } from "../../core/objects/node.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { Manager } from "./manager.ts";
-import { strangerError } from "./peer-admission.ts";
+import { removedNodeError } from "./peer-admission.ts";
 
 export type Callers = {
   /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;
   /** @throws {ClusterError} not-leader */
-  mustLead(): void;
+  requireLeader(): void;
   idOf(connection: RpcConnection): NodeId;
   /**
    * Returns the caller's node object. The local state may lag behind a join or promotion, so if the node is missing or
@@ -47,12 +47,12 @@ export function createCallers(manager: Manager, ownId: NodeId): Callers {
     const known = manager.readLocal((view) => view.node(nodeId));
     if (known && isFit(known) && !hasLeft(known)) return known;
     const node = await manager.read((view) => view.node(nodeId));
-    if (!node || hasLeft(node)) throw strangerError(nodeId);
+    if (!node || hasLeft(node)) throw removedNodeError(nodeId);
     return node;
   };
   return {
     notLeader,
-    mustLead: () => {
+    requireLeader: () => {
       if (!manager.status().isLeader) throw notLeader();
     },
     idOf,

@@ -1,5 +1,5 @@
 /** RPC handlers that issue a certificate in exchange for a join token, and renew certificates. */
-import { isLast } from "../../core/ca/last-certificate.ts";
+import { isLatestCertificate } from "../../core/ca/last-certificate.ts";
 import { trustedRoots } from "../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
@@ -17,12 +17,12 @@ import { openTokens } from "../sealing/cluster-secrets.ts";
 import type { Vault } from "../sealing/vault.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
-import { createNodeEntry } from "./node-entry.ts";
-import { strangerError } from "./peer-admission.ts";
-import { reachJoiner } from "./probe-joiner.ts";
+import { createNodeRegistrar } from "./node-entry.ts";
+import { removedNodeError } from "./peer-admission.ts";
+import { probeJoiner } from "./probe-joiner.ts";
 
 /** Responds to a host that is bootstrapping automatically (see ../bootstrap/). */
-export type AnswerForming = (
+export type BootstrapResponder = (
   sealed: Uint8Array,
   tokens: () => Promise<Cluster["joinTokens"]>,
 ) => Promise<Uint8Array>;
@@ -33,20 +33,20 @@ export function certificateHandlers(options: {
   managers(): ManagerAddress[];
   vault: Vault | undefined;
   sign: SignCertificate;
-  form: AnswerForming | undefined;
+  form: BootstrapResponder | undefined;
   random: Random;
   log: Logger;
 }): Pick<RpcHandlers, "issue-certificate" | "renew-certificate" | "form"> {
   const { manager, vault, sign, log } = options;
-  const enterNode = createNodeEntry(manager);
+  const enterNode = createNodeRegistrar(manager);
 
   return {
     "issue-certificate": async (params, connection) => {
       const cluster = await manager.read(clusterOf);
       const role = roleOfToken(vault, cluster, params.token);
       const { level, peer } = connection;
-      refuseOldJoiner(level, cluster);
-      if (role === "manager") await reachJoiner(connection, options.callers.mustLead);
+      rejectOldJoiner(level, cluster);
+      if (role === "manager") await probeJoiner(connection, options.callers.requireLeader);
       const nodeId = newId(options.random);
       const certificatePem = await sign(cluster, { csrPem: params.csrPem, nodeId, role });
       await enterNode({
@@ -76,8 +76,8 @@ export function certificateHandlers(options: {
         cluster: clusterOf(view),
         caller: view.node(askingId),
       }));
-      if (!caller || hasLeft(caller)) throw strangerError(askingId);
-      if (expiredNodeId && certificate && !isLast(caller.certificate, certificate)) {
+      if (!caller || hasLeft(caller)) throw removedNodeError(askingId);
+      if (expiredNodeId && certificate && !isLatestCertificate(caller.certificate, certificate)) {
         throw new ClusterError(
           "forbidden",
           `The certificate of node ${askingId} has expired and is not the node's latest one, so this host runs from an old copy of its disk; run "docker swarm leave --force" and join again`,
@@ -119,7 +119,7 @@ function roleOfToken(vault: Vault | undefined, cluster: Cluster, token: string):
 /**
  * Rejects a host that is older than the cluster. Old versions show only the message, so it must be self-explanatory.
  */
-function refuseOldJoiner(level: number, cluster: Cluster): void {
+function rejectOldJoiner(level: number, cluster: Cluster): void {
   const needed = cluster.level ?? FIRST_LEVEL;
   if (level >= needed) return;
   throw new ClusterError(

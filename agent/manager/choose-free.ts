@@ -11,7 +11,7 @@ const ATTEMPTS_MAX = 100;
  * Calls `choose` and `take` until `take` meets no conflict. Errors of `choose` are not retried.
  * @throws {ClusterError} errors of `choose`, and errors of `take` other than conflicts.
  */
-export async function chooseFree<C, T>(
+export async function allocateWithRetry<C, T>(
   choose: () => Promise<C>,
   take: (chosen: C) => Promise<T>,
 ): Promise<T> {
@@ -20,12 +20,12 @@ export async function chooseFree<C, T>(
     try {
       return await take(chosen);
     } catch (error) {
-      if (!isOvertaken(error) || count >= ATTEMPTS_MAX) throw error;
+      if (!isAllocationConflict(error) || count >= ATTEMPTS_MAX) throw error;
     }
   }
 }
 
-function isOvertaken(error: unknown): boolean {
+function isAllocationConflict(error: unknown): boolean {
   return (
     error instanceof ClusterError &&
     ["name-conflict", "in-use", "failed-precondition"].includes(error.code)

@@ -35,12 +35,12 @@ export type ClusterEvent = {
   /** For the event log: the object's stack, or empty for none. Absent for nodes. */
   stack?: string;
   /** For the event log: all tracked attributes after the change, or their last values for a removal. */
-  told?: Record<string, string>;
+  tracked?: Record<string, string>;
 };
 
 export type ClusterEvents = {
   /** Returns the recent events, oldest first. */
-  past(): readonly ClusterEvent[];
+  recent(): readonly ClusterEvent[];
   /** Subscribes to events and returns a function that unsubscribes. */
   listen(handler: (event: ClusterEvent) => void): () => void;
   /** Returns an existing object's name. A node has no name before its first session. */
@@ -57,9 +57,9 @@ export type ClusterEventsSink = ClusterEvents & {
 };
 
 /** An object's name and its tracked attributes (`told`), whose changes events report. */
-type Known = {
+type TrackedObject = {
   name: string;
-  told: Record<string, string>;
+  tracked: Record<string, string>;
   /** Attributes included in every event of the object. */
   shown?: Record<string, string>;
   /** For services: the index at which the spec was last set. */
@@ -67,7 +67,7 @@ type Known = {
 };
 
 export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
-  const known = new Map<string, Known>();
+  const known = new Map<string, TrackedObject>();
   const listeners = new Set<(event: ClusterEvent) => void>();
   let past: ClusterEvent[] = [];
   let leaderId: string | undefined;
@@ -85,12 +85,12 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
   };
 
   const take = (change: Change) => {
-    if (!isTold(change)) return;
+    if (!hasEvents(change)) return;
     const now = describe(change);
     const before = known.get(change.id);
     const attributes: Record<string, string> = { name: now.name, ...now.shown };
     if (change.kind === "update" && before) {
-      addChanges(attributes, before.told, now.told);
+      addChanges(attributes, before.tracked, now.tracked);
       // Skip the allocator's follow-up write after a spec change.
       const isOwnWork = now.specVersion !== undefined && now.specVersion === before.specVersion;
       if (isOwnWork && Object.keys(attributes).length === 1) return;
@@ -100,7 +100,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
     const { createdAtMs, updatedAtMs } = change.object;
     const atMs = { create: createdAtMs, update: updatedAtMs, remove: nowMs() }[change.kind];
     const { table: type, kind: action, id, by } = change;
-    const { told } = now;
+    const { tracked } = now;
     const stack = stackOf(change);
     emit({
       type,
@@ -108,7 +108,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
       id,
       attributes,
       atMs,
-      told,
+      tracked,
       ...(stack === undefined ? {} : { stack }),
       ...(by === undefined ? {} : { by }),
     });
@@ -124,7 +124,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
   };
 
   return {
-    past: () => past.slice(-PAST_EVENTS_MAX),
+    recent: () => past.slice(-PAST_EVENTS_MAX),
     listen: (handler) => {
       listeners.add(handler);
       return () => void listeners.delete(handler);
@@ -168,23 +168,23 @@ function addChanges(
   }
 }
 
-type Told = Exclude<Change, { table: "task" | "cluster" | "attachment" }>;
+type EventfulChange = Exclude<Change, { table: "task" | "cluster" | "attachment" }>;
 
 /** Whether the object type has events: those that have them in Swarm, plus stacks. */
-function isTold(change: Change): change is Told {
+function hasEvents(change: Change): change is EventfulChange {
   return !["task", "cluster", "attachment"].includes(change.table);
 }
 
-function describe(change: Told): Known {
+function describe(change: EventfulChange): TrackedObject {
   if (change.table === "node") return describeNode(change.object);
   if (change.table === "service") return describeService(change.object);
   const { Name: name } = change.object.spec;
-  if (change.table !== "stack") return { name, told: {} };
+  if (change.table !== "stack") return { name, tracked: {} };
   const revision = change.object.revisions.at(-1)?.number ?? 0;
-  return { name, told: {}, shown: { revision: String(revision) } };
+  return { name, tracked: {}, shown: { revision: String(revision) } };
 }
 
-function stackOf(change: Told): string | undefined {
+function stackOf(change: EventfulChange): string | undefined {
   if (change.table === "node") return undefined;
   if (change.table === "stack") return change.object.spec.Name;
   return change.object.spec.Labels?.[STACK_LABEL] ?? "";
@@ -192,7 +192,7 @@ function stackOf(change: Told): string | undefined {
 
 const REACHABILITY = { ready: "reachable", down: "unreachable" } as const;
 
-export function describeNode(node: NodeObject): Known {
+export function describeNode(node: NodeObject): TrackedObject {
   const { state } = node.status;
   // Derive a manager's reachability from its node state, which every manager sees. Only the leader knows Raft
   // reachability.
@@ -204,7 +204,7 @@ export function describeNode(node: NodeObject): Known {
   const engine = outage ? { engine: outage.reason } : {};
   return {
     name: nodeName(node),
-    told: {
+    tracked: {
       availability: node.spec.Availability,
       role: node.role,
       state,
@@ -218,12 +218,12 @@ export function describeService({
   spec,
   specVersion,
   updateStatus,
-}: Pick<Service, "spec" | "updateStatus"> & { specVersion?: number }): Known {
+}: Pick<Service, "spec" | "updateStatus"> & { specVersion?: number }): TrackedObject {
   const replicas = replicasOf(spec);
   return {
     name: spec.Name,
     ...(specVersion === undefined ? {} : { specVersion }),
-    told: {
+    tracked: {
       image: spec.TaskTemplate.ContainerSpec.Image,
       ...(replicas === undefined ? {} : { replicas: String(replicas) }),
       ...(updateStatus === undefined ? {} : { updatestate: updateStatus.state }),

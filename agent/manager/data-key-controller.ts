@@ -10,7 +10,7 @@ import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { RpcPool } from "../../net/rpc/pool.ts";
 import type { Logger } from "../host/logger.ts";
 import { sealedParts } from "../sealing/cluster-secrets.ts";
-import { planActivation, planPossession, planReseal } from "../sealing/data-keys.ts";
+import { planActivation, planKeyAcknowledgement, planReseal } from "../sealing/data-keys.ts";
 import { sealSecret, type Vault } from "../sealing/vault.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
@@ -27,7 +27,7 @@ const RESEAL_BATCHES_MAX = 20;
 /** How long to keep scanning after re-encryption, because other managers may still have used the old key. */
 const RESEAL_AGAIN_MS = 60_000;
 
-export type DataKeyKeeper = {
+export type DataKeyController = {
   /**
    * Fetches missing data keys from the other managers. If no manager has any, the leader creates the first. Responses
    * are discarded once `isCurrent` returns false.
@@ -37,7 +37,7 @@ export type DataKeyKeeper = {
   follow(manager: Manager): Promise<number>;
 };
 
-export type DataKeyPorts = {
+export type DataKeyDeps = {
   nodeId: NodeId;
   otherManagers: () => ManagerAddress[];
   pool: RpcPool;
@@ -46,13 +46,13 @@ export type DataKeyPorts = {
 };
 
 /** Creates the controller. The manager is passed to each call, because it is recreated when the node's role changes. */
-export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
+export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
   const { pool, vault, log } = ports;
 
-  const learn: DataKeyKeeper["learn"] = async ({ manager, rpc }, isCurrent) => {
-    if (!vault.isWanting()) return;
+  const learn: DataKeyController["learn"] = async ({ manager, rpc }, isCurrent) => {
+    if (!vault.isMissingKeys()) return;
     for (const { nodeId, addr } of ports.otherManagers()) {
-      if (!vault.isWanting()) break;
+      if (!vault.isMissingKeys()) break;
       try {
         const limits = { timeoutMs: RPC_TIMEOUT_MS };
         const { keys } = await pool.request(nodeId, addr, "data-keys", {}, limits);
@@ -73,7 +73,7 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
 
   /** Encrypts values that an older version, or a backup made by one, stored in plaintext. */
   const sealOldSecrets = async (manager: Manager) => {
-    if (!manager.status().isLeader || vault.isWanting()) return;
+    if (!manager.status().isLeader || vault.isMissingKeys()) return;
     const inClear = manager.readLocal((view) =>
       view.secrets().filter((secret) => secret.spec.Data !== undefined),
     );
@@ -110,7 +110,7 @@ export function createDataKeyKeeper(ports: DataKeyPorts): DataKeyKeeper {
       if (actions.length > 0) await manager.propose(actions, mode);
       return actions.length;
     };
-    await propose((view) => planPossession(view, vault, ports.nodeId));
+    await propose((view) => planKeyAcknowledgement(view, vault, ports.nodeId));
     if (!manager.status().isLeader) {
       resealed = undefined;
       return dataKeys.nextId === undefined ? IDLE_CHECK_MS : KEY_CHECK_MS;

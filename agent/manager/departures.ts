@@ -7,7 +7,7 @@ import type { NodeId } from "../../core/ids.ts";
 import type { NodeObject, NodeRole } from "../../core/objects/node.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
-import { strangerError } from "./peer-admission.ts";
+import { removedNodeError } from "./peer-admission.ts";
 import { createRecent } from "../host/recent.ts";
 
 /** Minimum number of removed nodes to remember. The RPC handlers reject those removed earlier. */
@@ -22,7 +22,7 @@ export type Departures = {
   /** Processes newly applied changes. */
   take(output: StateOutput): void;
   /** Checks a node that acts as a manager but is not known to be one, and disconnects it if that is confirmed. */
-  doubt(nodeId: NodeId): void;
+  verifyManager(nodeId: NodeId): void;
 };
 
 export function watchDepartures(ports: {
@@ -44,7 +44,7 @@ export function watchDepartures(ports: {
   const remove = (nodeId: NodeId) => {
     roles.delete(nodeId);
     removed.set(nodeId, true);
-    endSoon(({ peer }) => peer.nodeId === nodeId, strangerError(nodeId));
+    endSoon(({ peer }) => peer.nodeId === nodeId, removedNodeError(nodeId));
   };
   const demote = (nodeId: NodeId) => {
     const reason = new ClusterError("forbidden", `Node ${nodeId} is no longer a manager`);
@@ -92,7 +92,7 @@ export function watchDepartures(ports: {
         else remove(id);
       }
     },
-    doubt: (nodeId) => {
+    verifyManager: (nodeId) => {
       if (doubted.has(nodeId)) return;
       doubted.add(nodeId);
       void lookUp(nodeId);

@@ -13,7 +13,7 @@
 import { randomBytes } from "node:crypto";
 import { existsSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { isOutOfRoom } from "../../core/sqlite-disk-full.ts";
+import { isOutOfSpace } from "../../core/sqlite-disk-full.ts";
 
 const MIB = 1024 * 1024;
 export const LOW_BYTES = 64 * MIB;
@@ -124,6 +124,6 @@ function makeBallast(path: string): void {
   } catch (error) {
     // The disk has just filled up; the next check reports it.
     rmSync(path, { force: true });
-    if (!isOutOfRoom(error)) throw error;
+    if (!isOutOfSpace(error)) throw error;
   }
 }

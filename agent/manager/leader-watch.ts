@@ -20,16 +20,16 @@ export const REFUSE_AFTER_MS = 10_000;
  * A manager counts as unreachable after this long. Without a leader, each one sends a message at least every two
  * election timeouts.
  */
-const SILENT_AFTER_MS = 5_000;
+const UNREACHABLE_AFTER_MS = 5_000;
 
 export type LeaderWatch = {
   /** Call with every Raft status update. */
   observe(status: RaftStatus): void;
   /** Records that a Raft message arrived from that manager. */
-  hear(from: NodeId): void;
+  recordMessage(from: NodeId): void;
   /** Returns how long there has been no leader, or undefined if there is one. */
   lostMs(): number | undefined;
-  isHeard(nodeId: NodeId): boolean;
+  isReachable(nodeId: NodeId): boolean;
   /** Creates Docker's no-leader error, extended with the missing managers and a remedy. */
   error(): ClusterError;
 };
@@ -48,7 +48,8 @@ export function createLeaderWatch(options: {
   let members: RaftStatus["members"] = [];
 
   const isHeard = (id: NodeId) =>
-    id === nodeId || nowMs() - (heardAtMs.get(id) ?? Number.NEGATIVE_INFINITY) < SILENT_AFTER_MS;
+    id === nodeId ||
+    nowMs() - (heardAtMs.get(id) ?? Number.NEGATIVE_INFINITY) < UNREACHABLE_AFTER_MS;
 
   const describe = (id: NodeId, addr: string) => {
     const heard = heardAtMs.get(id);
@@ -69,11 +70,11 @@ export function createLeaderWatch(options: {
         if (!members.some((member) => member.nodeId === id)) heardAtMs.delete(id);
       }
     },
-    hear: (from) => {
+    recordMessage: (from) => {
       if (members.some((member) => member.nodeId === from)) heardAtMs.set(from, nowMs());
     },
     lostMs: () => (lostAtMs === undefined ? undefined : nowMs() - lostAtMs),
-    isHeard,
+    isReachable: isHeard,
     error: () => {
       const voters = members.filter((member) => !member.isLearner);
       const needed = majority(voters.length);

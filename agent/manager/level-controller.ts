@@ -10,7 +10,7 @@ import type { Manager } from "./manager.ts";
 const PERIOD_MS = 2_000;
 export const RAISE_AFTER_MS = 60_000;
 
-export function startLevelKeeper(options: {
+export function startLevelController(options: {
   manager: Pick<Manager, "status" | "readLocal" | "propose">;
   log: Logger;
   /** The feature level that this manager supports. */

@@ -54,7 +54,7 @@ export function watchManagerDisk(options: {
  * Waits until there is enough disk space to start, deleting the ballast if necessary. Waiting avoids a restart loop,
  * and containers keep running meanwhile. `onTrouble` receives the reason for the wait, and `undefined` when it is over.
  */
-export async function waitForRoom(options: {
+export async function waitForDiskSpace(options: {
   dataDir: string;
   isStopping: () => boolean;
   onTrouble(text: string | undefined): void;

@@ -9,13 +9,13 @@ import type { Logger } from "../host/logger.ts";
 import { createCertificateSigner, type SignCertificate } from "../sealing/certificate-signer.ts";
 import type { Vault } from "../sealing/vault.ts";
 import { createCallers } from "./callers.ts";
-import { type AnswerForming, certificateHandlers } from "./certificate-handlers.ts";
+import { type BootstrapResponder, certificateHandlers } from "./certificate-handlers.ts";
 import type { Manager } from "./manager.ts";
 import { membershipHandlers } from "./membership-handlers.ts";
 import { networkHandlers } from "./network-handlers.ts";
-import { type HeldSessions, holdSessions } from "./session-handlers.ts";
+import { type NodeSessions, createNodeSessions } from "./session-handlers.ts";
 
-export type ManagerRpc = Omit<HeldSessions, "handlers"> & {
+export type ManagerRpc = Omit<NodeSessions, "handlers"> & {
   handlers: RpcHandlers;
   onRaftNote(connection: RpcConnection, data: Uint8Array): void;
   /** @throws {ClusterError} forbidden if the caller is no longer a manager. */
@@ -34,7 +34,7 @@ export function managerRpc(options: {
   /** @default signs with the cluster's CA key */
   sign?: SignCertificate;
   /** Absent if this host has no bootstrap secret. */
-  form?: AnswerForming;
+  form?: BootstrapResponder;
   /** Runs the network checks on all nodes. Absent in the simulator. */
   netDoctor?(ref?: string): Promise<NetReport>;
 }): ManagerRpc {
@@ -52,7 +52,7 @@ export function managerRpc(options: {
     return { managers: managers(), ...(settled ? { named: settled } : {}) };
   };
   const shared = { manager, callers, vault, log, random };
-  const { handlers, ...sessions } = holdSessions({ ...shared, namedManagers });
+  const { handlers, ...sessions } = createNodeSessions({ ...shared, namedManagers });
   return {
     ...sessions,
     handlers: {

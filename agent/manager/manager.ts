@@ -13,32 +13,32 @@ import type { Random } from "../../core/random.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
 import type { Proposal, StoreAction } from "../../core/store/action.ts";
 import { clusterLevel, FIRST_LEVEL, outdated } from "../../core/store/levels.ts";
-import { CLEAR_ROWS, sealedRows } from "../../core/store/sqlite-row-form.ts";
+import { PLAINTEXT_ROWS, sealedRows } from "../../core/store/sqlite-row-form.ts";
 import { openStateReader, type StateReader } from "../../core/store/sqlite-store.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import {
-  type ConsensusAnswer,
+  type ConsensusResponse,
   type ConsensusInput,
   type ConsensusOutput,
   type MembershipChange,
   type NamedManagers,
   PULSE_MS,
   type RaftStatus,
-  type StateAnswer,
+  type StateResponse,
   type StateInput,
   type StateOutput,
 } from "../../core/threads/protocol.ts";
 import { type ClockError, clusterTimeMs, type TlsIdentity } from "../../net/pki/identity.ts";
 import type { Logger } from "../host/logger.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../host/worker-client.ts";
-import { createApplied } from "./applied.ts";
+import { createApplyTracker } from "./applied.ts";
 import type { DiskSpace } from "./disk-space.ts";
 import { STALE_AFTER_MS } from "./leader-watch.ts";
 import { createPeerRoutes, type PeerRoutes } from "./peer-routes.ts";
 import { createProposer, type Leader, PROPOSE_TIMEOUT_MS } from "./proposer.ts";
 import { createReadBarrier } from "./read-barrier.ts";
 import type { Staleness } from "./stale.ts";
-import { createStanding, type Standing } from "./membership-status.ts";
+import { createMembershipStatus, type MembershipStatus } from "./membership-status.ts";
 
 /** Minimum interval between log messages about the same faulty manager. */
 const FAULT_LOG_MS = 60_000;
@@ -64,7 +64,7 @@ export type ManagerOptions = {
    * Whether a node was evicted by `--force-new-cluster`. Raft ignores such nodes, which are unaware of their eviction
    * and could otherwise outvote this one.
    */
-  isOutcast?(nodeId: NodeId): boolean;
+  isEvicted?(nodeId: NodeId): boolean;
   /**
    * Returns the address of a node that is not in the local Raft configuration. A joining node needs it to respond to
    * the leader before it has received the membership.
@@ -73,7 +73,7 @@ export type ManagerOptions = {
   /** Returns the managers that the leader last listed over this node's session. */
   namedManagers(): NamedManagers;
   /** Called when Raft receives a message from a node that is not a known member. */
-  onStranger(nodeId: NodeId): void;
+  onUnknownPeer(nodeId: NodeId): void;
   /** Forwards an encoded proposal to the leader of that term. Resolves when it is committed there. */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
   onStateOutput(output: StateOutput): void;
@@ -116,9 +116,9 @@ export type Manager = {
   /** Returns how long there has been no leader, and why. Undefined if there is a leader or the gap is still short. */
   leaderLost(): { lostMs: number; error: ClusterError } | undefined;
   /** Returns why this manager has withdrawn from Raft, or undefined if it participates. */
-  aside(): ClusterError | undefined;
+  withdrawalReason(): ClusterError | undefined;
   /** Withdraws from Raft and rejects further requests with this error. */
-  standAside(why: ClusterError): void;
+  withdraw(why: ClusterError): void;
   /** Returns a snapshot of the whole state. It is linearizable unless `onStale` was called. */
   snapshot(
     onStale: (staleness: Staleness) => void,
@@ -137,14 +137,14 @@ export type Manager = {
   receiveRaft(from: NodeId, data: Uint8Array, fromHost?: string): void;
   /** Tells Raft that the transport failed to reach a peer. */
   reportUnreachable(nodeId: NodeId): void;
-  state: WorkerClient<StateInput, StateAnswer, StateOutput>;
+  state: WorkerClient<StateInput, StateResponse, StateOutput>;
   stop(): Promise<void>;
 };
 
 /** A manager's two worker threads, and the main thread's reader of the state database. */
 export type ManagerWorkers = {
-  consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
-  state: WorkerClient<StateInput, StateAnswer, StateOutput>;
+  consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
+  state: WorkerClient<StateInput, StateResponse, StateOutput>;
   /** The channel between the two threads. Each receives its port in `init`. */
   line: { state: MessagePort; consensus: MessagePort };
   raftDir: string;
@@ -159,7 +159,7 @@ export function startManager(options: ManagerOptions, spawn: SpawnWorker): Promi
   mkdirSync(raftDir, { recursive: true, mode: 0o700 });
   mkdirSync(stateDir, { recursive: true, mode: 0o700 });
   const { port1, port2 } = new MessageChannel();
-  return startManagerOver(options, {
+  return startManagerWithWorkers(options, {
     consensus: workerClient(spawn("consensus"), "consensus"),
     state: workerClient(spawn("state"), "state"),
     line: { state: port1, consensus: port2 },
@@ -169,13 +169,13 @@ export function startManager(options: ManagerOptions, spawn: SpawnWorker): Promi
       openStateReader(
         join(stateDir, "state.db"),
         (error) => options.onCrash("state", 0, error),
-        options.storageKey ? sealedRows(createRowSealer(options.storageKey), true) : CLEAR_ROWS,
+        options.storageKey ? sealedRows(createRowSealer(options.storageKey), true) : PLAINTEXT_ROWS,
       ),
   });
 }
 
 /** Starts a manager on existing worker threads. The simulator supplies its own. */
-export async function startManagerOver(
+export async function startManagerWithWorkers(
   options: ManagerOptions,
   workers: ManagerWorkers,
 ): Promise<Manager> {
@@ -184,13 +184,13 @@ export async function startManagerOver(
   /** Set only between the end of startup and `stop`. */
   let reader: StateReader | undefined;
   const readIfOpen = <T>(read: (view: ClusterView) => T) => reader?.read(read);
-  const standing = createStanding({
+  const standing = createMembershipStatus({
     nodeId,
     nameOf: (id) => readIfOpen((view) => view.node(id)?.description?.Hostname),
-    isOutcast: options.isOutcast,
+    isEvicted: options.isEvicted,
     log,
   });
-  const applied = createApplied({
+  const applied = createApplyTracker({
     onAwaited: (isAwaited) => state.notify({ type: "awaited", isAwaited }),
   });
   const routes = createPeerRoutes({
@@ -214,15 +214,15 @@ export async function startManagerOver(
   });
   const clusterChanged = () => {
     setCompaction(consensus, readIfOpen);
-    routes.tell();
+    routes.syncPeers();
   };
   standing.listen(() => {
-    routes.tell();
+    routes.syncPeers();
     options.onStatus(standing.status());
   });
-  hearState(options, workers, (output) => {
+  handleStateOutput(options, workers, (output) => {
     if (output.type === "outdated") {
-      standing.standAside(outdated(output.level));
+      standing.withdraw(outdated(output.level));
       return;
     }
     applied.take(output);
@@ -232,7 +232,7 @@ export async function startManagerOver(
     if (isClusterChanged) clusterChanged();
     options.onStateOutput(output);
   });
-  hearConsensus(options, workers, standing, routes);
+  handleConsensusOutput(options, workers, standing, routes);
 
   const ready = await initThreads(options, workers);
   applied.begin(ready.appliedIndex);
@@ -255,7 +255,7 @@ export async function startManagerOver(
   }, PULSE_MS);
 
   return {
-    ...overConsensus(consensus),
+    ...consensusOperations(consensus),
     status: standing.shownStatus,
     propose: (actions, mode = "all", by) => {
       const whose = by === undefined ? {} : { by };
@@ -272,12 +272,12 @@ export async function startManagerOver(
       });
     },
     readLocal: stateReader.read,
-    aside: standing.aside,
-    standAside: standing.standAside,
+    withdrawalReason: standing.withdrawalReason,
+    withdraw: standing.withdraw,
     leaderLost: () => {
       const lostMs = standing.watch.lostMs();
       if (lostMs === undefined || lostMs < STALE_AFTER_MS) return undefined;
-      return { lostMs, error: standing.aside() ?? standing.watch.error() };
+      return { lostMs, error: standing.withdrawalReason() ?? standing.watch.error() };
     },
     snapshot: async (onStale) => {
       const leaderLostMs = await barrier.pass(true);
@@ -294,7 +294,7 @@ export async function startManagerOver(
     managersNamed: tellNamed,
     useDisk: (space) => {
       standing.useDisk(space);
-      routes.tell();
+      routes.syncPeers();
       state.notify({ type: "hold", isHeld: space.state !== "ok" });
     },
     reportUnreachable: (peer) => {
@@ -302,8 +302,8 @@ export async function startManagerOver(
       consensus.notify({ type: "peer-unreachable", nodeId: peer });
     },
     receiveRaft: (from, data, fromHost) => {
-      if (!standing.takesPartWith(from)) return;
-      standing.watch.hear(from);
+      if (!standing.mayExchangeWith(from)) return;
+      standing.watch.recordMessage(from);
       if (fromHost !== undefined) routes.seen(from, fromHost);
       consensus.notify({ type: "peer-message", from, data });
     },
@@ -322,7 +322,7 @@ export async function startManagerOver(
 }
 
 /** The operations that are passed straight to the Raft worker. */
-function overConsensus(
+function consensusOperations(
   consensus: ManagerWorkers["consensus"],
 ): Pick<Manager, "freshStatus" | "changeMembership" | "transferLeadership"> {
   return {
@@ -345,7 +345,7 @@ function overConsensus(
 }
 
 /** Handles the state thread's exit, disk and warning events, and passes all other output to `hear`. */
-function hearState(
+function handleStateOutput(
   options: ManagerOptions,
   { state }: ManagerWorkers,
   hear: (output: StateOutput) => void,
@@ -360,10 +360,10 @@ function hearState(
   });
 }
 
-function hearConsensus(
+function handleConsensusOutput(
   options: ManagerOptions,
   { consensus }: ManagerWorkers,
-  standing: Standing,
+  standing: MembershipStatus,
   routes: PeerRoutes,
 ): void {
   consensus.onExit((exit) => {
@@ -385,7 +385,7 @@ function hearConsensus(
         options.onDiskFull?.(output.isFull);
         return;
       case "rejected":
-        if (output.fault === undefined) options.onStranger(output.nodeId);
+        if (output.fault === undefined) options.onUnknownPeer(output.nodeId);
         else tellFault(output.nodeId, output.fault);
         return;
       case "removed":

@@ -9,7 +9,7 @@ import type { Logger } from "../host/logger.ts";
 import type { Vault } from "../sealing/vault.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
-import { strangerError } from "./peer-admission.ts";
+import { removedNodeError } from "./peer-admission.ts";
 
 /** Time for a learner to catch up. After that its request fails, and it stays a learner and retries. */
 const RAFT_JOIN_TIMEOUT_MS = 20_000;
@@ -30,13 +30,13 @@ export function membershipHandlers(
   "node-leave" | "propose" | "raft-join" | "raft-leave" | "data-keys" | "cluster-status"
 > {
   const { manager, callers, vault, log } = options;
-  const { mustLead } = callers;
+  const { requireLeader } = callers;
   return {
     "node-leave": async ({ force }, connection) => {
-      mustLead();
+      requireLeader();
       const nodeId = callers.idOf(connection);
       const caller = await manager.read((view) => view.node(nodeId));
-      if (!caller) throw strangerError(nodeId);
+      if (!caller) throw removedNodeError(nodeId);
       // This is a retry whose first response was lost.
       if (hasLeft(caller)) return {};
       if (nodeId === options.nodeId) {
@@ -56,7 +56,7 @@ export function membershipHandlers(
       return {};
     },
     propose: async ({ data, term }, connection) => {
-      mustLead();
+      requireLeader();
       // A demoted manager's certificate still says manager until it is renewed.
       const caller = await callers.node(connection, ({ role }) => role === "manager");
       if (caller.role !== "manager") {
@@ -68,12 +68,12 @@ export function membershipHandlers(
       return { index: await manager.proposeAsLeader(data, term) };
     },
     "raft-join": async ({ addr }, connection) => {
-      mustLead();
+      requireLeader();
       const caller = await callers.manager(connection, ": promote it first");
       return addToRaft(options, caller.id, addr);
     },
     "raft-leave": async (_params, connection) => {
-      mustLead();
+      requireLeader();
       const caller = await callers.manager(connection);
       await removeFromRaft(options, caller.id, false);
       log.warn({ member: caller.id }, "Removed a member from Raft because it lost its log");
@@ -84,7 +84,7 @@ export function membershipHandlers(
       return { keys: [...(vault?.keys() ?? [])] };
     },
     "cluster-status": async (_params, connection) => {
-      mustLead();
+      requireLeader();
       await callers.manager(connection);
       return { status: await manager.freshStatus() };
     },
@@ -113,7 +113,7 @@ async function addToRaft(
           error instanceof ClusterError &&
           ["failed-precondition", "busy", "proposal-dropped"].includes(error.code);
         if (!canWait || performance.now() >= deadlineMs) throw error;
-        callers.mustLead();
+        callers.requireLeader();
         await Bun.sleep(RETRY_MS);
       }
     }

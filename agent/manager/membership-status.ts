@@ -13,7 +13,7 @@ import { createLeaderWatch, type LeaderWatch, STALE_AFTER_MS } from "./leader-wa
 /** The `details.reason` of errors caused by low disk space on a manager. */
 export const NO_SPACE = "no-space";
 
-export type Standing = {
+export type MembershipStatus = {
   readonly watch: LeaderWatch;
   /** Returns the last Raft status. A withdrawn manager reports no leader. */
   status(): RaftStatus;
@@ -27,29 +27,29 @@ export type Standing = {
   listen(handler: () => void): () => void;
   /** Resolves at the next status change or at the timeout. */
   waitForChange(timeoutMs: number): Promise<void>;
-  standAside(why: ClusterError): void;
-  aside(): ClusterError | undefined;
+  withdraw(why: ClusterError): void;
+  withdrawalReason(): ClusterError | undefined;
   useDisk(space: DiskSpace): void;
   /** Whether Raft messages may be exchanged with that peer. */
-  takesPartWith(peer: NodeId): boolean;
+  mayExchangeWith(peer: NodeId): boolean;
   /** @throws {ClusterError} the reason for the withdrawal, if this manager has withdrawn; its state may be outdated. */
-  refuseAside(): void;
+  rejectIfWithdrawn(): void;
   /** @throws {ClusterError} unavailable, with reason NO_SPACE, while disk space is low or critical. */
-  refuseWithoutSpace(): void;
+  rejectIfDiskLow(): void;
   /**
    * Fails immediately if this manager has withdrawn or its disk is full, instead of waiting for a leader that it cannot
    * hear from. @throws {ClusterError}
    */
-  refuseOutsideOfRaft(): void;
+  rejectIfNotInRaft(): void;
 };
 
-export function createStanding(options: {
+export function createMembershipStatus(options: {
   nodeId: NodeId;
   nameOf: (nodeId: NodeId) => string | undefined;
-  /** See `ManagerOptions.isOutcast`. */
-  isOutcast?: ((nodeId: NodeId) => boolean) | undefined;
+  /** See `ManagerOptions.isEvicted`. */
+  isEvicted?: ((nodeId: NodeId) => boolean) | undefined;
   log: Logger;
-}): Standing {
+}): MembershipStatus {
   const { nodeId, log } = options;
   const watch = createLeaderWatch({ nodeId, nameOf: options.nameOf });
   const listeners = new Set<() => void>();
@@ -72,10 +72,10 @@ export function createStanding(options: {
     listeners.add(handler);
     return () => void listeners.delete(handler);
   };
-  const refuseAside = () => {
+  const rejectIfWithdrawn = () => {
     if (aside) throw aside;
   };
-  const refuseWithoutSpace = () => {
+  const rejectIfDiskLow = () => {
     if (!space || space.state === "ok") return;
     throw new ClusterError(
       "unavailable",
@@ -89,7 +89,10 @@ export function createStanding(options: {
     shownStatus: () => {
       // Before that, the other managers may simply not have sent anything yet.
       if ((watch.lostMs() ?? 0) < STALE_AFTER_MS) return status;
-      const members = status.members.map((m) => ({ ...m, isReachable: watch.isHeard(m.nodeId) }));
+      const members = status.members.map((m) => ({
+        ...m,
+        isReachable: watch.isReachable(m.nodeId),
+      }));
       return { ...status, members };
     },
     begin: (first) => {
@@ -111,25 +114,25 @@ export function createStanding(options: {
       clearTimeout(timer);
       end();
     },
-    standAside: (why) => {
+    withdraw: (why) => {
       if (aside?.message === why.message) return;
       aside = why;
       log.error({ err: why.message }, "This manager has withdrawn from Raft");
       change(status);
     },
-    aside: () => aside,
+    withdrawalReason: () => aside,
     useDisk: (next) => {
       space = next;
     },
-    takesPartWith: (peer) =>
+    mayExchangeWith: (peer) =>
       aside === undefined &&
       space?.state !== "critical" &&
-      (status.members.some((m) => m.nodeId === peer) || options.isOutcast?.(peer) !== true),
-    refuseAside,
-    refuseWithoutSpace,
-    refuseOutsideOfRaft: () => {
-      refuseAside();
-      if (space?.state === "critical") refuseWithoutSpace();
+      (status.members.some((m) => m.nodeId === peer) || options.isEvicted?.(peer) !== true),
+    rejectIfWithdrawn,
+    rejectIfDiskLow,
+    rejectIfNotInRaft: () => {
+      rejectIfWithdrawn();
+      if (space?.state === "critical") rejectIfDiskLow();
     },
   };
 }

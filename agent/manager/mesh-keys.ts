@@ -3,7 +3,7 @@
  * New keys are encrypted with the data key before they are proposed.
  */
 import { planMeshKeys } from "../../core/encryption/mesh-keys.ts";
-import { withFreeTurn } from "../../core/encryption/key-epochs.ts";
+import { withFreeEpoch } from "../../core/encryption/key-epochs.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
 import type { MeshKey } from "../../core/objects/cluster.ts";
@@ -16,7 +16,7 @@ import { sealMeshKey, type Vault } from "../sealing/vault.ts";
 const PERIOD_MS = 5_000;
 const KEY_BYTES = 32;
 
-export type MeshKeysKeeper = {
+export type MeshKeyController = {
   /** Checks the keys immediately when a network has changed. */
   take(output: StateOutput): void;
   stop(): void;
@@ -28,7 +28,7 @@ export function startMeshKeys(options: {
   random: Random;
   log: Logger;
   nowMs?: () => number;
-}): MeshKeysKeeper {
+}): MeshKeyController {
   const { manager, vault, random, log, nowMs = () => Date.now() } = options;
   let isRunning = false;
   let isStopped = false;
@@ -44,7 +44,7 @@ export function startMeshKeys(options: {
     const meshKeys: MeshKey[] = [...due.kept];
     if (due.isNewWanted) {
       const before = (cluster.meshKeys ?? []).map((key) => key.id);
-      const id = withFreeTurn(newId(random), before);
+      const id = withFreeEpoch(newId(random), before);
       const secret = sealMeshKey(vault, id, random.bytes(KEY_BYTES));
       meshKeys.push({ id, secret, createdAtMs: atMs });
     }

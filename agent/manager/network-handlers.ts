@@ -8,9 +8,9 @@ import type { Random } from "../../core/random.ts";
 import { ATTACHMENT_NAMES_LEVEL, requireLevel } from "../../core/store/levels.ts";
 import type { NetReport } from "../../net/rpc/methods.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import { createTurns } from "../host/serial-queue.ts";
+import { createSerialQueue } from "../host/serial-queue.ts";
 import type { Callers } from "./callers.ts";
-import { chooseFree } from "./choose-free.ts";
+import { allocateWithRetry } from "./choose-free.ts";
 import type { Manager } from "./manager.ts";
 
 export function networkHandlers(options: {
@@ -24,10 +24,10 @@ export function networkHandlers(options: {
   "attach" | "attachment-names" | "detach" | "find-network" | "mesh-state" | "net-doctor"
 > {
   const { manager, callers, random } = options;
-  const inTurn = createTurns();
+  const inTurn = createSerialQueue();
   return {
     attach: async (params, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const choose = () =>
         manager.read((view) => planAttachment(view, { ...params, nodeId }, random));
@@ -40,10 +40,10 @@ export function networkHandlers(options: {
         const named = { networkName: spec.Name, networkId: network.id };
         return { id, ...named, address, ...six, gateway, ...config };
       };
-      return inTurn(() => chooseFree(choose, take));
+      return inTurn(() => allocateWithRetry(choose, take));
     },
     "attachment-names": async ({ attachments }, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const own = await manager.read((view) => {
         // The node repeats its report until the names arrive in its assignments.
@@ -57,7 +57,7 @@ export function networkHandlers(options: {
       return {};
     },
     detach: async ({ ids }, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const own = await manager.read((view) =>
         ids.filter((id) => view.attachment(id)?.nodeId === nodeId),
@@ -67,20 +67,20 @@ export function networkHandlers(options: {
       return {};
     },
     "find-network": async ({ ref }, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       await callers.node(connection);
       const network = await manager.read((view) => findForWorker(view, ref));
       return network ? { network } : {};
     },
     "mesh-state": async ({ encryption }, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       const { id, encryption: known } = await callers.node(connection);
       if (isDeepStrictEqual(known, encryption)) return {};
       await manager.propose([{ type: "update", table: "node", id, set: { encryption } }]);
       return {};
     },
     "net-doctor": async ({ node }, connection) => {
-      callers.mustLead();
+      callers.requireLeader();
       await callers.manager(connection);
       if (!options.netDoctor)
         throw new ClusterError(

@@ -4,7 +4,7 @@
  */
 import { assert } from "../../core/assert.ts";
 import type { Draft } from "../../core/store/action.ts";
-import { chooseFree } from "./choose-free.ts";
+import { allocateWithRetry } from "./choose-free.ts";
 import type { Manager } from "./manager.ts";
 
 const NODES_PER_PROPOSAL_MAX = 200;
@@ -16,7 +16,7 @@ type Waiter = { node: NewNode; resolve(): void; reject(error: unknown): void };
  * Returns a function that resolves once the node is stored. @throws {ClusterError} failed-precondition if the cluster
  * is full.
  */
-export function createNodeEntry(
+export function createNodeRegistrar(
   manager: Pick<Manager, "state" | "propose">,
 ): (node: NewNode) => Promise<void> {
   let waiting: Waiter[] = [];
@@ -33,7 +33,7 @@ export function createNodeEntry(
   };
   /** Creates as many of the nodes as there are free indexes for, and returns that number. */
   const enter = (nodes: readonly NewNode[]): Promise<number> =>
-    chooseFree(
+    allocateWithRetry(
       () => choose(nodes.length),
       async (places) => {
         const actions = places.flatMap((place, at) => {

@@ -24,7 +24,7 @@ export type AdmissionFacts = {
  * cluster.
  */
 export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): void {
-  if (facts.wasRemoved) throw strangerError(peer.nodeId ?? "");
+  if (facts.wasRemoved) throw removedNodeError(peer.nodeId ?? "");
   if (peer.role !== "manager" || call.level >= facts.level) return;
   // Version 0.1.0 has no feature levels. Its `docker info` shows an error only if the session is rejected with the
   // `nodeRemoved` text, so reject all of its calls.
@@ -38,7 +38,7 @@ export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): vo
 }
 
 /** Creates the error for a removed node, which shows the message in its `docker info`. */
-export function strangerError(nodeId: NodeId): ClusterError {
+export function removedNodeError(nodeId: NodeId): ClusterError {
   return new ClusterError(
     "forbidden",
     `Node ${nodeId} ${PEER_ERROR_TEXTS.nodeRemoved}: it was removed; run "docker swarm leave --force" and join again`,

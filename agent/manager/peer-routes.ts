@@ -9,18 +9,18 @@
  */
 import type { NodeId } from "../../core/ids.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { DEFAULT_RPC_PORT } from "../host/address.ts";
 import type { WorkerClient } from "../host/worker-client.ts";
-import type { Standing } from "./membership-status.ts";
+import type { MembershipStatus } from "./membership-status.ts";
 
 export type PeerRoutes = {
   /** Sends the Raft thread its peer list and credentials if they have changed. */
-  tell(): void;
+  syncPeers(): void;
   setTls(tls: TlsIdentity): void;
   /** Sends a message for which the Raft thread has no connection. */
   send(to: NodeId, data: Uint8Array): void;
@@ -32,8 +32,8 @@ export type PeerRoutes = {
 
 export function createPeerRoutes(options: {
   nodeId: NodeId;
-  consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
-  standing: Standing;
+  consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
+  standing: MembershipStatus;
   /** See `ManagerOptions`. */
   tls: TlsIdentity | undefined;
   lastKnownAddr(nodeId: NodeId): string | undefined;
@@ -51,7 +51,7 @@ export function createPeerRoutes(options: {
     const peers = standing
       .status()
       .members.filter((member) => member.nodeId !== nodeId)
-      .filter((member) => standing.takesPartWith(member.nodeId))
+      .filter((member) => standing.mayExchangeWith(member.nodeId))
       .map((member) => ({
         nodeId: member.nodeId,
         addr: roaming.addressOf(member.nodeId, member.addr),
@@ -65,13 +65,13 @@ export function createPeerRoutes(options: {
   };
 
   return {
-    tell,
+    syncPeers: tell,
     setTls: (next) => {
       tls = next;
       tell();
     },
     send: (to, data) => {
-      if (!standing.takesPartWith(to)) return;
+      if (!standing.mayExchangeWith(to)) return;
       const member = standing.status().members.find((one) => one.nodeId === to);
       const known = member?.addr ?? options.lastKnownAddr(to) ?? roaming.usualAddressOf(to);
       const addr = known === undefined ? undefined : roaming.addressOf(to, known);

@@ -12,41 +12,44 @@ import { splitAddress } from "../../net/rpc/client.ts";
 import { describe } from "../../net/rpc/connection.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 
-export type Patience = {
+export type ProbeTimeouts = {
   /** Total timeout. It must be below the 10 s after which the server closes an unauthenticated connection. */
   withinMs: number;
   /** Interval between additional, concurrent dials, so that a lost packet does not fail the join. */
   againMs: number;
 };
-const PATIENCE: Patience = { withinMs: 5_000, againMs: 1_000 };
+const PROBE_TIMEOUTS: ProbeTimeouts = { withinMs: 5_000, againMs: 1_000 };
 
-const placeSchema = z.object({
+const probeTargetSchema = z.object({
   addr: z.string().max(255),
   word: z.string().min(1).max(64),
   dialsFrom: z.string().max(255).optional(),
 });
-type Place = z.infer<typeof placeSchema>;
+type ProbeTarget = z.infer<typeof probeTargetSchema>;
 
 /**
  * Resolves once the joining host has been reached.
  * @throws {ClusterError} failed-precondition if it is unreachable; not-leader; or the host's error if it cannot listen.
  */
-export async function reachJoiner(
+export async function probeJoiner(
   joiner: RpcConnection,
-  mustLead: () => void,
-  patience = PATIENCE,
+  requireLeader: () => void,
+  patience = PROBE_TIMEOUTS,
 ): Promise<void> {
-  const place = await askWhere(joiner, patience.withinMs);
+  const place = await requestListener(joiner, patience.withinMs);
   if (!place) return;
-  mustLead();
-  const trouble = await call(place, patience);
-  if (trouble !== undefined) throw unreached(place, joiner.peer.address, trouble);
+  requireLeader();
+  const trouble = await dialUntilToken(place, patience);
+  if (trouble !== undefined) throw unreachableJoinerError(place, joiner.peer.address, trouble);
 }
 
 /** Asks the joining host to listen. Returns undefined if it runs version 0.1.0. */
-async function askWhere(joiner: RpcConnection, timeoutMs: number): Promise<Place | undefined> {
+async function requestListener(
+  joiner: RpcConnection,
+  timeoutMs: number,
+): Promise<ProbeTarget | undefined> {
   try {
-    return placeSchema.parse(await joiner.request("join-listen", {}, { timeoutMs }));
+    return probeTargetSchema.parse(await joiner.request("join-listen", {}, { timeoutMs }));
   } catch (error) {
     if (error instanceof ClusterError && error.code === "not-implemented") return undefined;
     if (!(error instanceof z.ZodError)) throw error;
@@ -58,7 +61,10 @@ async function askWhere(joiner: RpcConnection, timeoutMs: number): Promise<Place
 }
 
 /** Dials the host until it sends the token. Returns undefined on success, or else the last failure. */
-async function call({ addr, word }: Place, patience: Patience): Promise<string | undefined> {
+async function dialUntilToken(
+  { addr, word }: ProbeTarget,
+  patience: ProbeTimeouts,
+): Promise<string | undefined> {
   const { host, port } = splitAddress(addr);
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
   const sockets: Socket[] = [];
@@ -90,7 +96,11 @@ async function call({ addr, word }: Place, patience: Patience): Promise<string |
   }
 }
 
-function unreached({ addr, dialsFrom }: Place, seen: string, trouble: string): ClusterError {
+function unreachableJoinerError(
+  { addr, dialsFrom }: ProbeTarget,
+  seen: string,
+  trouble: string,
+): ClusterError {
   const isTranslated = dialsFrom !== undefined && dialsFrom !== seen;
   const where = isTranslated
     ? `it is behind NAT (its own address is ${dialsFrom}, others see ${seen}), and the managers`

@@ -19,17 +19,17 @@ import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Outcome, Proposal } from "../../core/store/action.ts";
 import { decodeProposal, encodeProposal } from "../../core/store/proposal.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
-import { within } from "../../net/rpc/timeout.ts";
+import { withTimeout } from "../../net/rpc/timeout.ts";
 import { createRecent } from "../host/recent.ts";
 import type { WorkerClient } from "../host/worker-client.ts";
-import type { Applied, ExpectedOutcome } from "./applied.ts";
+import type { ApplyTracker, ExpectedOutcome } from "./applied.ts";
 import { type LeaderWatch, REFUSE_AFTER_MS } from "./leader-watch.ts";
 import type { ReadBarrier } from "./read-barrier.ts";
-import { NO_SPACE, type Standing } from "./membership-status.ts";
+import { NO_SPACE, type MembershipStatus } from "./membership-status.ts";
 
 /** Timeout of a proposal, equal to Docker's swarmRequestTimeout. */
 export const PROPOSE_TIMEOUT_MS = 20_000;
@@ -54,9 +54,9 @@ export type Proposer = {
 
 type ProposerOptions = {
   nodeId: NodeId;
-  consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
-  standing: Standing;
-  applied: Applied;
+  consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
+  standing: MembershipStatus;
+  applied: ApplyTracker;
   barrier: ReadBarrier;
   /** See `ManagerOptions.forwardProposal`. */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
@@ -77,14 +77,14 @@ type Attempt = {
 export function createProposer(options: ProposerOptions): Proposer {
   const { standing, applied, barrier } = options;
   const { watch } = standing;
-  const proposeAsLeader = takeOnce(options);
+  const proposeAsLeader = createDeduplicatingAppender(options);
   let isStopped = false;
 
   const refuseHopeless = ({ isUncertain, deadlineMs }: Attempt) => {
     if (isStopped) throw stoppedError();
     const isHopeless = !isUncertain && (watch.lostMs() ?? 0) >= REFUSE_AFTER_MS;
-    if (performance.now() >= deadlineMs || isHopeless) throw giveUp(watch, isUncertain);
-    if (!isUncertain) standing.refuseOutsideOfRaft();
+    if (performance.now() >= deadlineMs || isHopeless) throw noQuorumError(watch, isUncertain);
+    if (!isUncertain) standing.rejectIfNotInRaft();
   };
 
   const bringToLeader = async ({ data, deadlineMs }: Attempt): Promise<void> => {
@@ -132,7 +132,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     }
     if (!["proposal-dropped", "unavailable", "deadline"].includes(error.code)) {
       // This rejection, for example after a demotion, does not rule out that an earlier attempt was appended.
-      throw attempt.isUncertain ? giveUp(watch, true) : error;
+      throw attempt.isUncertain ? noQuorumError(watch, true) : error;
     }
     // The proposal may have been appended; see the file header.
     attempt.isUncertain = true;
@@ -157,7 +157,7 @@ export function createProposer(options: ProposerOptions): Proposer {
       refuseHopeless(attempt);
       try {
         await bringToLeader(attempt);
-        await within(expected.seen, Math.max(1, deadlineMs - performance.now()), notApplied);
+        await withTimeout(expected.seen, Math.max(1, deadlineMs - performance.now()), notApplied);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         await recover(attempt, error);
@@ -201,10 +201,13 @@ export function createProposer(options: ProposerOptions): Proposer {
  * Appends proposals, deduplicating them by ID within a term. A proposal is resent if its response is lost, and a
  * barrier in the same term cannot tell whether it will still commit.
  */
-function takeOnce({ consensus, standing }: ProposerOptions): Proposer["proposeAsLeader"] {
+function createDeduplicatingAppender({
+  consensus,
+  standing,
+}: ProposerOptions): Proposer["proposeAsLeader"] {
   const taken = createRecent<{ term: number; work: Promise<RaftIndex> }>(TAKEN_MIN);
   const append = async (data: Uint8Array, term: number): Promise<RaftIndex> => {
-    standing.refuseWithoutSpace();
+    standing.rejectIfDiskLow();
     const limits = { timeoutMs: PROPOSE_TIMEOUT_MS };
     const answer = await consensus.request({ type: "propose", data, term }, limits);
     assert(answer.type === "committed", "unexpected response to propose");
@@ -237,7 +240,7 @@ function proposalIdOf(data: Uint8Array): string {
 const PROPOSAL_ID_BYTES = 64;
 
 /** Awaits `work`, but rejects as soon as the leader changes, because a stalled leader may never respond. */
-async function whileLeading(standing: Standing, leaderId: NodeId, work: Promise<void>) {
+async function whileLeading(standing: MembershipStatus, leaderId: NodeId, work: Promise<void>) {
   const { promise: deposed, reject } = Promise.withResolvers<never>();
   const end = standing.listen(() => {
     const now = standing.status().leaderId;
@@ -261,7 +264,7 @@ function stoppedError(): ClusterError {
 
 const notApplied = () => new ClusterError("deadline", "The proposal was not applied in time");
 
-function giveUp(watch: LeaderWatch, isUncertain: boolean): ClusterError {
+function noQuorumError(watch: LeaderWatch, isUncertain: boolean): ClusterError {
   const error = watch.error();
   if (!isUncertain) return error;
   const text = `${error.message}. It is unknown whether the change was made: check, and retry if necessary`;

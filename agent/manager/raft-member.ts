@@ -3,7 +3,7 @@ import { ClusterError, isSystemError } from "../../core/errors.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { Logger } from "../host/logger.ts";
 import type { AskManagers } from "./ask-managers.ts";
-import type { DataKeyKeeper } from "./data-key-controller.ts";
+import type { DataKeyController } from "./data-key-controller.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
@@ -19,12 +19,12 @@ const RAFT_CHECK_MS = 5_000;
 
 type Parts = { manager: Manager; rpc: ManagerRpc };
 
-export type RaftMemberPorts = {
+export type RaftMemberDeps = {
   me: () => { nodeId: string; advertiseAddr: string };
   otherManagers: () => ManagerAddress[];
   ask: AskManagers;
   /** Absent in the simulator, which encrypts nothing. */
-  keys?: DataKeyKeeper;
+  keys?: DataKeyController;
   log: Logger;
 };
 
@@ -44,7 +44,7 @@ export type RaftMember = {
  * Creates the membership keeper. The manager is passed to each call, because it is recreated when the node's role
  * changes.
  */
-export function createRaftMember(ports: RaftMemberPorts): RaftMember {
+export function createRaftMember(ports: RaftMemberDeps): RaftMember {
   const { keys, log } = ports;
 
   /**

@@ -5,14 +5,14 @@
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
 } from "../../core/threads/protocol.ts";
 import type { WorkerClient } from "../host/worker-client.ts";
-import type { Applied } from "./applied.ts";
+import type { ApplyTracker } from "./applied.ts";
 import { REFUSE_AFTER_MS, STALE_AFTER_MS } from "./leader-watch.ts";
-import type { Standing } from "./membership-status.ts";
+import type { MembershipStatus } from "./membership-status.ts";
 
 /** Timeout of one ReadIndex round. An election normally takes less than half of it. */
 const READ_TIMEOUT_MS = 10_000;
@@ -30,9 +30,9 @@ export type ReadBarrier = {
 };
 
 export function createReadBarrier(options: {
-  consensus: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
-  standing: Standing;
-  applied: Applied;
+  consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
+  standing: MembershipStatus;
+  applied: ApplyTracker;
 }): ReadBarrier {
   const { consensus, standing, applied } = options;
   const { watch } = standing;
@@ -63,8 +63,8 @@ export function createReadBarrier(options: {
   return {
     round,
     pass: async (mayBeStale) => {
-      standing.refuseAside();
-      if (!mayBeStale) standing.refuseOutsideOfRaft();
+      standing.rejectIfWithdrawn();
+      if (!mayBeStale) standing.rejectIfNotInRaft();
       const lost = leaderless.wait(mayBeStale ? STALE_AFTER_MS : REFUSE_AFTER_MS);
       let isOver = false;
       const attempted = attempt(() => isOver);
@@ -109,7 +109,7 @@ function sharedRounds(run: () => Promise<void>): () => Promise<void> {
 }
 
 /** Provides timeouts that fire once there has been no leader for a given time. */
-function watchLeaderless({ watch, listen }: Standing) {
+function watchLeaderless({ watch, listen }: MembershipStatus) {
   const waiters = new Set<{ afterMs: number; resolve(lostMs: number): void }>();
   let timer: Timer | undefined;
   const look = () => {

@@ -7,7 +7,7 @@
  * 3. state.db is deleted, and `raft.rebuild` is renamed to `raft.damaged` for inspection.
  * 4. The manager starts with an empty log and joins as a learner, then as a voter.
  *
- * If step 2 is impossible, `--force-new-cluster` can continue from the readable part of the log (`takeLogBack`) or from
+ * If step 2 is impossible, `--force-new-cluster` can continue from the readable part of the log (`restoreLog`) or from
  * state.db.
  *
  * After a crash the rebuild resumes at the next start: step 2 is idempotent, and an empty log without the marker is an
@@ -38,7 +38,7 @@ export function putLogAside(dataDir: string): void {
 }
 
 /** Aborts the rebuild and moves the corrupt log back. */
-export function takeLogBack(dataDir: string): void {
+export function restoreLog(dataDir: string): void {
   rmSync(join(dataDir, LOG_DIR), { recursive: true, force: true });
   renameSync(join(dataDir, PENDING_DIR), join(dataDir, LOG_DIR));
 }

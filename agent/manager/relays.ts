@@ -17,9 +17,9 @@ import type { Manager } from "./manager.ts";
 /** Number of sessions that the leader always holds directly. */
 export const DIRECT_MIN = 64;
 /** A large cluster counts as small again at this many nodes. The hysteresis prevents flapping. */
-const LARGE_AGAIN_BELOW = 48;
+const SMALL_AGAIN_AT = 48;
 /** Interval between checks of the cluster size. */
-const LOOK_PERIOD_MS = 5_000;
+const CHECK_PERIOD_MS = 5_000;
 
 type OpenSession = NonNullable<RpcHandlers["session-open"]>;
 type IssueCertificate = NonNullable<RpcHandlers["issue-certificate"]>;
@@ -51,7 +51,7 @@ export function relaysOf(manager: Manager, rpc: ManagerRpc, options: RelaysOptio
     sessionCount: rpc.count,
     admitManager: rpc.admitManager,
     notLeader: rpc.notLeader,
-    countAsHeard: rpc.countAsHeard,
+    creditHeartbeats: rpc.creditHeartbeats,
   });
 }
 
@@ -68,7 +68,7 @@ export function createRelays(
     admitManager(connection: RpcConnection): void;
     notLeader(): ClusterError;
     /** Credits a heartbeat to nodes whose relay has stalled, so that they are not marked down. */
-    countAsHeard(nodes: RpcConnection[]): void;
+    creditHeartbeats(nodes: RpcConnection[]): void;
   },
 ): Relays {
   const { ownId, status, notLeader } = options;
@@ -79,7 +79,7 @@ export function createRelays(
       options.admitManager(connection);
     },
     serving: options.serving,
-    onSilent: options.countAsHeard,
+    onSilent: options.creditHeartbeats,
   });
   /** Returns the follower with the fewest relayed sessions, if it has fewer than the leader holds directly. */
   const lighter = () => {
@@ -97,7 +97,7 @@ export function createRelays(
   let isCounted = false;
   let joinCount = 0;
   const follow = () => {
-    if (!isCounted) isLarge = options.nodeCount() > (isLarge ? LARGE_AGAIN_BELOW : DIRECT_MIN);
+    if (!isCounted) isLarge = options.nodeCount() > (isLarge ? SMALL_AGAIN_AT : DIRECT_MIN);
     isCounted = true;
     const { isLeader, leaderId, members } = status();
     // A manager behind NAT does not relay, because it sees different source addresses than the leader.
@@ -108,7 +108,7 @@ export function createRelays(
     const leader = members.find(({ nodeId }) => nodeId === leaderId && nodeId !== ownId);
     if (leader) relay.follow({ nodeId: leader.nodeId, addr: leader.addr });
   };
-  const timer = setInterval(follow, LOOK_PERIOD_MS);
+  const timer = setInterval(follow, CHECK_PERIOD_MS);
   /** Wraps `open` so that a session is opened here, relayed or redirected. */
   const spread =
     (open: OpenSession): OpenSession =>

@@ -9,7 +9,7 @@ import { clusterLevel } from "../../core/store/levels.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcMethods, RpcNotes } from "../../net/rpc/methods.ts";
 import { noteToAll } from "../../net/rpc/relayed.ts";
-import { tickOfSession } from "../../net/rpc/keepalive.ts";
+import { sessionKeepaliveMs } from "../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../host/logger.ts";
@@ -19,7 +19,7 @@ import type { Manager } from "./manager.ts";
 
 const REPORT_TIMEOUT_MS = 10_000;
 
-type HeldSession = {
+type NodeSession = {
   nodeId: NodeId;
   connection: RpcConnection;
   /** The generation last sent. A node that does not reach it has lost a message. */
@@ -30,7 +30,7 @@ type HeldSession = {
   isPartial?: boolean;
 };
 
-export type HeldSessions = {
+export type NodeSessions = {
   handlers: Pick<RpcHandlers, "session-open" | "heartbeat" | "report-status" | "farewell">;
   onAssignmentsApplied(
     connection: RpcConnection,
@@ -44,10 +44,10 @@ export type HeldSessions = {
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
   count(): number;
   /** Credits a heartbeat to these nodes, whose own heartbeats are stuck at a relay. */
-  countAsHeard(connections: readonly RpcConnection[]): void;
+  creditHeartbeats(connections: readonly RpcConnection[]): void;
 };
 
-export function holdSessions(options: {
+export function createNodeSessions(options: {
   manager: Manager;
   callers: Callers;
   /** Returns the managers that a node may connect to. */
@@ -55,16 +55,16 @@ export function holdSessions(options: {
   vault: Vault | undefined;
   random: Random;
   log: Logger;
-}): HeldSessions {
+}): NodeSessions {
   const { manager, callers, namedManagers, vault, log } = options;
   /** Open sessions by ID. Bounded by the server's connection limit. */
-  const sessions = new Map<string, HeldSession>();
+  const sessions = new Map<string, NodeSession>();
   const forgetOf = (nodeId: NodeId) => {
     for (const [id, held] of sessions) if (held.nodeId === nodeId) sessions.delete(id);
   };
   /** @throws {ClusterError} not-found if the session has ended or belongs to another node. */
-  const mustHold = (sessionId: string, connection: RpcConnection): HeldSession => {
-    callers.mustLead();
+  const mustHold = (sessionId: string, connection: RpcConnection): NodeSession => {
+    callers.requireLeader();
     const nodeId = callers.idOf(connection);
     const held = sessions.get(sessionId);
     if (held?.nodeId === nodeId) return held;
@@ -77,7 +77,8 @@ export function holdSessions(options: {
     held.generation += 1;
     if (held.toldManagers !== undefined) {
       for (const { kind, body } of output.message.put) {
-        if (kind === "settings") held.connection.setTick(tickOfSession(body.heartbeatPeriodMs));
+        if (kind === "settings")
+          held.connection.setTick(sessionKeepaliveMs(body.heartbeatPeriodMs));
       }
     }
     const message = vault
@@ -104,7 +105,7 @@ export function holdSessions(options: {
         { description, dataPathAddr, held, mayBeQuiet = false, dialsFrom, advertiseAddr = "" },
         connection,
       ) => {
-        callers.mustLead();
+        callers.requireLeader();
         const { id: nodeId } = await callers.node(connection);
         const { peer, level, peerAheadMs } = connection;
         const sessionId = Buffer.from(options.random.bytes(16)).toString("hex");
@@ -119,7 +120,7 @@ export function holdSessions(options: {
           type: "session-open",
           nodeId,
           sessionId,
-          description: seenFrom(description, { seen: peer.address, dialsFrom, advertiseAddr }),
+          description: withNatInfo(description, { seen: peer.address, dialsFrom, advertiseAddr }),
           addr: peer.address,
           dataPathAddr,
           level,
@@ -134,7 +135,7 @@ export function holdSessions(options: {
         const opened = sessions.get(sessionId);
         if (opened && mayBeQuiet) {
           opened.toldManagers = JSON.stringify(managers);
-          connection.setTick(tickOfSession(heartbeatPeriodMs));
+          connection.setTick(sessionKeepaliveMs(heartbeatPeriodMs));
         }
         return {
           sessionId,
@@ -164,7 +165,7 @@ export function holdSessions(options: {
         return {};
       },
       farewell: async ({ farewell: word, isUpgrade }, connection) => {
-        callers.mustLead();
+        callers.requireLeader();
         const farewell = isUpgrade && word === "restarts" ? "upgrades" : word;
         const { id: nodeId } = await callers.node(connection);
         forgetOf(nodeId);
@@ -186,7 +187,7 @@ export function holdSessions(options: {
       for (const held of sessions.values()) if (held.isPartial) held.connection.close();
     },
     count: () => sessions.size,
-    countAsHeard: (connections) => {
+    creditHeartbeats: (connections) => {
       const spared = new Set(connections);
       for (const [sessionId, { nodeId, connection }] of sessions) {
         if (!spared.has(connection)) continue;
@@ -202,7 +203,7 @@ export function holdSessions(options: {
  * Marks a node as behind NAT if its connection arrives from another address than it dialed from. Only the manager can
  * observe this, so the node's own claim is dropped.
  */
-function seenFrom(
+function withNatInfo(
   { behind: _claimed, isLetThrough: _claimedToo, ...description }: NodeDescription,
   by: { seen: string; dialsFrom: string | undefined; advertiseAddr: string },
 ): NodeDescription {
@@ -214,7 +215,7 @@ function seenFrom(
 }
 
 function sendShared(
-  sessions: ReadonlyMap<string, HeldSession>,
+  sessions: ReadonlyMap<string, NodeSession>,
   { steps, sessionIds }: Extract<StateOutput, { type: "shared" }>,
 ): void {
   const all = sessionIds.flatMap((id) => sessions.get(id) ?? []);

@@ -105,12 +105,12 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
     const wrong = theirs.filter(({ digest }) => digest !== right);
     for (const { peer } of wrong) {
       log.error({ manager: peer.nodeId, index }, "A manager's state differs from the others'");
-      await options.ask(peer, "state-differs", { index, digest: right }).catch(ignoreRefusal);
+      await options.ask(peer, "state-differs", { index, digest: right }).catch(ignoreClusterError);
     }
     const differing = wrong.map(({ peer }) => peer.nodeId);
     if (own !== right) {
       differing.push(nodeId);
-      await manager.transferLeadership().catch(ignoreRefusal);
+      await manager.transferLeadership().catch(ignoreClusterError);
       options.onDiffers(index);
     }
     return { index, compared: [nodeId, ...theirs.map(({ peer }) => peer.nodeId)], differing };
@@ -123,7 +123,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
     if (manager.readLocal((view) => view.index) === checkedIndex) return;
     isComparing = true;
     compare()
-      .catch(ignoreRefusal)
+      .catch(ignoreClusterError)
       .finally(() => {
         isComparing = false;
       });
@@ -169,6 +169,6 @@ function prevailing(leaders: string, all: readonly string[]): string {
 }
 
 /** Ignores expected failures, because the next comparison finds the same difference. */
-function ignoreRefusal(error: unknown): void {
+function ignoreClusterError(error: unknown): void {
   if (!(error instanceof ClusterError)) throw error;
 }

@@ -4,19 +4,24 @@ import type { RaftStatus } from "../../core/threads/protocol.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { ManagerMethod, RpcMethods } from "../../net/rpc/methods.ts";
-import type { LogPorts } from "../logs/collect.ts";
+import type { LogDeps } from "../logs/collect.ts";
 import { openLogLink } from "../logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
 import { planRotation } from "../sealing/data-keys.ts";
 import { LOCKED } from "../sealing/lock.ts";
 import { CONNECT_TIMEOUT_MS, reportBug } from "./host-deps.ts";
-import type { Life } from "./lifecycle/context.ts";
+import type { Lifecycle } from "./lifecycle/context.ts";
 import { nodeCounts, renderMetrics } from "./metrics.ts";
-import { askForStatus, managerStatus, noteBackup, statusOf } from "./lifecycle/manager-status.ts";
-import { localPartsOf, type NodeHost, sessionOf } from "./lifecycle/node-host.ts";
-import type { ApiPorts, LocalNode } from "./lifecycle/node-api.ts";
+import {
+  collectManagerReports,
+  managerStatus,
+  recordBackupTime,
+  statusOf,
+} from "./lifecycle/manager-status.ts";
+import { localComponentsOf, type NodeHost, sessionOf } from "./lifecycle/node-host.ts";
+import type { ApiDeps, LocalNode } from "./lifecycle/node-api.ts";
 import { IS_PREPARING, IS_WORKER, NOT_IN_SWARM } from "./lifecycle/errors.ts";
-import { identityOf, type ManagerParts, managerOf, type Member } from "./lifecycle/state.ts";
+import { identityOf, type ManagerComponents, managerOf, type Member } from "./lifecycle/state.ts";
 
 /** How long a request waits for a lifecycle step in progress, such as startup or promotion. */
 const START_WAIT_MS = 5_000;
@@ -25,13 +30,13 @@ const FIND_TIMEOUT_MS = 3_000;
 const CONNECTIONS_TIMEOUT_MS = 6_000;
 
 /** The calls that change the node's cluster membership or lock state. */
-export type LifeSteps = Pick<ApiPorts, "init" | "join" | "leave" | "unlock" | "restore">;
+export type LifecycleSteps = Pick<ApiDeps, "init" | "join" | "leave" | "unlock" | "restore">;
 
-export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): ApiPorts {
+export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleSteps): ApiDeps {
   const { options, vault, attachments, clusterEvents, specVersions } = host;
   const mustManage = () => managingMember(life, host);
   const node = () => statusOf(life, host);
-  const callLeader: ApiPorts["callLeader"] = async (method, params, limits) =>
+  const callLeader: ApiDeps["callLeader"] = async (method, params, limits) =>
     callOnLeader(await mustManage(), method, params, limits);
   return {
     ...steps,
@@ -56,13 +61,17 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
     clusterStatus: async () => clusterStatus(await mustManage()),
     managers: async () => {
       const { member, parts } = await mustManage();
-      return askForStatus(member, parts.manager.status().members, managerStatus(host, node()));
+      return collectManagerReports(
+        member,
+        parts.manager.status().members,
+        managerStatus(host, node()),
+      );
     },
     attach: attachments.attach,
-    keepsNetworkOf: async (id) => (await localPartsOf(life.now)?.keepsNetworkOf(id)) ?? false,
+    keepsNetworkOf: async (id) => (await localComponentsOf(life.now)?.keepsNetworkOf(id)) ?? false,
     attached: attachments.settle,
     refreshContainerDns: async (isAttached) =>
-      localPartsOf(life.now)?.refreshContainerDns(isAttached),
+      localComponentsOf(life.now)?.refreshContainerDns(isAttached),
     resolvConfs: host.resolvConfs,
     findNetwork: async (ref) => {
       const managers = identityOf(life.now.state)?.managers ?? [];
@@ -72,8 +81,8 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
       host.changeListeners.add(handler);
       return () => void host.changeListeners.delete(handler);
     },
-    note: (entry) => managerOf(life.now.state)?.beside.journal?.write(entry),
-    journal: async (span) => (await mustManage()).parts.beside.journal?.read(span) ?? [],
+    writeEventLog: (entry) => managerOf(life.now.state)?.services.eventLog?.write(entry),
+    readEventLog: async (span) => (await mustManage()).parts.services.eventLog?.read(span) ?? [],
     openLine: async (nodeId) => (await mustManage()).parts.streams.open(nodeId, "http"),
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
@@ -82,15 +91,15 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
       const parts = managerOf(state);
       const manager = state.type === "member" && parts ? { ...parts, pool: state.pool } : { why };
       const { nodeId } = state.identity;
-      const { createAskDoctor } = await import("../doctor/ask.ts");
-      return createAskDoctor({ doctor: host.doctor, nodeId, manager }).examine(ref);
+      const { createDoctorRouter } = await import("../doctor/ask.ts");
+      return createDoctorRouter({ doctor: host.doctor, nodeId, manager }).examine(ref);
     },
     callLeader,
     connections: async () =>
       (await callLeader("net-connections", {}, { timeoutMs: CONNECTIONS_TIMEOUT_MS })).nodes,
     use: async (params) => (await callLeader("use", params)).nodes,
     backup: async () => backup(host, await mustManage()),
-    logs: logPorts(life, host),
+    logs: logDeps(life, host),
     rotateDataKey: async () => {
       const { manager } = (await mustManage()).parts;
       const cluster = await manager.read((view) => view.cluster());
@@ -115,13 +124,16 @@ export function createApiPorts(life: Life, host: NodeHost, steps: LifeSteps): Ap
   };
 }
 
-type Managing = { member: Member; parts: ManagerParts };
+type Managing = { member: Member; parts: ManagerComponents };
 
 /**
  * Returns this node's running manager, waiting briefly if the agent is still starting.
  * @throws {ClusterError} unavailable, with Docker's message, if the node is not a running manager.
  */
-async function managingMember({ now, ports, exclusive }: Life, host: NodeHost): Promise<Managing> {
+async function managingMember(
+  { now, deps: ports, exclusive }: Lifecycle,
+  host: NodeHost,
+): Promise<Managing> {
   const found = (): Managing | undefined => {
     const parts = managerOf(now.state);
     return parts && now.state.type === "member" ? { member: now.state, parts } : undefined;
@@ -170,7 +182,7 @@ async function callOnLeader<M extends ManagerMethod>(
   limits: { timeoutMs?: number } | undefined,
 ): Promise<RpcMethods[M]["result"]> {
   const { isLeader, leaderId, members } = parts.manager.status();
-  const { methods } = parts.beside;
+  const { methods } = parts.services;
   if (isLeader && methods) return methods[method](params);
   const leader = members.find((one) => one.nodeId === leaderId);
   if (!leader) throw new ClusterError("unavailable", "The cluster has no leader at the moment");
@@ -198,7 +210,7 @@ async function backup(
     if (mark) mark.stale = staleness;
   });
   const nowMs = clock.nowMs();
-  noteBackup(dataDir, nowMs);
+  recordBackupTime(dataDir, nowMs);
   return encodeBackup({
     header: {
       createdAt: new Date(nowMs).toISOString(),
@@ -213,7 +225,7 @@ async function backup(
   });
 }
 
-function logPorts(life: Life, host: NodeHost): LogPorts {
+function logDeps(life: Lifecycle, host: NodeHost): LogDeps {
   return {
     link: async () => {
       const { member, parts } = await managingMember(life, host);
@@ -221,7 +233,7 @@ function logPorts(life: Life, host: NodeHost): LogPorts {
         selfId: member.identity.nodeId,
         local: host.logSource.open,
         openStream: (nodeId) => parts.streams.open(nodeId, "logs"),
-        relay: parts.beside.logs,
+        relay: parts.services.logs,
         leader: () => {
           const { leaderId, members } = parts.manager.status();
           return members.find((one) => one.nodeId === leaderId);
@@ -247,8 +259,12 @@ function logPorts(life: Life, host: NodeHost): LogPorts {
   };
 }
 
-async function metrics({ now }: Life, { options }: NodeHost, node: LocalNode): Promise<string> {
-  const local = localPartsOf(now);
+async function metrics(
+  { now }: Lifecycle,
+  { options }: NodeHost,
+  node: LocalNode,
+): Promise<string> {
+  const local = localComponentsOf(now);
   const manager = managerOf(now.state)?.manager;
   const meshStatus = await local?.askMesh("status", ASK_TIMEOUT_MS);
   // Reading the kernel's counters may time out; serve the other metrics anyway.

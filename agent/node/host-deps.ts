@@ -14,14 +14,14 @@ import { saveIdentity } from "../host/identity.ts";
 import { serveOver } from "../logs/legacy-notes.ts";
 import { serveLogs } from "../logs/protocol.ts";
 import { serveQueries } from "../manager/ask-nodes.ts";
-import { createDataKeyKeeper } from "../manager/data-key-controller.ts";
+import { createDataKeyController } from "../manager/data-key-controller.ts";
 import { clearForRebuild, isRebuildPending, putLogAside } from "../manager/rebuild.ts";
 import { dialManager, streamHandlers } from "../streams/streams.ts";
 import { createCertificateSigner } from "../sealing/certificate-signer.ts";
-import { ceaseManaging, removeManagerState } from "./lifecycle/demote.ts";
-import { createCertificateKeeper } from "./certificates/certificate.ts";
-import type { LifeNow, LifePorts, NodeFiles } from "./lifecycle/context.ts";
-import type { ManagerPorts } from "./manager-deps.ts";
+import { removeManagerData, removeManagerState } from "./lifecycle/demote.ts";
+import { createCertificateRenewer } from "./certificates/certificate.ts";
+import type { LifecycleState, LifecycleDeps, NodeFiles } from "./lifecycle/context.ts";
+import type { ManagerDeps } from "./manager-deps.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { managerOf, type Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
@@ -33,11 +33,11 @@ const CONNECT_TIMEOUT_MS_MAX = 8_000;
 /** Maximum number of addresses with a raised timeout. */
 const SLOW_MAX = 64;
 
-export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
+export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDeps {
   const { vault } = host;
   const { log } = host.options;
   const tls = () => (now.state.type === "member" ? now.state.tls : undefined);
-  const patiently = createPatience();
+  const patiently = createAdaptiveTimeout();
   const sign = createCertificateSigner({
     vault,
     tls,
@@ -45,8 +45,8 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
     nowMs: () => clusterTimeMs(tls()?.clock),
   });
   /** Imported when a manager's threads first start, so that workers never load the module. */
-  let managerPorts: ManagerPorts | undefined;
-  const ofManager = (): ManagerPorts => {
+  let managerPorts: ManagerDeps | undefined;
+  const ofManager = (): ManagerDeps => {
     assert(managerPorts !== undefined, "A manager's threads start before its other parts");
     return managerPorts;
   };
@@ -54,9 +54,9 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
     files: nodeFiles(host),
     levels: { max: OWN_LEVEL, of: clusterLevel },
     readCertificate: ({ certificatePem }) => readCertificate(certificatePem),
-    keepCertificate: createCertificateKeeper,
+    createCertificateRenewer: createCertificateRenewer,
     sign,
-    keepDataKeys: (ports) => createDataKeyKeeper({ ...ports, vault }),
+    createDataKeyController: (ports) => createDataKeyController({ ...ports, vault }),
     createPool: (ports) => createPool({ ...ports, connect: host.clock.connect }),
     connect: async (member, addr) => {
       const connection = await patiently(addr, (timeoutMs) =>
@@ -81,18 +81,18 @@ export function createHostPorts(host: NodeHost, now: LifeNow): LifePorts {
       host.encryption.take(message);
     },
     startThreads: async (member, ports) => {
-      const { createManagerPorts } = await import("./manager-deps.ts");
-      managerPorts ??= createManagerPorts(host, sign);
+      const { createManagerDeps } = await import("./manager-deps.ts");
+      managerPorts ??= createManagerDeps(host, sign);
       return managerPorts.startThreads(member, ports);
     },
     serve: (...given) => ofManager().serve(...given),
-    startBeside: (...given) => ofManager().startBeside(...given),
+    startServices: (...given) => ofManager().startServices(...given),
     listen: (...given) => ofManager().listen(...given),
   };
 }
 
 /** Returns a connect wrapper that doubles an address's timeout each time it expires. */
-export function createPatience() {
+export function createAdaptiveTimeout() {
   const timeouts = new Map<string, number>();
   return async <T>(addr: string, connect: (timeoutMs: number) => Promise<T>): Promise<T> => {
     const timeoutMs = timeouts.get(addr) ?? CONNECT_TIMEOUT_MS;
@@ -138,7 +138,8 @@ function nodeFiles({ dataDir, lock, vault, reseal }: NodeHost): NodeFiles {
       savePki(dataDir, tls, lock.files);
     },
     removeManagerState: () => removeManagerState(dataDir),
-    ceaseManaging: ({ tls }) => ceaseManaging(dataDir, { vault, lock, reseal: () => reseal(tls) }),
+    removeManagerData: ({ tls }) =>
+      removeManagerData(dataDir, { vault, lock, reseal: () => reseal(tls) }),
     isRebuildPending: () => isRebuildPending(dataDir),
     putLogAside: () => putLogAside(dataDir),
     clearForRebuild: () => clearForRebuild(dataDir),

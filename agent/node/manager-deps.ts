@@ -4,7 +4,7 @@
  */
 import { join } from "node:path";
 import { startRpcServer } from "../../net/rpc/server.ts";
-import { createAskDoctor } from "../doctor/ask.ts";
+import { createDoctorRouter } from "../doctor/ask.ts";
 import { DEFAULT_RPC_PORT, parseHostPort } from "../host/address.ts";
 import { ballastPathOf } from "../manager/disk-space.ts";
 import { watchManagerDisk } from "../manager/manager-disk.ts";
@@ -13,21 +13,24 @@ import { type Manager, startManager } from "../manager/manager.ts";
 import { explainTakenPort } from "../manager/taken-port.ts";
 import type { SignCertificate } from "../sealing/certificate-signer.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
-import { startBeside } from "./manager-services.ts";
+import { startManagerServices } from "./manager-services.ts";
 import { textOf } from "./host-deps.ts";
-import type { LifePorts, ThreadsOptions } from "./lifecycle/context.ts";
+import type { LifecycleDeps, ThreadsOptions } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
 
-export type ManagerPorts = Pick<LifePorts, "startThreads" | "serve" | "startBeside" | "listen">;
+export type ManagerDeps = Pick<
+  LifecycleDeps,
+  "startThreads" | "serve" | "startServices" | "listen"
+>;
 
-export function createManagerPorts(host: NodeHost, sign: SignCertificate): ManagerPorts {
+export function createManagerDeps(host: NodeHost, sign: SignCertificate): ManagerDeps {
   const { options, vault, doctor } = host;
   const { log, random } = options;
   return {
     startThreads: (member, ports) => startThreads(host, member, ports),
     serve: (_life, member, manager) => {
-      const { formation } = options;
+      const { bootstrap: formation } = options;
       const { nodeId } = member.identity;
       const rpc: ManagerRpc = managerRpc({
         manager,
@@ -39,12 +42,12 @@ export function createManagerPorts(host: NodeHost, sign: SignCertificate): Manag
         ...(formation ? { form: formation.answer } : {}),
         netDoctor: (ref) => {
           const parts = { manager, rpc, pool: member.pool };
-          return createAskDoctor({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
+          return createDoctorRouter({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
         },
       });
       return rpc;
     },
-    startBeside: (life, member, parts) => startBeside(life, host, member, parts),
+    startServices: (life, member, parts) => startManagerServices(life, host, member, parts),
     listen: async ({ identity, tls }, ports) => {
       const { host: address, port } = parseHostPort(
         identity.listenAddr,

@@ -3,17 +3,17 @@
  * routes call them directly.
  */
 import { fanOutHandlers } from "../manager/ask-nodes.ts";
-import type { Life } from "./lifecycle/context.ts";
+import type { Lifecycle } from "./lifecycle/context.ts";
 import { managerStatus, statusOf } from "./lifecycle/manager-status.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
-import type { ManagerMethods, ManagerParts, Member } from "./lifecycle/state.ts";
+import type { ManagerMethods, ManagerComponents, Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
 
 export function managerMethods(
-  life: Life,
+  life: Lifecycle,
   host: NodeHost,
   member: Member,
-  { manager, rpc }: Pick<ManagerParts, "manager" | "rpc">,
+  { manager, rpc }: Pick<ManagerComponents, "manager" | "rpc">,
 ): ManagerMethods {
   return {
     "manager-status": async () => managerStatus(host, statusOf(life, host)),

@@ -5,30 +5,30 @@
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
-import { keepJournal } from "../event-log/event-log.ts";
+import { openEventLog } from "../event-log/event-log.ts";
 import { createLogRelay } from "../logs/legacy-relay.ts";
-import { startLevelKeeper } from "../manager/level-controller.ts";
+import { startLevelController } from "../manager/level-controller.ts";
 import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { startMeshKeys } from "../manager/mesh-keys.ts";
 import { startStateCheck } from "../manager/state-check.ts";
-import { keepLock } from "../sealing/lock.ts";
+import { startLockController } from "../sealing/lock.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
-import type { Life } from "./lifecycle/context.ts";
+import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { rebuildState } from "./lifecycle/rebuilding.ts";
-import type { Beside, ManagerMethods, Member } from "./lifecycle/state.ts";
+import type { ManagerServices, ManagerMethods, Member } from "./lifecycle/state.ts";
 import { managerMethods } from "./manager-methods.ts";
 
 /** Timeout for another manager's state digest. It may first have to apply a long backlog. */
 const DIGEST_TIMEOUT_MS = 15_000;
 
-export function startBeside(
-  life: Life,
+export function startManagerServices(
+  life: Lifecycle,
   host: NodeHost,
   member: Member,
   { manager, rpc }: { manager: Manager; rpc: ManagerRpc },
-): Beside {
+): ManagerServices {
   const { log, random, exclusive } = life;
   const { vault, lock, clusterEvents, specVersions, taskListeners, changeListeners } = host;
   const check = startStateCheck({
@@ -40,7 +40,7 @@ export function startBeside(
     onDiffers: (index) => rebuildState(life, member, index),
     log: log.child({ component: "state-check" }),
   });
-  const lockKeeper = keepLock({
+  const lockKeeper = startLockController({
     lock,
     vault,
     manager,
@@ -54,8 +54,8 @@ export function startBeside(
     random,
     log: log.child({ component: "mesh-keys" }),
   });
-  const level = startLevelKeeper({ manager, log: log.child({ component: "level" }) });
-  const journal = keepJournal({
+  const level = startLevelController({ manager, log: log.child({ component: "level" }) });
+  const eventLog = openEventLog({
     dir: join(host.dataDir, "state"),
     storageKey: loadStorageKey(host.dataDir, lock.files),
     events: clusterEvents,
@@ -85,7 +85,7 @@ export function startBeside(
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
-      journal.take(output.changes);
+      eventLog.take(output.changes);
       for (const listener of changeListeners) listener(output.changes);
       specVersions.take(output.changes);
       if (output.changes.some(({ table }) => table === "task" || table === "service"))
@@ -96,14 +96,14 @@ export function startBeside(
       vault.follow(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
     statusChanged: clusterEvents.takeStatus,
-    journal,
+    eventLog,
     stop: async () => {
       for (const part of [level, check, meshKeys, lockKeeper]) part.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();
       for (const listener of changeListeners) listener();
-      await journal.close();
+      await eventLog.close();
     },
   };
 }

@@ -2,7 +2,7 @@
  * Renders the node's metrics in the Prometheus text format 0.0.4. They are collected on request from local state, so
  * they need no quorum.
  */
-import { nodesInWave } from "../../core/dispatcher/absence.ts";
+import { massDisconnectedNodes } from "../../core/dispatcher/absence.ts";
 import type { NodeState } from "../../core/objects/node.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -29,7 +29,7 @@ export type NodeCounts = { states: Record<NodeState, number>; inWave: number };
 export function nodeCounts(view: ClusterView): NodeCounts {
   const states = { ready: 0, unknown: 0, disconnected: 0, down: 0 };
   for (const node of view.nodes()) states[node.status.state] += 1;
-  return { states, inWave: nodesInWave(view).length };
+  return { states, inWave: massDisconnectedNodes(view).length };
 }
 
 type Labels = Record<string, string>;

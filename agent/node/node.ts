@@ -8,23 +8,23 @@
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { Farewell } from "../../core/dispatcher/absence.ts";
+import type { ShutdownReason } from "../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../core/errors.ts";
-import { isOtherFormat } from "../../core/other-format.ts";
+import { isUnsupportedFormatError } from "../../core/other-format.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { loadPki } from "../../net/pki/store.ts";
 import { watchAddresses } from "../host/address.ts";
 import { loadIdentity, removeIdentity, saveIdentity } from "../host/identity.ts";
-import { waitForRoom } from "../manager/manager-disk.ts";
+import { waitForDiskSpace } from "../manager/manager-disk.ts";
 import { logNodeStates } from "../manager/node-log.ts";
 import { LOCKED } from "../sealing/lock.ts";
-import { createApiPorts } from "./api-deps.ts";
+import { createApiDeps } from "./api-deps.ts";
 import { reasonToStop } from "./session/shutdown-notice.ts";
-import { goOn, stopLife } from "./lifecycle/resume.ts";
-import { createHostPorts } from "./host-deps.ts";
+import { resumeMember, stopNode } from "./lifecycle/resume.ts";
+import { createHostDeps } from "./host-deps.ts";
 import { joinCluster } from "./lifecycle/join.ts";
 import { leaveCluster } from "./lifecycle/leave.ts";
-import { createLifeCore, type Life } from "./lifecycle/context.ts";
+import { createLifecycleCore, type Lifecycle } from "./lifecycle/context.ts";
 import { endMembership } from "./lifecycle/member.ts";
 import {
   createNodeHost,
@@ -33,24 +33,24 @@ import {
   sessionOf,
 } from "./lifecycle/node-host.ts";
 import { followAddress, withAddress } from "./lifecycle/own-address.ts";
-import type { ApiPorts, InitRequest } from "./lifecycle/node-api.ts";
+import type { ApiDeps, InitRequest } from "./lifecycle/node-api.ts";
 import { ALREADY_IN_SWARM } from "./lifecycle/errors.ts";
-import { managerOf, type Waiting } from "./lifecycle/state.ts";
-import { missingPart } from "./lifecycle/status.ts";
+import { managerOf, type LockedState } from "./lifecycle/state.ts";
+import { notReadyReason } from "./lifecycle/status.ts";
 import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
-  api: ApiPorts;
+  api: ApiDeps;
   /** Resumes the membership that node.json records, if any. */
   start(): Promise<void>;
   /** Stops the node. If `farewell` is absent, systemd is asked whether the host is shutting down. */
-  stop(farewell?: Farewell): Promise<void>;
+  stop(farewell?: ShutdownReason): Promise<void>;
   /** Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator. */
-  missing(): string | undefined;
+  notReadyReason(): string | undefined;
 };
 
 export function createNode(options: NodeOptions): Node {
-  const core = createLifeCore(options);
+  const core = createLifecycleCore(options);
   const { now } = core;
   /** Set if the files have another version's format. Every operation then fails, so that they stay untouched. */
   let refusal: ClusterError | undefined;
@@ -60,7 +60,7 @@ export function createNode(options: NodeOptions): Node {
       return step();
     });
   const host = createNodeHost(options, core);
-  const life: Life = { ...core, ports: createHostPorts(host, now) };
+  const life: Lifecycle = { ...core, deps: createHostDeps(host, now) };
   logNodeStates({
     events: host.clusterEvents,
     leading: () => {
@@ -77,7 +77,7 @@ export function createNode(options: NodeOptions): Node {
       if (now.state.type !== "out") throw new ClusterError("unavailable", ALREADY_IN_SWARM);
       return step();
     });
-  const api: ApiPorts = createApiPorts(life, host, {
+  const api: ApiDeps = createApiDeps(life, host, {
     init: (request) => exclusive(() => init(life, host, request)),
     join: (request) => enter(() => joinCluster(life, host, request)),
     restore: (request) =>
@@ -96,7 +96,7 @@ export function createNode(options: NodeOptions): Node {
         try {
           await start(life, host);
         } catch (error) {
-          if (!isOtherFormat(error)) throw error;
+          if (!isUnsupportedFormatError(error)) throw error;
           // Keep running and report the reason, because exiting would only cause a restart loop.
           refusal = new ClusterError(
             "unavailable",
@@ -106,21 +106,21 @@ export function createNode(options: NodeOptions): Node {
           options.log.error(refusal.message);
         }
       }),
-    missing: () => refusal?.message ?? missingPart(now, api.localNode()),
+    notReadyReason: () => refusal?.message ?? notReadyReason(now, api.localNode()),
     stop: async (farewell) => {
       addressWatch.stop();
       addressFollower?.stop();
       host.attachmentNames.stop();
       host.encryption.stop();
       host.clock.stop();
-      await stopLife(life, farewell ? Promise.resolve(farewell) : reasonToStop());
+      await stopNode(life, farewell ? Promise.resolve(farewell) : reasonToStop());
       await host.composeThread.close();
     },
   };
 }
 
 /** Handles `swarm init`. The code is imported on demand, because most nodes never run it. */
-async function init(life: Life, host: NodeHost, request: InitRequest): Promise<string> {
+async function init(life: Lifecycle, host: NodeHost, request: InitRequest): Promise<string> {
   const { state } = life.now;
   if (state.type === "out") {
     if (!request.ForceNewCluster) {
@@ -142,7 +142,7 @@ async function init(life: Life, host: NodeHost, request: InitRequest): Promise<s
   throw new ClusterError("unavailable", isLocked ? LOCKED : ALREADY_IN_SWARM);
 }
 
-async function start(life: Life, host: NodeHost): Promise<void> {
+async function start(life: Lifecycle, host: NodeHost): Promise<void> {
   const { now, log } = life;
   const { dataDir, lock, options } = host;
   const found = loadIdentity(dataDir);
@@ -158,7 +158,7 @@ async function start(life: Life, host: NodeHost): Promise<void> {
   }
   now.state = { type: "idle", identity };
   const tls = lock.isLocked() ? undefined : loadTls(host);
-  await waitForRoom({
+  await waitForDiskSpace({
     dataDir,
     isStopping: () => now.isStopping,
     onTrouble: (text) => {
@@ -169,15 +169,19 @@ async function start(life: Life, host: NodeHost): Promise<void> {
   if (now.isStopping) return;
   const waiting = { type: "locked", identity, local: await host.startLocal() } as const;
   now.state = waiting;
-  if (tls) await goOnFrom(life, waiting, () => tls);
+  if (tls) await resumeFrom(life, waiting, () => tls);
   else log.warn({ node: identity.nodeId }, LOCKED);
 }
 
 /** Starts the remaining components. If that fails, the local components keep running. */
-async function goOnFrom(life: Life, waiting: Waiting, load: () => TlsIdentity): Promise<void> {
+async function resumeFrom(
+  life: Lifecycle,
+  waiting: LockedState,
+  load: () => TlsIdentity,
+): Promise<void> {
   const { now } = life;
   try {
-    await goOn(life, { identity: waiting.identity, tls: load(), local: waiting.local });
+    await resumeMember(life, { identity: waiting.identity, tls: load(), local: waiting.local });
   } catch (error) {
     if (now.state.type === "member") await endMembership(life, now.state);
     now.state = waiting;
@@ -186,7 +190,10 @@ async function goOnFrom(life: Life, waiting: Waiting, load: () => TlsIdentity): 
 }
 
 /** Cleans up after a join or init that crashed before its commit point, or a leave that crashed after it. */
-async function sweep({ log }: Life, { options, dataDir, vault, lock }: NodeHost): Promise<void> {
+async function sweep(
+  { log }: Lifecycle,
+  { options, dataDir, vault, lock }: NodeHost,
+): Promise<void> {
   if (existsSync(join(dataDir, "node"))) {
     await sweepNode(options).catch((error: unknown) =>
       log.warn({ err: String(error) }, "Failed to finish cleaning up after an interrupted leave"),
@@ -206,14 +213,14 @@ function loadTls({ dataDir, lock, clock }: NodeHost): TlsIdentity {
   );
 }
 
-async function unlock(life: Life, host: NodeHost, unlockKey: Uint8Array): Promise<void> {
+async function unlock(life: Lifecycle, host: NodeHost, unlockKey: Uint8Array): Promise<void> {
   const { now } = life;
   const { lock, vault } = host;
   const locked = now.state;
   if (locked.type !== "locked") throw new ClusterError("name-conflict", "swarm is not locked");
   lock.unlock(unlockKey);
   try {
-    await goOnFrom(life, locked, () => {
+    await resumeFrom(life, locked, () => {
       vault.load();
       return loadTls(host);
     });

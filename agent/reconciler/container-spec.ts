@@ -9,7 +9,7 @@
  *    they have no other service discovery.
  * 3. The only DNS server is the gateway of the default network, where shoal's DNS server listens. A second server would
  *    be queried while the agent is down, and would return NXDOMAIN for service names.
- * 4. The default network is the one that libnetwork chooses for the default route (compareWaysOut).
+ * 4. The default network is the one that libnetwork chooses for the default route (compareDefaultRoutePriority).
  * 5. The engine never restarts a task's container, because a task is a single attempt.
  *
  * Source of the mapping: moby daemon/cluster/executor/container/container.go.
@@ -17,7 +17,11 @@
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeSettings } from "../../core/dispatcher/assignment.ts";
 import { resourceEnvironment } from "../../core/objects/generic-resource.ts";
-import { compareWaysOut, isNodeLocal, type Network } from "../../core/objects/network.ts";
+import {
+  compareDefaultRoutePriority,
+  isNodeLocal,
+  type Network,
+} from "../../core/objects/network.ts";
 import { slotNameOf } from "../../core/objects/stateful.ts";
 import type { Config, Secret } from "../../core/objects/secret.ts";
 import {
@@ -286,7 +290,7 @@ export function imageReference(image: string): string {
 }
 
 /** Returns the IDs of the task's networks that this node must create, which excludes the predefined networks. */
-export function madeNetworkIds(task: Task, networks: ReadonlyMap<string, Network>): string[] {
+export function managedNetworkIds(task: Task, networks: ReadonlyMap<string, Network>): string[] {
   return (task.networks ?? [])
     .map((attachment) => attachment.networkId)
     .filter((id) => {
@@ -329,8 +333,8 @@ function networkLegs(input: ContainerInput): Leg[] {
     });
   }
   // Put the default network first (rule 4), so that the plan does not depend on the order of the attachments.
-  legs.sort((a, b) => compareWaysOut(a.network, b.network));
-  return withWayOut(input, legs);
+  legs.sort((a, b) => compareDefaultRoutePriority(a.network, b.network));
+  return withDefaultRoute(input, legs);
 }
 
 /** The first engine version with GwPriority, which stops a dual-stack network from taking over the default route. */
@@ -340,7 +344,7 @@ const GW_PRIORITY_ENGINE = 28;
  * Chooses the network for the default route. A task with ingress ports must reply through an overlay network. Engines
  * without GwPriority choose by name, so the task is rejected if a local-driver network would win.
  */
-function withWayOut({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
+function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
   const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");
   const [first] = legs;
   const overlay = legs.find(({ network }) => !isNodeLocal(network) && !network.spec.Internal);

@@ -2,45 +2,45 @@
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../core/ids.ts";
 import { TASK_STATE_ORDER } from "../../core/objects/task.ts";
-import type { Wanted } from "./execute.ts";
-import type { Journal } from "./local-store.ts";
+import type { DesiredNodeState } from "./execute.ts";
+import type { LocalStore } from "./local-store.ts";
 
 export type AssignmentChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
 
-export type WantedSet = {
-  now(): Wanted;
+export type DesiredSet = {
+  now(): DesiredNodeState;
   /** Maps the attachment IDs of this node's standalone containers to their networks (core/objects/attachment.ts). */
   attachedNetworks(): ReadonlyMap<string, NetworkId>;
   /** Applies a change. Returns false, skipping the synced write, if the change does not affect this node. */
-  take(change: AssignmentChange): boolean;
+  applyChange(change: AssignmentChange): boolean;
   /** Drops every assignment except the node's settings. Returns false if the node has never received settings. */
-  wantNothing(): boolean;
+  unassignAll(): boolean;
   forget(): void;
 };
 
-export function createWantedSet(journal: Journal): WantedSet {
+export function createDesiredSet(journal: LocalStore): DesiredSet {
   const items = new Map(journal.assignments().map((item) => [item.key, item]));
-  let wanted = wantedOf(items);
+  let wanted = desiredStateOf(items);
   let attached = attachedNetworks(items, wanted.settings?.nodeId);
   const change = ({ isComplete, put, removed }: AssignmentChange) => {
     if (isComplete) items.clear();
     for (const key of removed) items.delete(key);
     for (const item of put) items.set(item.key, item);
-    wanted = wantedOf(items);
+    wanted = desiredStateOf(items);
     attached = attachedNetworks(items, wanted.settings?.nodeId);
   };
   return {
     now: () => wanted,
     attachedNetworks: () => attached,
-    take: ({ isComplete, ...told }) => {
-      const put = told.put.map((item) => neverBack(items.get(item.key), item));
+    applyChange: ({ isComplete, ...told }) => {
+      const put = told.put.map((item) => withMonotonicState(items.get(item.key), item));
       const removed = told.removed.filter((key) => items.has(key));
       if (!isComplete && put.length + removed.length === 0) return false;
       journal.putAssignments({ isComplete, put, removed });
       change({ isComplete, put, removed });
       return true;
     },
-    wantNothing: () => {
+    unassignAll: () => {
       const put = [...items.values()].filter((item) => item.kind === "settings");
       if (put.length === 0) return false;
       const settingsAlone = { isComplete: true, put, removed: [] };
@@ -56,15 +56,18 @@ export function createWantedSet(journal: Journal): WantedSet {
  * Keeps a task's desired state from moving backwards. A new leader may ask to keep serving a task that is already being
  * stopped (core/dispatcher/withdrawal.ts).
  */
-function neverBack(known: AssignmentItem | undefined, item: AssignmentItem): AssignmentItem {
+function withMonotonicState(
+  known: AssignmentItem | undefined,
+  item: AssignmentItem,
+): AssignmentItem {
   if (known?.kind !== "task" || item.kind !== "task") return item;
   const { desiredState } = known.body;
   const isBack = TASK_STATE_ORDER[item.body.desiredState] < TASK_STATE_ORDER[desiredState];
   return isBack ? { ...item, body: { ...item.body, desiredState } } : item;
 }
 
-function wantedOf(items: ReadonlyMap<string, AssignmentItem>): Wanted {
-  const wanted: Wanted = {
+function desiredStateOf(items: ReadonlyMap<string, AssignmentItem>): DesiredNodeState {
+  const wanted: DesiredNodeState = {
     tasks: new Map(),
     networks: new Map(),
     secrets: new Map(),

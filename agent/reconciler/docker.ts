@@ -57,12 +57,12 @@ export type NetworkDetails = {
   Labels?: Record<string, string> | null | undefined;
 };
 export type ContainerSummary = { id: string; labels: Record<string, string> };
-export type ContainerEnd = { exitCode: number; finishedAtMs: UnixMs };
+export type ContainerExit = { exitCode: number; finishedAtMs: UnixMs };
 /** An engine event. An event without `containerId` concerns a network, a plugin or the engine itself. */
 export type EngineEvent = {
   containerId?: string;
   /** Set when the container has exited. */
-  end?: ContainerEnd;
+  end?: ContainerExit;
   /** True when an object was destroyed, or a container was disconnected from a network. */
   isGone?: boolean;
   /** True for plugin and daemon events, after which the node's description may have changed. */
@@ -114,12 +114,12 @@ export type Docker = {
 /** Added to the grace period for a stop's timeout. The engine waits another 10 s for an unkillable process. */
 const STOP_MARGIN_MS = 30_000;
 /** A pull fails if it makes no progress for this long. */
-const PULL_SILENCE_MS_MAX = 300_000;
+const PULL_STALL_TIMEOUT_MS = 300_000;
 
 /** @param socketPath the engine's socket, such as /var/run/docker.sock. */
 export function createDocker(
   socketPath: string,
-  { pullSilenceMsMax = PULL_SILENCE_MS_MAX } = {},
+  { pullSilenceMsMax = PULL_STALL_TIMEOUT_MS } = {},
 ): Docker {
   const engine = connectEngine(socketPath);
   return {

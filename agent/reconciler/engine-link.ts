@@ -8,7 +8,7 @@ import { nodeDescription } from "./description.ts";
 import type { Docker, EngineInfo } from "./docker.ts";
 import { startEngineHealth } from "./engine-health.ts";
 import type { ExecuteInput } from "./execute.ts";
-import type { Journal } from "./local-store.ts";
+import type { LocalStore } from "./local-store.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
@@ -52,7 +52,7 @@ export type EngineLink = {
 export function createEngineLink(options: {
   docker: Docker;
   probes: LivenessProbes;
-  journal: Pick<Journal, "engine" | "putEngine">;
+  journal: Pick<LocalStore, "engine" | "putEngine">;
   observer: Observer;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;

@@ -5,7 +5,7 @@
 import type { UnixMs } from "../../core/ids.ts";
 import { taskName } from "../../core/objects/task.ts";
 import type { EngineLink } from "./engine-link.ts";
-import type { ExecutePorts } from "./execute.ts";
+import type { ExecuteDeps } from "./execute.ts";
 import type { NetworkChanges } from "./network-changes.ts";
 import type { Observation, Observer } from "./observe.ts";
 import type { Observed } from "./observed.ts";
@@ -18,21 +18,21 @@ import {
   takenOverPlugins,
 } from "./plugins.ts";
 import { createPortWatch } from "./port-watch.ts";
-import type { EndedStep, StepRunner } from "./step-runner.ts";
+import type { FinishedStep, StepRunner } from "./step-runner.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep } from "./task-step.ts";
-import type { WantedSet } from "./desired-set.ts";
+import type { DesiredSet } from "./desired-set.ts";
 
 /** How often everything is inspected again, in case an event was missed. */
 export const RESYNC_PERIOD_MS = 10_000;
 
-export type Look = {
+export type EngineSnapshot = {
   /**
    * Takes a new snapshot and releases the tasks whose steps have finished. Returns the tasks whose containers could not
    * be inspected, and the time at which the next snapshot is due.
    * @throws {ClusterError} when the engine cannot be observed. The previous snapshot then stays in place.
    */
-  anew(
+  refresh(
     clusterId: string,
   ): Promise<{ unansweredTaskIds: ReadonlySet<string>; wakeAtMs: UnixMs | undefined }>;
   /** Returns the latest snapshot. */
@@ -41,25 +41,25 @@ export type Look = {
   pluginOf(step: EngineStep): { name: string; isOwn: boolean } | undefined;
 };
 
-export function createLook(options: {
-  ports: Pick<ExecutePorts, "plugins"> & {
+export function createEngineSnapshot(options: {
+  ports: Pick<ExecuteDeps, "plugins"> & {
     readOpenPorts(pid: number): string[] | undefined;
     nowMs(): UnixMs;
   };
-  set: WantedSet;
+  set: DesiredSet;
   engine: EngineLink;
   observer: Observer;
   steps: StepRunner;
   records: TaskRecords;
   networks: NetworkChanges;
-}): Look {
+}): EngineSnapshot {
   const { ports, set, engine, observer, steps, records, networks } = options;
   const portWatch = createPortWatch(ports.readOpenPorts);
   let resyncedAtMs = 0;
   let last: Observed = { containers: new Map(), networks: new Map() };
   let plugins: EnginePlugin[] = [];
 
-  const markEnded = ({ step }: EndedStep) => {
+  const markEnded = ({ step }: FinishedStep) => {
     if ("containerId" in step) {
       observer.markStale(step.containerId, step.taskId);
       return;
@@ -70,9 +70,9 @@ export function createLook(options: {
     if (made) observer.markStale(made, step.taskId);
     observer.markNetworksStale();
   };
-  const observe = async (clusterId: string, ended: EndedStep[]) => {
+  const observe = async (clusterId: string, ended: FinishedStep[]) => {
     const nowMs = ports.nowMs();
-    if (await engine.ready()) networks.tellAgain();
+    if (await engine.ready()) networks.forceNotify();
     if (nowMs - resyncedAtMs >= RESYNC_PERIOD_MS || nowMs < resyncedAtMs) {
       observer.markAllStale();
       resyncedAtMs = nowMs;
@@ -84,7 +84,7 @@ export function createLook(options: {
     plugins = hasNone ? [] : ((await ports.plugins?.list()) ?? []);
     return found;
   };
-  const noteEnded = (ended: EndedStep) => {
+  const noteEnded = (ended: FinishedStep) => {
     const { taskId, outcome } = ended;
     const isKnown = set.now().tasks.has(taskId) || last.containers.has(taskId);
     steps.observed(ended, isKnown);
@@ -102,7 +102,7 @@ export function createLook(options: {
   };
 
   return {
-    anew: async (clusterId) => {
+    refresh: async (clusterId) => {
       const ended = steps.takeEnded();
       let found: Observation;
       try {
@@ -117,7 +117,7 @@ export function createLook(options: {
       const isGone = (id: string) => !found.networks.has(id);
       if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
       const containers = withPlugins(found.containers);
-      const looked = portWatch.look(containers, set.now().tasks, records.all, ports.nowMs());
+      const looked = portWatch.poll(containers, set.now().tasks, records.all, ports.nowMs());
       last = { networks: found.networks, containers: looked.containers };
       return { unansweredTaskIds: found.unansweredTaskIds, wakeAtMs: looked.wakeAtMs };
     },

@@ -16,7 +16,7 @@ import {
   STOP_GRACE_SECONDS_DEFAULT,
   type VolumeBody,
 } from "./container-spec.ts";
-import { isEngineAway } from "../engine/errors.ts";
+import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Docker } from "./docker.ts";
 import type { Images } from "./image.ts";
 import { dockerNetworkName, type DockerNetworks } from "./networks.ts";
@@ -26,7 +26,7 @@ import type { EngineStep } from "./task-step.ts";
 import type { TaskFiles } from "./task-files.ts";
 
 /** This node's desired state. Each map is keyed by object ID. */
-export type Wanted = {
+export type DesiredNodeState = {
   settings?: NodeSettings | undefined;
   tasks: Map<string, AssignedTask>;
   networks: Map<string, Network>;
@@ -43,7 +43,7 @@ export type StepOutcome =
   /** The container was removed before it could be started. */
   | { type: "container-gone"; message: string };
 
-export type ExecutePorts = {
+export type ExecuteDeps = {
   docker: Docker;
   images: Images;
   networks: DockerNetworks;
@@ -58,7 +58,7 @@ export type ExecutePorts = {
 
 export type ExecuteInput = {
   step: EngineStep;
-  wanted: Wanted;
+  wanted: DesiredNodeState;
   platform: ContainerInput["platform"];
   container: ObservedContainer | undefined;
   /** For a plugin task: the plugin's name, and whether shoal may modify a plugin that is installed under that name. */
@@ -70,30 +70,30 @@ export type ExecuteInput = {
 };
 
 /** Executes a step and returns its outcome. Rejects only on a bug. */
-export async function executeStep(ports: ExecutePorts, input: ExecuteInput): Promise<StepOutcome> {
+export async function executeStep(ports: ExecuteDeps, input: ExecuteInput): Promise<StepOutcome> {
   try {
     const warning = await runStep(ports, input);
     return { type: "done", ...(warning === undefined ? {} : { warning }) };
   } catch (thrown) {
-    const error = isOfSystem(thrown) ? new ClusterError("docker", thrown.message) : thrown;
+    const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
     if (!(error instanceof ClusterError)) throw error;
     // A network, secret or config has not arrived yet. The task retries for a limited time.
     if (error.code === "failed-precondition") {
       return { type: "failed", message: error.message, isFatal: false };
     }
-    if (isEngineAway(error)) return { type: "engine-away", message: error.message };
+    if (isEngineUnavailable(error)) return { type: "engine-away", message: error.message };
     if (isContainerGone(error)) return { type: "container-gone", message: error.message };
-    return { type: "failed", message: error.message, isFatal: isVerdict(input.step, error) };
+    return { type: "failed", message: error.message, isFatal: failsTask(input.step, error) };
   }
 }
 
 /** Matches system call errors, such as a full disk while writing secrets. They fail the task instead of the agent. */
-function isOfSystem(error: unknown): error is NodeJS.ErrnoException {
+function isSyscallError(error: unknown): error is NodeJS.ErrnoException {
   return error instanceof Error && "syscall" in error;
 }
 
 /** Returns true if the error fails the task. Otherwise the step is retried after the next observation. */
-function isVerdict({ type }: EngineStep, { details, message }: ClusterError): boolean {
+function failsTask({ type }: EngineStep, { details, message }: ClusterError): boolean {
   switch (type) {
     case "prepare":
       // A conflict means that an earlier call that timed out did create or connect the container.
@@ -114,7 +114,7 @@ function isContainerGone({ details, message }: ClusterError): boolean {
 }
 
 /** Runs the step and returns its warning, if any. */
-async function runStep(ports: ExecutePorts, input: ExecuteInput): Promise<string | undefined> {
+async function runStep(ports: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
   const { step, plugin } = input;
   if (plugin) {
     await runPluginStep(ports, input, plugin);
@@ -150,7 +150,7 @@ async function runStep(ports: ExecutePorts, input: ExecuteInput): Promise<string
 }
 
 async function runPluginStep(
-  { plugins, files }: ExecutePorts,
+  { plugins, files }: ExecuteDeps,
   { step, wanted }: ExecuteInput,
   { name, isOwn }: NonNullable<ExecuteInput["plugin"]>,
 ): Promise<void> {
@@ -181,7 +181,7 @@ async function runPluginStep(
   }
 }
 
-async function prepare(ports: ExecutePorts, input: ExecuteInput): Promise<string | undefined> {
+async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
   const { docker, images, networks, files } = ports;
   const { step, wanted, signal } = input;
   const { plan, task, clusterId } = planOf(ports, input);
@@ -199,7 +199,7 @@ async function prepare(ports: ExecutePorts, input: ExecuteInput): Promise<string
     containerId = await docker.createContainer(plan.name, plan.body);
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
-  await connectLegs(docker, plan, { containerId, connected });
+  await connectNetworks(docker, plan, { containerId, connected });
   return warning;
 }
 
@@ -226,7 +226,7 @@ async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | 
 }
 
 /** Connects the container to its remaining networks. `connected` lists the networks that it is already on. */
-async function connectLegs(
+async function connectNetworks(
   docker: Docker,
   plan: ContainerPlan,
   { containerId, connected }: { containerId: string; connected: readonly string[] },
@@ -242,7 +242,7 @@ function dockerNetworkOf(leg: ContainerPlan["legs"][number]): string {
   return leg.dockerNetwork;
 }
 
-function planOf(ports: ExecutePorts, input: ExecuteInput) {
+function planOf(ports: ExecuteDeps, input: ExecuteInput) {
   const { wanted, step } = input;
   const task = wanted.tasks.get(step.taskId);
   const { settings } = wanted;

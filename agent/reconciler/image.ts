@@ -17,7 +17,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { ContainerSpec } from "../../core/objects/task.ts";
 import { OPTION_LABEL_PREFIX } from "../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
-import { isEngineAway } from "../engine/errors.ts";
+import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Docker } from "./docker.ts";
 import type { Seed } from "./site-seeds.ts";
 
@@ -45,7 +45,7 @@ export type ImageOptions = {
 };
 
 /** The default registry timeout, about equal to the engine's own connection timeout. */
-const SILENCE_MAX_MS = 15_000;
+const REGISTRY_TIMEOUT_MS = 15_000;
 /**
  * Long enough that a burst of tasks tries the registry once, and short enough that a repaired registry is used soon.
  */
@@ -61,7 +61,7 @@ type Pull = {
 
 export function createImages(docker: Docker, options: ImageOptions = {}): Images {
   const {
-    silenceMaxMs = SILENCE_MAX_MS,
+    silenceMaxMs = REGISTRY_TIMEOUT_MS,
     failureMemoryMs = FAILURE_MEMORY_MS,
     nowMs = () => Date.now(),
     seed,
@@ -117,8 +117,8 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
     const failed = failedAtMs.get(key);
     if (failed !== undefined && nowMs() - failed < failureMemoryMs) return;
     const pull = pulls.get(key) ?? start(key, reference, auth);
-    const outcome = await untilSilentFor(pull, silenceMaxMs, nowMs);
-    if (isEngineAway(outcome?.error)) throw outcome?.error;
+    const outcome = await awaitPullOrTimeout(pull, silenceMaxMs, nowMs);
+    if (isEngineUnavailable(outcome?.error)) throw outcome?.error;
   };
 
   return {
@@ -143,7 +143,7 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       onFetch?.();
       const { error } = await (pulls.get(key) ?? start(key, reference, registryAuth)).outcome;
       if (error === undefined) return;
-      if (isEngineAway(error) || !(error instanceof ClusterError)) throw error;
+      if (isEngineUnavailable(error) || !(error instanceof ClusterError)) throw error;
       if (mustPull) {
         throw new ClusterError(
           "docker",
@@ -168,7 +168,7 @@ function isExact(reference: string): boolean {
 }
 
 /** Waits for the pull's outcome. Returns `undefined` if the registry does not respond within `silenceMaxMs`. */
-async function untilSilentFor(
+async function awaitPullOrTimeout(
   pull: Pull,
   silenceMaxMs: number,
   nowMs: () => number,

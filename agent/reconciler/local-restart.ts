@@ -11,11 +11,7 @@
  */
 import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import {
-  CLOCKS_APART_MS_MAX,
-  nextTimeOf,
-  SCHEDULE_LABEL,
-} from "../../core/objects/job-schedule.ts";
+import { CLOCK_SKEW_MS_MAX, nextTimeOf, SCHEDULE_LABEL } from "../../core/objects/job-schedule.ts";
 import { isTaskDead, type Task, type TaskStatus } from "../../core/objects/task.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { diedByItself, hasAttemptLeft, mayRestart } from "../../core/placement/may-restart.ts";
@@ -24,7 +20,7 @@ import type { ObservedContainer } from "./observed.ts";
 import type { TaskRecord } from "./task-step.ts";
 
 /** The history of a task's local restarts. */
-export type StartsAgain = {
+export type LocalRestarts = {
   /** The exit time of the container that is being restarted, or 0 if the task had no container. */
   endedAtMs: UnixMs;
   /** The times of the latest restarts, oldest first, used to enforce the restart policy's attempt limit. */
@@ -38,14 +34,14 @@ export type StartsAgain = {
 /** The maximum number of restart times kept per task. */
 const STARTS_MAX = 100;
 
-export type Again = { record: TaskRecord } | { atMs: UnixMs } | undefined;
+export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefined;
 
 /**
  * Decides whether to restart a dead task. Returns the new record if it restarts now, the time at which it may restart,
  * or `undefined` if it stays dead. `fromMs` is the earliest restart time, and `aheadMs` is how far the host's clock is
  * ahead of the cluster's.
  */
-export function startAgain(
+export function planLocalRestart(
   task: AssignedTask,
   record: TaskRecord,
   at: {
@@ -54,7 +50,7 @@ export function startAgain(
     aheadMs: number;
     container: ObservedContainer | undefined;
   },
-): Again {
+): RestartDecision {
   const { status } = record;
   const { nowMs, aheadMs, container } = at;
   const isWanted =
@@ -66,7 +62,7 @@ export function startAgain(
   const clusterMs = nowMs - aheadMs;
   const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record) : undefined;
   // The last run is in the future, so the clock was set back. Treat the run as having just finished.
-  if (lastRunMs !== undefined && lastRunMs > clusterMs + CLOCKS_APART_MS_MAX) {
+  if (lastRunMs !== undefined && lastRunMs > clusterMs + CLOCK_SKEW_MS_MAX) {
     return { record: { ...record, overAtMs: clusterMs } };
   }
   const isRun = lastRunMs !== undefined;
@@ -124,7 +120,7 @@ function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs 
 }
 
 /** Returns the fields to record when a job's run ends. `clusterMs` is the current estimate of the cluster's time. */
-export function runOver(
+export function jobRunEnded(
   task: Task,
   { again }: TaskRecord,
   clusterMs: UnixMs,
@@ -143,12 +139,12 @@ function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixM
 }
 
 /** Returns the status to report. While a locally started cron run is active, the managers see the task as complete. */
-export function toldStatus({ status, again }: TaskRecord): TaskStatus {
+export function reportedStatus({ status, again }: TaskRecord): TaskStatus {
   if (again?.runAtMs === undefined || isTaskDead(status.state)) return status;
   return { ...status, state: "complete", message: "finished; the next run has started" };
 }
 
 /** Returns true if a local restart is pending: the container has not run since the restart was recorded. */
-export function isToStart({ again }: TaskRecord, container: ObservedContainer): boolean {
+export function isRestartPending({ again }: TaskRecord, container: ObservedContainer): boolean {
   return container.state === "exited" && again?.endedAtMs === (container.finishedAtMs ?? 0);
 }

@@ -13,14 +13,14 @@ import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import { migrate, type MigrationStep } from "../../core/sqlite-migrate.ts";
-import { isDiskFull, isOutOfRoom } from "../../core/sqlite-disk-full.ts";
+import { isDiskFull, isOutOfSpace } from "../../core/sqlite-disk-full.ts";
 import { type ItemSealer, openItemSealer } from "./sealed-items.ts";
 import type { TaskRecord } from "./task-step.ts";
 
 /** What the engine last reported about itself, for an agent that starts while the engine is down. */
 export type KnownEngine = { description: NodeDescription; hasLiveRestore: boolean };
 
-export type Journal = {
+export type LocalStore = {
   /** True once a complete assignment set was stored. Until then, a container without a task must not be removed. */
   hasCompleteSet(): boolean;
   assignments(): AssignmentItem[];
@@ -67,7 +67,7 @@ const STEPS: readonly MigrationStep[] = [
  * @param keyPath the key file that encrypts secrets. The agent keeps it next to the node's TLS key.
  * @throws {ClusterError} failed-precondition when the file was written by a newer version of shoal.
  */
-export function openJournal(dir: string, keyPath = join(dir, "node.key")): Journal {
+export function openLocalStore(dir: string, keyPath = join(dir, "node.key")): LocalStore {
   mkdirSync(dir, { recursive: true });
   const path = join(dir, FILE_NAME);
   let file = openFile(path, keyPath);
@@ -94,7 +94,7 @@ export function openJournal(dir: string, keyPath = join(dir, "node.key")): Journ
     write((into) => into.replace(memory));
   };
   /** Persists a change that has already been applied in memory. */
-  const write = (store: (into: JournalFile) => void) => {
+  const write = (store: (into: LocalStoreFile) => void) => {
     try {
       if (file) store(file);
     } catch (error) {
@@ -152,7 +152,7 @@ function emptyContents(): Contents {
   return { hasCompleteSet: false, items: new Map(), records: new Map(), engine: undefined };
 }
 
-type JournalFile = {
+type LocalStoreFile = {
   read(): Contents;
   replace(contents: Contents): void;
   putAssignments(change: AssignmentChange): void;
@@ -163,11 +163,11 @@ type JournalFile = {
 };
 
 /** Returns undefined if the disk is full. */
-function openFile(path: string, keyPath: string): JournalFile | undefined {
+function openFile(path: string, keyPath: string): LocalStoreFile | undefined {
   try {
     return openOrReplace(path, openItemSealer(keyPath));
   } catch (error) {
-    const isFull = isDiskFull(error) || isOutOfRoom(error);
+    const isFull = isDiskFull(error) || isOutOfSpace(error);
     // SQLite reports only CANTOPEN when there are no inodes left for the -wal and -shm files.
     const mayLackInodes = codeOf(error) === "SQLITE_CANTOPEN";
     if (isFull || (mayLackInodes && isOutOfInodes(dirname(path)))) return undefined;
@@ -185,7 +185,7 @@ function isOutOfInodes(dir: string): boolean {
   return files > 0 && ffree < FILE_SUFFIXES.length;
 }
 
-function openOrReplace(path: string, sealer: ItemSealer): JournalFile {
+function openOrReplace(path: string, sealer: ItemSealer): LocalStoreFile {
   makeFile(path);
   try {
     return openDatabase(path, sealer);
@@ -220,7 +220,7 @@ function isBroken(error: unknown): boolean {
   );
 }
 
-function openDatabase(path: string, sealer: ItemSealer): JournalFile {
+function openDatabase(path: string, sealer: ItemSealer): LocalStoreFile {
   const db = new Database(path, { strict: true });
   try {
     db.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
@@ -241,7 +241,7 @@ function openDatabase(path: string, sealer: ItemSealer): JournalFile {
   }
 }
 
-function fileOf(db: Database, sealer: ItemSealer): JournalFile {
+function fileOf(db: Database, sealer: ItemSealer): LocalStoreFile {
   const putItem = db.query("INSERT OR REPLACE INTO assignment VALUES (?, ?)");
   const deleteItem = db.query("DELETE FROM assignment WHERE key = ?");
   const putRecord = db.query("INSERT OR REPLACE INTO record VALUES (?, ?)");

@@ -3,7 +3,7 @@ import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NetworkId, UnixMs } from "../../core/ids.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { isEngineAway } from "../engine/errors.ts";
+import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Observed } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
@@ -21,11 +21,11 @@ export type NetworkChanges = {
   /** Resets the backoff of the networks that appeared or disappeared since `before`. */
   observed(seen: Observed, before: Observed): void;
   /** Notifies the mesh if the set of networks has changed since the last notification. */
-  tell(seen: Observed): void;
+  notifyMesh(seen: Observed): void;
   /** Forces the next notification, because a restarted engine may have recreated the bridges. */
-  tellAgain(): void;
+  forceNotify(): void;
   /** Resets every backoff, so that failed changes are retried immediately. */
-  forgetTries(): void;
+  resetBackoff(): void;
 };
 
 export function createNetworkChanges(options: {
@@ -50,7 +50,7 @@ export function createNetworkChanges(options: {
         .catch((error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
           // Log other failures here, because a standalone container has no task status that could show them.
-          if (isEngineAway(error)) return;
+          if (isEngineUnavailable(error)) return;
           output({ type: "network-failed", networkId: id, message: error.message });
         })
         .then(() => {
@@ -67,16 +67,16 @@ export function createNetworkChanges(options: {
         if (seen.networks.has(id) !== before.networks.has(id)) tries.delete(id);
       }
     },
-    tell: ({ networks }) => {
+    notifyMesh: ({ networks }) => {
       const networkIds = [...networks.keys()].sort();
       const text = networkIds.join();
       if (text === told) return;
       told = text;
       output({ type: "networks-present", networkIds });
     },
-    tellAgain: () => {
+    forceNotify: () => {
       told = undefined;
     },
-    forgetTries: () => tries.clear(),
+    resetBackoff: () => tries.clear(),
   };
 }

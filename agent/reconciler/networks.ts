@@ -27,7 +27,7 @@ export type DockerNetworks = {
  * The engine's errors for a name or subnet conflict. The last occurs while a network is being removed: its subnet is
  * free, but its bridge still exists. Source: moby libnetwork, ipamapi and drivers/bridge.
  */
-const PLACE_TAKEN = /already exists|Pool overlaps|conflicts with network/;
+const NETWORK_CONFLICT = /already exists|Pool overlaps|conflicts with network/;
 
 /** Returns the engine network's name. It equals the cluster name, because libnetwork orders attachments by name. */
 export function dockerNetworkName(network: Network): string {
@@ -65,7 +65,7 @@ export function createDockerNetworks(
     } catch (error) {
       // Make the error retryable: a removed cluster network disappears once its last container stops (plan.ts). A
       // conflict with a user's own network fails the task after 30 s.
-      if (!(error instanceof ClusterError) || !PLACE_TAKEN.test(error.message)) throw error;
+      if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
       throw new ClusterError("failed-precondition", error.message);
     }
   };
@@ -95,7 +95,7 @@ async function isPresent(docker: Docker, network: Network, clusterId: string): P
 }
 
 /** Returns true if an existing engine network has the same name as `network` or an overlapping subnet. */
-export function holdsPlaceOf(
+export function conflictsWithNetwork(
   there: { name: string; subnets?: string[] },
   network: Network,
 ): boolean {

@@ -16,14 +16,14 @@ import {
   TASK_ID_LABEL,
   TASK_NAME_LABEL,
 } from "../host/engine-labels.ts";
-import { isEngineAway, isEngineSlow } from "../engine/errors.ts";
-import type { ContainerDetails, ContainerEnd, Docker, NetworkSummary } from "./docker.ts";
+import { isEngineUnavailable, isEngineSlow } from "../engine/errors.ts";
+import type { ContainerDetails, ContainerExit, Docker, NetworkSummary } from "./docker.ts";
 import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts";
 
 /** How many containers are inspected at once. */
 const INSPECT_CONCURRENCY = 8;
 /** If no inspection completes for this long, the observation continues without the remaining results. */
-const PATIENCE_MS = 1_000;
+const INSPECT_IDLE_TIMEOUT_MS = 1_000;
 
 export type Observation = Observed & {
   /** The tasks whose containers could not be inspected. Their cached state may be stale and must not be acted on. */
@@ -40,14 +40,14 @@ export type Observer = {
   /** Marks a container, by ID or name, for inspection in the next observation. `taskId` is its task, if known. */
   markStale(container: string, taskId?: string): void;
   /** Records an exit event, which preserves the exit code if the container is removed before it is inspected. */
-  noteEnd(containerId: string, end: ContainerEnd): void;
+  noteEnd(containerId: string, end: ContainerExit): void;
   /** Makes the next observation list the networks again. */
   markNetworksStale(): void;
   /** Makes the next observation list and inspect everything again. */
   markAllStale(): void;
 };
 
-export type ObserverPorts = {
+export type ObserverDeps = {
   docker: Docker;
   /** Returns true if the task's last reported status names this container. */
   isKnown(taskId: string, containerId: string): boolean;
@@ -58,10 +58,10 @@ export type ObserverPorts = {
 /** Maps a container's ID or name to its task ID, if known. */
 type References = Map<string, string | undefined>;
 
-export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts): Observer {
+export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps): Observer {
   /** Keyed by container ID. */
   const seen = new Map<string, ObservedContainer>();
-  const ends = new Map<string, ContainerEnd>();
+  const ends = new Map<string, ContainerExit>();
   let networks = new Map<string, ObservedNetwork>();
   /** The containers to inspect in the next observation. */
   const stale: References = new Map();
@@ -120,7 +120,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
   const inspectAll = async (refs: readonly string[], clusterId: string) => {
     let failure: unknown;
     let isLeft = false;
-    const silence = createSilence(PATIENCE_MS);
+    const silence = createIdleTimer(INSPECT_IDLE_TIMEOUT_MS);
     const inspect = async (ref: string) => {
       try {
         const details = await docker.inspectContainer(ref);
@@ -129,7 +129,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
         open.delete(ref);
       } catch (error) {
         // This error affects a single container, so continue with the others.
-        if (error instanceof ClusterError && (!isEngineAway(error) || isEngineSlow(error))) return;
+        if (error instanceof ClusterError && (!isEngineUnavailable(error) || isEngineSlow(error)))
+          return;
         stale.set(ref, open.get(ref));
         failure ??= error;
       }
@@ -204,7 +205,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverPorts)
 /** Indexes the containers by task ID. If a task has several, prefers the container named in its last status. */
 function containersByTask(
   seen: ReadonlyMap<string, ObservedContainer>,
-  isKnown: ObserverPorts["isKnown"],
+  isKnown: ObserverDeps["isKnown"],
 ): Map<string, ObservedContainer> {
   const containers = new Map<string, ObservedContainer>();
   for (const container of seen.values()) {
@@ -215,7 +216,7 @@ function containersByTask(
 }
 
 /** An idle timer: `reached` resolves once `interrupt` has not been called for `durationMs`. */
-function createSilence(durationMs: number) {
+function createIdleTimer(durationMs: number) {
   let timer: Timer | undefined;
   let reach = () => {};
   const reached = new Promise<void>((resolve) => {

@@ -4,20 +4,20 @@
  */
 import type { UnixMs } from "../../core/ids.ts";
 
-const ALONE_AFTER_MS = 5_000;
+const OFFLINE_AFTER_MS = 5_000;
 
-export type Alone = {
+export type OfflineMode = {
   /** Returns when offline mode starts or started, or undefined while a manager is reachable. */
   fromMs(): UnixMs | undefined;
   /** Returns when contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
-  managerHeard(): void;
+  managerReached(): void;
   /** Records the loss of contact. Returns true if a manager was reachable until now. */
   managersLost(): boolean;
 };
 
 /** Starts in the disconnected state, because a new agent has not reached a manager yet. */
-export function createAlone(nowMs: () => UnixMs): Alone {
+export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
   let lostAtMs: UnixMs | undefined = nowMs();
   const since = () => {
     // If the clock was set back, count from now instead of waiting for the old time.
@@ -28,9 +28,9 @@ export function createAlone(nowMs: () => UnixMs): Alone {
     lostAtMs: since,
     fromMs: () => {
       const lostMs = since();
-      return lostMs === undefined ? undefined : lostMs + ALONE_AFTER_MS;
+      return lostMs === undefined ? undefined : lostMs + OFFLINE_AFTER_MS;
     },
-    managerHeard: () => {
+    managerReached: () => {
       lostAtMs = undefined;
     },
     managersLost: () => {

@@ -1,8 +1,8 @@
 /** Publishes the task state that other nodes need while no manager is reachable, and stores when contact was lost. */
 import type { UnixMs } from "../../core/ids.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
-import type { WantedSet } from "./desired-set.ts";
-import type { Alone } from "./offline-mode.ts";
+import type { DesiredSet } from "./desired-set.ts";
+import type { OfflineMode } from "./offline-mode.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import { awaitedServices } from "./start-order.ts";
 import type { TaskRecords } from "./task-records.ts";
@@ -19,9 +19,9 @@ export type OfflineReports = {
 };
 
 export function createOfflineReports(deps: {
-  set: WantedSet;
+  set: DesiredSet;
   records: TaskRecords;
-  alone: Alone;
+  alone: OfflineMode;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
 }): OfflineReports {

@@ -1,21 +1,21 @@
 /** One pass of the reconciler: observe the engine, report status changes and start the planned steps. */
 import { assert } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import type { WantedSet } from "./desired-set.ts";
+import type { DesiredSet } from "./desired-set.ts";
 import type { EngineLink } from "./engine-link.ts";
-import type { Look } from "./engine-snapshot.ts";
-import { type ExecutePorts, executeStep } from "./execute.ts";
+import type { EngineSnapshot } from "./engine-snapshot.ts";
+import { type ExecuteDeps, executeStep } from "./execute.ts";
 import { createFetchNotice } from "./fetch-notice.ts";
-import type { Journal } from "./local-store.ts";
+import type { LocalStore } from "./local-store.ts";
 import type { NetworkChanges } from "./network-changes.ts";
 import { dockerNetworkName } from "./networks.ts";
 import type { Observed } from "./observed.ts";
-import type { Alone } from "./offline-mode.ts";
+import type { OfflineMode } from "./offline-mode.ts";
 import type { OfflineReports } from "./offline-reports.ts";
 import { type PlanInput, planNetworks, planTasks } from "./plan.ts";
 import type { ProcessWatch } from "./process-watch.ts";
-import { createHostEnds } from "./reboot-detection.ts";
-import type { TaskElsewhere } from "./start-order.ts";
+import { createRebootDetector } from "./reboot-detection.ts";
+import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskStep } from "./task-step.ts";
@@ -27,20 +27,20 @@ const REPORT_ROUNDS_MAX = 10;
 export type PassInputs = {
   /** How far this host's clock is ahead of the cluster's. */
   aheadMs: number;
-  elsewhere: readonly TaskElsewhere[] | undefined;
+  elsewhere: readonly RemoteTask[] | undefined;
   /** Set during a wipe, and called once no container, network or task record is left. */
   onWiped: (() => void) | undefined;
 };
 
 export type PassDeps = {
-  ports: ExecutePorts & { journal: Journal; isFirstSinceBoot?: boolean; nowMs(): UnixMs };
-  set: WantedSet;
+  ports: ExecuteDeps & { journal: LocalStore; isFirstSinceBoot?: boolean; nowMs(): UnixMs };
+  set: DesiredSet;
   records: TaskRecords;
   engine: EngineLink;
   steps: StepRunner;
   networks: NetworkChanges;
-  look: Look;
-  alone: Alone;
+  look: EngineSnapshot;
+  alone: OfflineMode;
   offline: OfflineReports;
   processes: ProcessWatch;
   inputs: Readonly<PassInputs>;
@@ -52,7 +52,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const { ports, set, records, engine, steps, networks, look } = deps;
   const { alone, offline, processes, inputs, isStopped } = deps;
   const { journal, nowMs } = ports;
-  const noteHostEnds = ports.isFirstSinceBoot ? createHostEnds(records) : undefined;
+  const noteHostEnds = ports.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
 
   /** @throws {ClusterError} when the engine cannot be observed. */
@@ -60,7 +60,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const clusterId = set.now().settings?.clusterId;
     if (clusterId === undefined) return undefined; // The node has not received its settings yet.
     steps.abortUnwanted(set.now());
-    const { unansweredTaskIds, wakeAtMs = Infinity } = await look.anew(clusterId);
+    const { unansweredTaskIds, wakeAtMs = Infinity } = await look.refresh(clusterId);
     if (isStopped()) return undefined;
     engine.observed();
     await processes.confirmExits(look.seen().containers);
@@ -96,12 +96,12 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     };
     const plan = reportAll(input);
     processes.track(containers);
-    records.looked();
+    records.allObserved();
     for (const step of plan.steps) if (!isRecordStep(step)) begin(step);
     const aloneAtMs = offline.publishServing();
     if (noteHostEnds && alone.lostAtMs() !== undefined) offline.publishAwaited();
     const wakesAtMs = changeNetworks({ ...input, busyTaskIds: untouchable() }, clusterId);
-    networks.tell(seen);
+    networks.notifyMesh(seen);
     const left = [seen.containers, seen.networks, records.all, unansweredTaskIds];
     if (left.every(({ size }) => size === 0)) inputs.onWiped?.();
     const times = [plan.wakeAtMs, aloneAtMs, ...wakesAtMs].filter((ms) => ms !== undefined);

@@ -8,10 +8,10 @@ import type { Network } from "../../core/objects/network.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";
 import { STATEFUL_LABEL } from "../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
-import { madeNetworkIds } from "./container-spec.ts";
-import { holdsPlaceOf } from "./networks.ts";
+import { managedNetworkIds } from "./container-spec.ts";
+import { conflictsWithNetwork } from "./networks.ts";
 import type { Observed } from "./observed.ts";
-import { heldUntilMs, type TaskElsewhere } from "./start-order.ts";
+import { heldUntilMs, type RemoteTask } from "./start-order.ts";
 import {
   type Attempt,
   currentRecord,
@@ -40,7 +40,7 @@ export type PlanInput = {
   /** When contact with the managers was lost. */
   lostAtMs?: UnixMs | undefined;
   /** The tasks on other nodes that local tasks depend on. Absent until they are known. */
-  elsewhere?: readonly TaskElsewhere[] | undefined;
+  elsewhere?: readonly RemoteTask[] | undefined;
 };
 
 export type ReconcilerPlan = { steps: TaskStep[]; wakeAtMs?: UnixMs };
@@ -55,7 +55,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
     if (busyTaskIds.has(id)) continue;
     const task = tasks.get(id);
     const wantedDockerNetworks = task ? dockerNetworksOf(task, input) : [];
-    const stopAtMs = task && silentStopAtMs(task, input);
+    const stopAtMs = task && offlineStopAtMs(task, input);
     const { step, wakeAtMs } = stepTask(id, {
       task,
       record: records.get(id),
@@ -106,7 +106,7 @@ function later(atMs: UnixMs | undefined, nowMs: UnixMs): UnixMs {
   return atMs !== undefined && atMs > nowMs ? atMs : Infinity;
 }
 
-function silentStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs | undefined {
+function offlineStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs | undefined {
   // Check this first, to avoid parsing the label in the common case of a reachable manager.
   if (lostAtMs === undefined) return undefined;
   const afterMs = stopsAfterMs(task.serviceLabels);
@@ -116,7 +116,7 @@ function silentStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs | 
 }
 
 function dockerNetworksOf(task: Task, input: PlanInput): string[] {
-  return madeNetworkIds(task, input.networks).flatMap((id) => {
+  return managedNetworkIds(task, input.networks).flatMap((id) => {
     const network = input.networks.get(id);
     return network ? [input.dockerNetworkName(network)] : [];
   });
@@ -150,7 +150,7 @@ export function planNetworks(
     const { status } = currentRecord(task, input.records.get(task.id));
     const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
     if (isWanted && !isTaskDead(status.state)) {
-      for (const id of madeNetworkIds(task, input.networks)) used.add(id);
+      for (const id of managedNetworkIds(task, input.networks)) used.add(id);
     }
   }
   // Also keep the networks of containers that are being stopped. The engine releases their endpoints only at the end of
@@ -170,7 +170,7 @@ export function planNetworks(
     const network = input.networks.get(id);
     if (!network || observed.networks.has(id)) continue;
     const inTheWay = [...observed.networks.values()].filter((other) =>
-      holdsPlaceOf(other, network),
+      conflictsWithNetwork(other, network),
     );
     for (const { networkId } of inTheWay) awaitedIds.add(networkId);
     if (inTheWay.length === 0) plan.create.push(network);

@@ -189,7 +189,7 @@ export async function preparePlugin(
   if (present?.isEnabled) await plugins.disable(name);
   if (!present || !isFrom(present, spec)) {
     const privileges = await plugins.privilegesOf(remote, registryAuth);
-    refuseMissingPrivileges(remote, spec, privileges);
+    checkPrivileges(remote, spec, privileges);
     await plugins.install(
       { name, remote, isUpgrade: present !== undefined, privileges },
       registryAuth,
@@ -199,7 +199,7 @@ export async function preparePlugin(
 }
 
 /** Rejects a plugin that requests privileges the spec does not grant. The engine's own error would not name them. */
-function refuseMissingPrivileges(remote: string, spec: PluginSpec, wanted: Privilege[]): void {
+function checkPrivileges(remote: string, spec: PluginSpec, wanted: Privilege[]): void {
   const missing = wanted.flatMap(({ Name, Value }) => {
     const given = spec.privileges?.find(({ name }) => name === Name)?.value ?? [];
     const values = Value.filter((value) => !given.includes(value));

@@ -18,7 +18,7 @@ const YOUNG_MS = 30_000;
 
 export type PortWatch = {
   /** Returns the containers with `openPorts` filled in where needed, and the time of the next poll. */
-  look(
+  poll(
     containers: ReadonlyMap<string, ObservedContainer>,
     tasks: ReadonlyMap<string, Task>,
     records: ReadonlyMap<string, TaskRecord>,
@@ -26,12 +26,12 @@ export type PortWatch = {
   ): { containers: Map<string, ObservedContainer>; wakeAtMs?: UnixMs };
 };
 
-type Look = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string[] | undefined };
+type PortPoll = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string[] | undefined };
 
 export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
   /** The latest poll of each container, by container ID. */
-  let looks = new Map<string, Look>();
-  const lookAt = (container: ObservedContainer, nowMs: UnixMs): Look => {
+  let looks = new Map<string, PortPoll>();
+  const lookAt = (container: ObservedContainer, nowMs: UnixMs): PortPoll => {
     const last = looks.get(container.id);
     const isDue = !last || last.pid !== container.pid || nowMs >= last.nextAtMs;
     // If the clock was set back, poll now instead of waiting.
@@ -41,13 +41,13 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
     return { pid: container.pid, atMs: nowMs, nextAtMs: nowMs + periodMs, openPorts };
   };
   return {
-    look: (containers, tasks, records, nowMs) => {
+    poll: (containers, tasks, records, nowMs) => {
       const next: typeof looks = new Map();
       const seen = new Map(containers);
       const wakes: UnixMs[] = [];
       for (const [taskId, container] of containers) {
         const task = tasks.get(taskId);
-        if (!task || !isOpenQuestion(task, records.get(taskId), container)) continue;
+        if (!task || !needsPolling(task, records.get(taskId), container)) continue;
         const look = lookAt(container, nowMs);
         next.set(container.id, look);
         if (!look.openPorts) continue;
@@ -64,7 +64,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
 }
 
 /** Returns true if a running task still has an expected port that was never seen open. */
-function isOpenQuestion(
+function needsPolling(
   task: Task,
   record: TaskRecord | undefined,
   container: ObservedContainer,

@@ -11,7 +11,7 @@ import type { Observed } from "./observed.ts";
 import { stepWithoutEngine } from "./step-without-engine.ts";
 import type { TaskRecords } from "./task-records.ts";
 import { currentRecord, type TaskRecord } from "./task-step.ts";
-import type { WantedSet } from "./desired-set.ts";
+import type { DesiredSet } from "./desired-set.ts";
 
 const PERIOD_MS = 400;
 
@@ -29,7 +29,7 @@ export type ProcessWatch = {
 
 export function startProcessWatch(options: {
   probes: LivenessProbes;
-  set: Pick<WantedSet, "now">;
+  set: Pick<DesiredSet, "now">;
   records: TaskRecords;
   engine: Pick<EngineLink, "outage" | "probe" | "hasStopped" | "hasLiveRestore">;
   nowMs(): number;
@@ -71,7 +71,7 @@ export function startProcessWatch(options: {
     }
     if (exits.size > 0 && !isEngineDown) void engine.probe();
     // A new session waits for all statuses, and no observation will trigger that report while the engine is down.
-    if (isEngineDown) records.looked();
+    if (isEngineDown) records.allObserved();
     if (isEngineDown || hasReported) options.onChecked();
   };
   const timer = setInterval(check, PERIOD_MS);

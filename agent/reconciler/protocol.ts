@@ -4,8 +4,8 @@ import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
-import type { UseHere } from "../../net/rpc/methods.ts";
-import type { TaskElsewhere } from "./start-order.ts";
+import type { LocalUsage } from "../../net/rpc/methods.ts";
+import type { RemoteTask } from "./start-order.ts";
 
 export type ReconcilerInput =
   /** The first message. The response is `ready`, even if the engine is not reachable yet. */
@@ -38,7 +38,7 @@ export type ReconcilerInput =
   /** The known error of this host's clock, which is needed because cron schedules use the cluster's time. */
   | { type: "clock"; error: ClockError | undefined }
   /** The state of other nodes' tasks for the services listed in an `awaited` message. */
-  | { type: "elsewhere"; tasks: TaskElsewhere[] }
+  | { type: "elsewhere"; tasks: RemoteTask[] }
   /** Reports whether this node's site has other nodes that can supply images. */
   | { type: "site"; hasOthers: boolean }
   /** Follows `image-wanted` once the registry has resolved the reference. */
@@ -50,10 +50,10 @@ export type ReconcilerInput =
   /** Stops the reconciler and leaves the containers running. The response is `done`. */
   | { type: "stop" };
 
-export type ReconcilerAnswer =
+export type ReconcilerResponse =
   | { type: "ready" }
   | { type: "description"; description: NodeDescription }
-  | { type: "use"; use: UseHere }
+  | { type: "use"; use: LocalUsage }
   | { type: "kept"; isKept: boolean }
   | { type: "done" };
 

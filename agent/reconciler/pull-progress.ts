@@ -15,10 +15,10 @@ export function failureIn(line: FailedLine): string | undefined {
 }
 
 /** Statuses that mean that a layer has been downloaded completely. */
-const THERE =
+const LAYER_DOWNLOADED =
   /^(?:Verifying Checksum|Download complete|Extracting|Pull complete|Already exists|Layer already exists)/;
 /** The status line for the whole image, whose `id` is a tag instead of a layer. */
-const OF_IMAGE = /^Pulling from /;
+const IMAGE_STATUS = /^Pulling from /;
 
 export type PullProgress = {
   note(line: PullLine): void;
@@ -30,7 +30,8 @@ export function createPullProgress(): PullProgress {
   const layers = new Map<string, boolean>();
   return {
     note: ({ id, status = "" }) => {
-      if (id !== undefined && !OF_IMAGE.test(status)) layers.set(id, THERE.test(status));
+      if (id !== undefined && !IMAGE_STATUS.test(status))
+        layers.set(id, LAYER_DOWNLOADED.test(status));
     },
     isUnpacking: () => layers.size > 0 && [...layers.values()].every(Boolean),
   };

@@ -21,7 +21,7 @@ export function isFirstSinceBoot(path: string): boolean {
 }
 
 /** For the first agent after a boot, returns a function that marks tasks stopped by the reboot in each observation. */
-export function createHostEnds(
+export function createRebootDetector(
   records: Pick<TaskRecords, "all" | "put">,
 ): (containers: Observed["containers"]) => void {
   /** The tasks that were alive before the reboot and whose containers have not been observed yet. */

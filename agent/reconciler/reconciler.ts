@@ -18,14 +18,14 @@ import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { createAlone } from "./offline-mode.ts";
+import { createOfflineMode } from "./offline-mode.ts";
 import { createEngineLink } from "./engine-link.ts";
-import type { ExecutePorts } from "./execute.ts";
-import type { Journal } from "./local-store.ts";
+import type { ExecuteDeps } from "./execute.ts";
+import type { LocalStore } from "./local-store.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
-import type { Running } from "../usage/sampler.ts";
+import type { RunningContainer } from "../usage/sampler.ts";
 import type { LivenessProbes } from "./liveness-probes.ts";
-import { createLook, RESYNC_PERIOD_MS } from "./engine-snapshot.ts";
+import { createEngineSnapshot, RESYNC_PERIOD_MS } from "./engine-snapshot.ts";
 import { createNetworkChanges } from "./network-changes.ts";
 import { createObserver } from "./observe.ts";
 import type { Observed } from "./observed.ts";
@@ -33,17 +33,17 @@ import { createOfflineReports } from "./offline-reports.ts";
 import { createPass, type PassInputs } from "./pass.ts";
 import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
-import type { TaskElsewhere } from "./start-order.ts";
+import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
 import { createTaskRecords } from "./task-records.ts";
 import type { TaskRecord } from "./task-step.ts";
-import { createWantedSet } from "./desired-set.ts";
+import { createDesiredSet } from "./desired-set.ts";
 
-export type ReconcilerPorts = ExecutePorts & {
+export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
   readOpenPorts(pid: number): string[] | undefined;
   probes: LivenessProbes;
-  journal: Journal;
+  journal: LocalStore;
   /** True if the host has rebooted since a reconciler last ran. */
   isFirstSinceBoot?: boolean;
   nowMs(): UnixMs;
@@ -55,7 +55,7 @@ export type Reconciler = {
   /** @throws {ClusterError} unavailable when the engine is unreachable and no earlier description is stored. */
   describe(): Promise<NodeDescription>;
   /** Returns the task containers that were running at the last observation. */
-  running(): Running[];
+  running(): RunningContainer[];
   /** Returns the engine's data directory, or undefined until the engine has responded. */
   engineDataDir(): string | undefined;
   /** Returns true if a standalone container's network is safe from removal (`is-kept` in protocol.ts). */
@@ -65,7 +65,7 @@ export type Reconciler = {
   /** Records that no manager is reachable. */
   managersLost(): void;
   /** Updates the state of other nodes' tasks that local tasks wait for after a reboot. */
-  runsElsewhere(tasks: readonly TaskElsewhere[]): void;
+  runsElsewhere(tasks: readonly RemoteTask[]): void;
   /** Updates the known error of this host's clock, which cron schedules correct for. */
   followClock(error: ClockError | undefined): void;
   /**
@@ -81,7 +81,7 @@ const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
-export function startReconciler(ports: ReconcilerPorts): Reconciler {
+export function startReconciler(ports: ReconcilerDeps): Reconciler {
   const { docker, probes, journal, nowMs, output } = ports;
   const loop = startLoop(() => pass(), {
     nowMs,
@@ -89,7 +89,7 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
     onFailure: (error) => engine.lost(error),
   });
   const { wake } = loop;
-  const set = createWantedSet(journal);
+  const set = createDesiredSet(journal);
   const records = createTaskRecords(journal, output);
   const observer = createObserver({
     docker,
@@ -114,8 +114,8 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       wake();
     },
   });
-  const look = createLook({ ports, set, engine, observer, steps, records, networks });
-  const alone = createAlone(nowMs);
+  const look = createEngineSnapshot({ ports, set, engine, observer, steps, records, networks });
+  const alone = createOfflineMode(nowMs);
   const offline = createOfflineReports({ set, records, alone, nowMs, output });
   const processes = startProcessWatch({
     probes,
@@ -128,17 +128,17 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
   const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
   const parts = { set, records, engine, steps, networks, look, alone, offline, processes };
   const pass = createPass({ ports, ...parts, inputs, isStopped: loop.isStopped });
-  const managerHeard = () => {
+  const managerReached = () => {
     if (alone.lostAtMs() === undefined) return;
-    alone.managerHeard();
+    alone.managerReached();
     offline.storeLossTime();
   };
   wake();
 
   return {
     assignments: (change) => {
-      managerHeard();
-      if (!set.take(change)) return;
+      managerReached();
+      if (!set.applyChange(change)) return;
       steps.hastenPreparations();
       steps.abortUnwanted(set.now());
       wake();
@@ -152,8 +152,8 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       return networkId !== undefined && !networks.isBusy(networkId);
     },
     reportAll: () => {
-      managerHeard();
-      records.wantAll();
+      managerReached();
+      records.requestFullReport();
       wake();
     },
     managersLost: () => {
@@ -173,11 +173,11 @@ export function startReconciler(ports: ReconcilerPorts): Reconciler {
       wake();
     },
     wipe: async () => {
-      if (set.wantNothing()) {
+      if (set.unassignAll()) {
         const { promise: wiped, resolve } = Promise.withResolvers<boolean>();
         const timer = setTimeout(() => resolve(false), WIPE_TIMEOUT_MS);
         inputs.onWiped = () => resolve(true);
-        networks.forgetTries();
+        networks.resetBackoff();
         wake();
         const isDone = await wiped;
         clearTimeout(timer);

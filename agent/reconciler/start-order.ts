@@ -12,13 +12,13 @@ import type { TaskRecord } from "./task-step.ts";
 export const AWAITED_MS = 60_000;
 
 /** A task on another node. `isServing` is reported by that node. */
-export type TaskElsewhere = { serviceName: string; isServing: boolean };
+export type RemoteTask = { serviceName: string; isServing: boolean };
 
 type Known = {
   tasks: ReadonlyMap<string, Task>;
   records: ReadonlyMap<string, TaskRecord>;
   /** Other nodes' tasks of the awaited services. Absent until they are known. */
-  elsewhere?: readonly TaskElsewhere[] | undefined;
+  elsewhere?: readonly RemoteTask[] | undefined;
 };
 
 /** Returns the names of the services that local tasks must wait for before they restart. */

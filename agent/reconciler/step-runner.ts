@@ -4,13 +4,13 @@
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { crash } from "../../core/threads/crash.ts";
-import type { StepOutcome, Wanted } from "./execute.ts";
+import type { StepOutcome, DesiredNodeState } from "./execute.ts";
 import type { Attempt, EngineStep } from "./task-step.ts";
 
 /** The concurrency limit for each kind of step. Separate limits keep slow pulls from delaying stops. */
 const STEPS_MAX = { prepare: 8, start: 8, stop: 16, remove: 8 };
 
-export type EndedStep = { taskId: string; step: EngineStep; outcome: StepOutcome };
+export type FinishedStep = { taskId: string; step: EngineStep; outcome: StepOutcome };
 
 export type StepRunner = {
   attempts: Map<string, Attempt>;
@@ -18,13 +18,13 @@ export type StepRunner = {
   /** Starts a step, unless its kind is at the concurrency limit. A skipped step is planned again in a later pass. */
   begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): void;
   /** Takes the steps that have finished. Their tasks stay busy until `observed` is called. */
-  takeEnded(): EndedStep[];
+  takeEnded(): FinishedStep[];
   /** Puts finished steps back after a failed observation. */
-  giveBack(ended: EndedStep[]): void;
+  giveBack(ended: FinishedStep[]): void;
   /** Records that a step's effect was observed, so that its task can have another step. */
-  observed(ended: EndedStep, isKnown: boolean): void;
+  observed(ended: FinishedStep, isKnown: boolean): void;
   /** Aborts the prepare steps of tasks that should stop. */
-  abortUnwanted(wanted: Wanted): void;
+  abortUnwanted(wanted: DesiredNodeState): void;
   /** Clears the backoff of prepare steps, because a missing dependency may have arrived. */
   hastenPreparations(): void;
 };
@@ -32,9 +32,9 @@ export type StepRunner = {
 export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): StepRunner {
   const attempts = new Map<string, Attempt>();
   const busy = new Map<string, { step: EngineStep; abort: AbortController }>();
-  let ended: EndedStep[] = [];
+  let ended: FinishedStep[] = [];
 
-  const noteAttempt = ({ taskId, step, outcome }: EndedStep) => {
+  const noteAttempt = ({ taskId, step, outcome }: FinishedStep) => {
     const last = attempts.get(taskId);
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();

@@ -6,7 +6,7 @@
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../core/objects/task.ts";
-import { isWanted } from "../../core/placement/slot.ts";
+import { shouldRun } from "../../core/placement/slot.ts";
 import { ENDED_WITH_ENGINE, type TaskRecord } from "./task-step.ts";
 
 /** The delay before reporting `hasExited`. A working engine reports the exit sooner, which saves a status update. */
@@ -46,7 +46,7 @@ export function stepWithoutEngine(
     };
     return { ...record, status: { ...facts, ...ended, ...next, atMs: nowMs } };
   };
-  if (!isWanted(task)) {
+  if (!shouldRun(task)) {
     const mayRun = exitedForMs === undefined && taskStateAtLeast(status.state, "starting");
     return isEngineDown && !mayRun ? end({ state: "shutdown", message: "shutdown" }) : undefined;
   }

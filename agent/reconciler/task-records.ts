@@ -3,9 +3,9 @@
  * status is sent, because short-lived intermediate states are of no use to them.
  */
 import type { TaskStatus } from "../../core/objects/task.ts";
-import type { Journal } from "./local-store.ts";
+import type { LocalStore } from "./local-store.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
-import { toldStatus } from "./local-restart.ts";
+import { reportedStatus } from "./local-restart.ts";
 import type { TaskRecord } from "./task-step.ts";
 
 /** The minimum time between two batches. The first status after a quiet period is sent immediately. */
@@ -20,15 +20,15 @@ export type TaskRecords = {
   report(taskId: string, record: TaskRecord): void;
   forget(taskId: string): void;
   /** Requests a report of all statuses after the next observation. Stored statuses may predate this agent process. */
-  wantAll(): void;
+  requestFullReport(): void;
   /** Signals that all tasks were observed, and sends the full report if one was requested. */
-  looked(): void;
+  allObserved(): void;
   clear(): void;
   stop(): void;
 };
 
 export function createTaskRecords(
-  journal: Journal,
+  journal: LocalStore,
   output: (output: ReconcilerOutput) => void,
 ): TaskRecords {
   const records = journal.records();
@@ -65,7 +65,7 @@ export function createTaskRecords(
     put,
     report: (taskId, record) => {
       put(taskId, record);
-      pending.set(taskId, toldStatus(record));
+      pending.set(taskId, reportedStatus(record));
       sendSoon();
     },
     forget: (taskId) => {
@@ -73,13 +73,13 @@ export function createTaskRecords(
       pending.delete(taskId);
       journal.deleteRecord(taskId);
     },
-    wantAll: () => {
+    requestFullReport: () => {
       isAllWanted = true;
     },
-    looked: () => {
+    allObserved: () => {
       if (!isAllWanted) return;
       isAllWanted = false;
-      for (const [taskId, record] of records) pending.set(taskId, toldStatus(record));
+      for (const [taskId, record] of records) pending.set(taskId, reportedStatus(record));
       send(true);
     },
     clear: () => {

@@ -28,7 +28,12 @@ import { reportsHostname } from "../../core/objects/task-hostnames.ts";
 import { ANY_PORT, listenWait, portsSeen } from "./listening.ts";
 import type { ContainerProcess } from "./liveness-probes.ts";
 import type { ObservedContainer } from "./observed.ts";
-import { isToStart, runOver, startAgain, type StartsAgain } from "./local-restart.ts";
+import {
+  isRestartPending,
+  jobRunEnded,
+  planLocalRestart,
+  type LocalRestarts,
+} from "./local-restart.ts";
 
 /** Steps that change the engine. A step's success is confirmed by observation, never by the engine's response. */
 export type EngineStep =
@@ -61,7 +66,7 @@ export type TaskRecord = {
   /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
   plugin?: string;
   /** Present once this node has restarted the task locally. */
-  again?: StartsAgain;
+  again?: LocalRestarts;
   /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
@@ -193,7 +198,7 @@ function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituati
   const { aloneFromMs, heldUntilMs = 0, nowMs, aheadMs = 0, container } = situation;
   if (aloneFromMs === undefined) return {};
   const fromMs = Math.max(aloneFromMs, heldUntilMs);
-  const again = startAgain(task, record, { fromMs, nowMs, aheadMs, container });
+  const again = planLocalRestart(task, record, { fromMs, nowMs, aheadMs, container });
   if (!again) return {};
   return "record" in again ? reportStep(task, again.record) : { wakeAtMs: again.atMs };
 }
@@ -251,7 +256,7 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       if (container.health === "unhealthy") return markUnhealthy(task, record);
       return stepListening(task, record, situation, container);
     case "exited":
-      if (isToStart(record, container)) return stepStart(task, record, situation, container);
+      if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
       // Without a health check the task passes through `running`. With one, it never became healthy and skips that
       // state.
       return container.health === undefined
@@ -422,7 +427,7 @@ function report(
   const status = { ...facts, ...portFacts(task, record, situation), ...told };
   return reportStep(task, {
     ...record,
-    ...(isTaskDead(next.state) ? runOver(task, record, nowMs - aheadMs) : {}),
+    ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),
     status: { ...status, atMs: next.atMs ?? nowMs },
   });
 }

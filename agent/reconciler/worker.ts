@@ -10,11 +10,11 @@ import { createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./reboot-detection.ts";
 import { createImages } from "./image.ts";
-import { openJournal } from "./local-store.ts";
+import { openLocalStore } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
 import { readOpenPorts } from "./open-ports.ts";
-import type { ReconcilerAnswer, ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
+import type { ReconcilerResponse, ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
 import { type Reconciler, startReconciler } from "./reconciler.ts";
 import { createSiteSeeds } from "./site-seeds.ts";
 import { createTaskFiles } from "./task-files.ts";
@@ -42,77 +42,79 @@ export function startReconcilerWorker(): void {
     return reconciler;
   };
   const seeds = createSiteSeeds((output) => server.notify(output));
-  const server = serveWorker<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(async (input) => {
-    switch (input.type) {
-      case "init": {
-        assert(!reconciler, "init must be sent only once");
-        const { engineSocket, apiSocket } = input;
-        const docker = createDocker(engineSocket);
-        reconciler = startReconciler({
-          docker,
-          images: createImages(docker, { seed: seeds.seed }),
-          plugins: createPlugins(engineSocket),
-          ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
-          networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
-            mtuOption(readEngineConfig(engineSocket).overlayOptions),
-          ),
-          files: createTaskFiles(TASK_FILES_DIR),
-          journal: openJournal(input.dir, join(dirname(input.dir), "pki", "journal.key")),
-          isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
-          probes: createLivenessProbes(engineSocket),
-          readOpenPorts,
-          drainConnections,
-          nowMs: () => Date.now(),
-          output: (output) => server.notify(output),
-        });
-        sampler = sampleUse(reconciler, input.dir);
-        return { type: "ready" };
+  const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
+    async (input) => {
+      switch (input.type) {
+        case "init": {
+          assert(!reconciler, "init must be sent only once");
+          const { engineSocket, apiSocket } = input;
+          const docker = createDocker(engineSocket);
+          reconciler = startReconciler({
+            docker,
+            images: createImages(docker, { seed: seeds.seed }),
+            plugins: createPlugins(engineSocket),
+            ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
+            networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
+              mtuOption(readEngineConfig(engineSocket).overlayOptions),
+            ),
+            files: createTaskFiles(TASK_FILES_DIR),
+            journal: openLocalStore(input.dir, join(dirname(input.dir), "pki", "journal.key")),
+            isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
+            probes: createLivenessProbes(engineSocket),
+            readOpenPorts,
+            drainConnections,
+            nowMs: () => Date.now(),
+            output: (output) => server.notify(output),
+          });
+          sampler = startUsageSampler(reconciler, input.dir);
+          return { type: "ready" };
+        }
+        case "assignments":
+          running().assignments(input);
+          return undefined;
+        case "describe":
+          return { type: "description", description: await running().describe() };
+        case "use":
+          assert(sampler, "init must be the reconciler's first message");
+          return { type: "use", use: await sampler.use(input.past) };
+        case "is-kept":
+          return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
+        case "report-all":
+          running().reportAll();
+          return undefined;
+        case "managers-lost":
+          running().managersLost();
+          return undefined;
+        case "elsewhere":
+          running().runsElsewhere(input.tasks);
+          return undefined;
+        case "clock":
+          running().followClock(input.error);
+          return undefined;
+        case "site":
+        case "image-answered":
+        case "image-seeded":
+          seeds.take(input);
+          return undefined;
+        case "wipe":
+          await running().wipe();
+          sampler?.forget();
+          return { type: "done" };
+        case "stop":
+          sampler?.stop();
+          await reconciler?.stop();
+          reconciler = undefined;
+          setTimeout(() => server.exit(), 0);
+          return { type: "done" };
+        default:
+          return unreachable(input);
       }
-      case "assignments":
-        running().assignments(input);
-        return undefined;
-      case "describe":
-        return { type: "description", description: await running().describe() };
-      case "use":
-        assert(sampler, "init must be the reconciler's first message");
-        return { type: "use", use: await sampler.use(input.past) };
-      case "is-kept":
-        return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
-      case "report-all":
-        running().reportAll();
-        return undefined;
-      case "managers-lost":
-        running().managersLost();
-        return undefined;
-      case "elsewhere":
-        running().runsElsewhere(input.tasks);
-        return undefined;
-      case "clock":
-        running().followClock(input.error);
-        return undefined;
-      case "site":
-      case "image-answered":
-      case "image-seeded":
-        seeds.take(input);
-        return undefined;
-      case "wipe":
-        await running().wipe();
-        sampler?.forget();
-        return { type: "done" };
-      case "stop":
-        sampler?.stop();
-        await reconciler?.stop();
-        reconciler = undefined;
-        setTimeout(() => server.exit(), 0);
-        return { type: "done" };
-      default:
-        return unreachable(input);
-    }
-  });
+    },
+  );
 }
 
 /** Starts sampling the resource usage of the host and its tasks, from /proc and cgroups. */
-function sampleUse({ running, engineDataDir }: Reconciler, dir: string): Sampler {
+function startUsageSampler({ running, engineDataDir }: Reconciler, dir: string): Sampler {
   const hierarchies = readHierarchies(readFileSync("/proc/self/mountinfo", "utf8"));
   return startSampler({
     dir,

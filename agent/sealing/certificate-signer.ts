@@ -23,10 +23,10 @@ const REQUESTS_MAX = 16;
 const PAUSE_MS_MIN = 500;
 const PAUSE_MS_MAX = 8_000;
 
-export type CertificateWish = { csrPem: string; nodeId: NodeId; role: NodeRole };
+export type CertificateParams = { csrPem: string; nodeId: NodeId; role: NodeRole };
 
 /** Issues a node certificate. @throws {ClusterError} see `issueCertificate`, `signExternally` and `Vault.open`. */
-export type SignCertificate = (cluster: Cluster, wish: CertificateWish) => Promise<string>;
+export type SignCertificate = (cluster: Cluster, wish: CertificateParams) => Promise<string>;
 
 export function createCertificateSigner(ports: {
   /** Absent in the simulator, which encrypts nothing. */
@@ -56,7 +56,7 @@ export function createCertificateSigner(ports: {
     }
   };
 
-  const signByAsking = async (cluster: Cluster, urls: string[], wish: CertificateWish) => {
+  const signByAsking = async (cluster: Cluster, urls: string[], wish: CertificateParams) => {
     const rootPem = signingCa(cluster).certificatePem;
     const tls = ports.tls?.();
     const key = JSON.stringify([rootPem, urls, tls?.certificatePem]);

@@ -125,7 +125,7 @@ export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
 }
 
 /** Encrypts the secret fields in a new cluster's first proposal. @throws {ClusterError} see `Vault.seal`. */
-export function sealFounding(vault: Sealer, proposal: Proposal): Proposal {
+export function sealInitialProposal(vault: Sealer, proposal: Proposal): Proposal {
   const actions = proposal.actions.map((action) =>
     action.type === "create" && action.table === "cluster"
       ? { ...action, object: { ...action.object, ...sealedParts(vault, action.object) } }

@@ -29,7 +29,11 @@ const STALE_MAX = 1_000;
 type DataKeys = NonNullable<Cluster["dataKeys"]>;
 
 /** Plans the update that records that this manager has the next key. */
-export function planPossession(view: ClusterView, vault: Vault, nodeId: NodeId): StoreAction[] {
+export function planKeyAcknowledgement(
+  view: ClusterView,
+  vault: Vault,
+  nodeId: NodeId,
+): StoreAction[] {
   const nextId = view.cluster()?.dataKeys?.nextId;
   const node = view.node(nodeId);
   if (nextId === undefined || !node || node.dataKeyId === nextId || !vault.has(nextId)) return [];

@@ -8,8 +8,8 @@
  *    time.
  * 2. Enabling autolock creates a new lock key, because the old one was stored in plaintext. lock.json first gets both
  *    keys, then the files are re-encrypted, then the old key is dropped. After a crash, `settle` continues from there.
- * 3. `keepLock` follows the cluster object, and confirms each change with a linearizable read, because the local state
- *    may be replaying an old snapshot.
+ * 3. `startLockController` follows the cluster object, and confirms each change with a linearizable read, because the
+ *    local state may be replaying an old snapshot.
  * 4. Workers have no lock.json and store their files in plaintext. A worker with a lock.json is an interrupted
  *    demotion.
  *
@@ -238,7 +238,7 @@ function load(path: string): State {
   return { type: "open", keys, unlockKey: undefined };
 }
 
-export type LockKeeper = {
+export type LockController = {
   /** Call when the cluster object may have changed. */
   wake(): void;
   stop(): void;
@@ -254,7 +254,7 @@ type StateReader = {
  * Keeps a manager's lock in sync with the cluster's autolock setting. Checks immediately and on `wake`, and retries
  * failures.
  */
-export function keepLock(options: {
+export function startLockController(options: {
   lock: NodeLock;
   vault: Vault;
   manager: StateReader;
@@ -262,7 +262,7 @@ export function keepLock(options: {
   /** Runs a step while nothing else changes the node's files. */
   exclusive(run: () => Promise<void>): Promise<void>;
   log: Logger;
-}): LockKeeper {
+}): LockController {
   const { lock, vault, manager, log } = options;
   let isRunning = false;
   let isWoken = false;

@@ -61,7 +61,7 @@ export type Vault = {
   /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
   /** Whether a needed key is missing, so that keys should be fetched from other managers. */
-  isWanting(): boolean;
+  isMissingKeys(): boolean;
   /** Encrypts with the active key. @throws {ClusterError} unavailable if this manager does not have it. */
   seal(context: string, data: Uint8Array): string;
   /** Decrypts a value. @throws {ClusterError} unavailable if its key is missing; internal if it is corrupt. */
@@ -128,7 +128,7 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
       told = dataKeys ?? {};
     },
     isCurrent: (sealed) => sealed.startsWith(`${current()?.id}.`),
-    isWanting: () =>
+    isMissingKeys: () =>
       isKeyMissed || keys.length === 0 || isMissing(told.sealingId) || isMissing(told.nextId),
     seal: (context, data) => {
       const with_ = current();

@@ -8,7 +8,7 @@
  */
 import { statSync } from "node:fs";
 import type net from "node:net";
-import type { Refusal } from "../api/proxy/connection.ts";
+import type { ProxyRejection } from "../api/proxy/connection.ts";
 import type { RequestHead } from "../../net/http/framing.ts";
 import { type ContainerCall, containerCall } from "../api/remote/container-calls.ts";
 import {
@@ -29,26 +29,26 @@ export type Waits = {
   mergedMs: number;
 };
 const WAITS: Waits = { clusterMs: 30_000, mergedMs: 10_000 };
-const LOOK_PERIOD_MS = 100;
+const POLL_PERIOD_MS = 100;
 
-const REFUSAL: Refusal = {
+const REFUSAL: ProxyRejection = {
   status: 503,
   message:
     "Cannot reach the cluster: the shoal agent is not running on this host. Check it with: systemctl status shoal",
 };
 
-export type StandIn = {
-  choose(request: RequestHead, client: net.Socket): Promise<UpstreamName | Refusal>;
+export type FallbackProxy = {
+  choose(request: RequestHead, client: net.Socket): Promise<UpstreamName | ProxyRejection>;
   /** Checks whether the agent has stopped or returned, for periods without requests. */
   look(): Promise<void>;
 };
 
 /** The upstream "inner" is the agent. `isHere` reports whether the local engine has a request's container. */
-export function createStandIn(
+export function createFallbackProxy(
   agentSocket: string,
   waits: Waits = WAITS,
   isHere: (call: ContainerCall) => Promise<boolean> = async () => true,
-): StandIn {
+): FallbackProxy {
   let agent: { pid: number; inode: number } | undefined;
   let awaySinceMs: number | undefined = performance.now();
   /** Clients that stream the engine's events while the agent is down. They are disconnected when it returns. */
@@ -94,7 +94,7 @@ export function createStandIn(
         const waitMs = isClusterOnly(target) ? waits.clusterMs : waits.mergedMs;
         const awayMs = performance.now() - (awaySinceMs ?? performance.now());
         if (awayMs > waitMs || client.destroyed) break;
-        await Bun.sleep(LOOK_PERIOD_MS);
+        await Bun.sleep(POLL_PERIOD_MS);
       }
       if (isClusterOnly(target)) return REFUSAL;
       if (path === "/events") {

@@ -20,7 +20,7 @@ export function fileIdOf(path: string): FileId | undefined {
 }
 
 /** Hard-links `path` as `to`, atomically replacing any existing file. */
-export function nameAlso(path: string, to: string): void {
+export function linkReplacing(path: string, to: string): void {
   const fresh = `${to}.${process.pid}`;
   linkSync(path, fresh);
   renameSync(fresh, to);
@@ -31,7 +31,7 @@ const AT_FDCWD = -100;
 const RENAME_EXCHANGE = 2;
 
 /** Swaps two files atomically, so that both paths always exist. Returns false if either is missing. */
-export function exchange(path: string, other: string): boolean {
+export function swapFiles(path: string, other: string): boolean {
   const { i32, u32, ptr: pointer } = FFIType;
   const libc = dlopen("libc.so.6", {
     renameat2: { args: [i32, pointer, i32, pointer, u32], returns: i32 },

@@ -1,7 +1,7 @@
 /** Makes the agent's socket survive the agent: adds a second hard link and starts the holder process. */
 import type { Logger } from "../host/logger.ts";
 import { sharedSocketOf } from "../reconciler/api-socket.ts";
-import { fileIdOf, nameAlso } from "./file-id.ts";
+import { fileIdOf, linkReplacing } from "./file-id.ts";
 import { type Holder, startHolder } from "./holder.ts";
 
 /** Delay before the holder is restarted, so that a holder that cannot start does not cause a busy loop. */
@@ -16,7 +16,7 @@ export function outliveAgent(
   log: Logger,
 ): { release(): void } {
   const file = fileIdOf(path) ?? "";
-  nameAlso(path, sharedSocketOf(path));
+  linkReplacing(path, sharedSocketOf(path));
   let holder: Holder | undefined;
   let isReleased = false;
   const start = () => {

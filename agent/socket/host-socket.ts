@@ -13,12 +13,12 @@
 import { chmodSync, chownSync, linkSync, lstatSync, renameSync, rmSync, watch } from "node:fs";
 import { dirname, join } from "node:path";
 import type { Logger } from "../host/logger.ts";
-import { exchange, fileIdOf, removeName } from "./file-id.ts";
+import { swapFiles, fileIdOf, removeName } from "./file-id.ts";
 import type { HostNames } from "./holder.ts";
 import { connectTo } from "../host/socket-peer.ts";
 
 /** Polling interval for the socket, in case a directory watch event is lost. */
-const LOOK_PERIOD_MS = 2_000;
+const POLL_PERIOD_MS = 2_000;
 /** Wait before replacing a new socket: dockerd and systemd bind it first, then set its owner and mode by path. */
 const SETTLE_MS = 100;
 
@@ -71,7 +71,7 @@ export function keepHostSocket(
     chmodSync(names.marker, there.mode & 0o777);
     const own = `${taken}.${process.pid}`;
     linkSync(names.marker, own);
-    const isDone = exchange(own, taken);
+    const isDone = swapFiles(own, taken);
     // The swapped-out file is the engine's socket, unless it belongs to this or the previous keeper.
     if ([file, before].includes(fileIdOf(own))) rmSync(own);
     else renameSync(own, names.saved);
@@ -93,7 +93,7 @@ export function keepHostSocket(
     }
   };
   guarded();
-  setInterval(guarded, LOOK_PERIOD_MS);
+  setInterval(guarded, POLL_PERIOD_MS);
   for (const folder of new Set([dirname(taken), dirname(names.marker)])) watch(folder, guarded);
   return {
     // Use the saved path, because the original path leads to this keeper or its successor.
@@ -108,13 +108,13 @@ function giveBack({ taken, saved }: HostNames, file: string): void {
   if (!own || fileIdOf(taken) !== file || fileIdOf(saved) === undefined) return;
   chownSync(saved, own.uid, own.gid);
   chmodSync(saved, own.mode & 0o777);
-  if (!exchange(saved, taken)) return;
+  if (!swapFiles(saved, taken)) return;
   if (fileIdOf(saved) === file) removeName(saved, file);
-  else exchange(saved, taken);
+  else swapFiles(saved, taken);
 }
 
 /** Restores the engine's socket if the keeper and the holder were both killed. Returns true if it did so. */
-export async function mendHostSocket(names: HostNames): Promise<boolean> {
+export async function repairHostSocket(names: HostNames): Promise<boolean> {
   const file = fileIdOf(names.taken);
   if (file === undefined || fileIdOf(names.saved) === undefined) return false;
   if (!(await isDead(names.taken)) || (await isDead(names.saved))) return false;

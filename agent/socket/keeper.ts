@@ -4,16 +4,16 @@
  * is no longer in use.
  */
 import { writeFileSync } from "node:fs";
-import { createFront } from "../api/proxy/listener.ts";
+import { createApiProxy } from "../api/proxy/listener.ts";
 import type { ContainerCall } from "../api/remote/container-calls.ts";
 import { isUnknownToEngine } from "../engine/probes.ts";
 import { createLogger } from "../host/logger.ts";
 import { isMounted, removeName } from "./file-id.ts";
 import { type HostSocket, keepHostSocket } from "./host-socket.ts";
 import { LISTENER_FD } from "./holder.ts";
-import { createStandIn } from "./fallback-proxy.ts";
+import { createFallbackProxy } from "./fallback-proxy.ts";
 
-const LOOK_PERIOD_MS = 5_000;
+const POLL_PERIOD_MS = 5_000;
 const NEED_PERIOD_MS = 30_000;
 
 export type KeeperFlags = {
@@ -43,8 +43,8 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
   // If the engine is down, route the call to it anyway, so that the client sees the connection error.
   const isInEngine = async (call: ContainerCall) =>
     !(await isUnknownToEngine(engineSocket(), call));
-  const standIn = createStandIn(flags.agent, undefined, isInEngine);
-  const front = createFront({
+  const standIn = createFallbackProxy(flags.agent, undefined, isInEngine);
+  const front = createApiProxy({
     innerSocketPath: flags.agent,
     get engineSocket() {
       return engineSocket();
@@ -59,7 +59,7 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
     { agent: flags.agent, ...(flags.host ? { host: flags.host } : {}) },
     "Serving the socket independently of the agent",
   );
-  setInterval(() => void standIn.look(), LOOK_PERIOD_MS);
+  setInterval(() => void standIn.look(), POLL_PERIOD_MS);
   setInterval(() => {
     if (host?.isWanted() || front.clientCount() > 0 || isMounted(flags.file)) return;
     log.info("Exiting: the socket is no longer in use");

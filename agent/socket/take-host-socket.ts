@@ -7,7 +7,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { Logger } from "../host/logger.ts";
 import { fileIdOf } from "./file-id.ts";
 import { startHolder } from "./holder.ts";
-import { hostNames, mendHostSocket } from "./host-socket.ts";
+import { hostNames, repairHostSocket } from "./host-socket.ts";
 import { connectTo, fdOf, peerPidOf } from "../host/socket-peer.ts";
 
 const READY_TIMEOUT_MS = 10_000;
@@ -19,7 +19,7 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   const names = hostNames(taken, dirname(agent));
   const { marker } = names;
   mkdirSync(dirname(marker), { recursive: true, mode: 0o755 });
-  await mendHostSocket(names);
+  await repairHostSocket(names);
   const before = fileIdOf(marker);
   const fresh = `${marker}.new`;
   rmSync(fresh, { force: true });
@@ -57,7 +57,7 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
   const names = hostNames(taken, dirname(agent));
   const file = fileIdOf(names.marker);
   rmSync(names.marker, { force: true });
-  const isDone = async () => fileIdOf(taken) !== file || (await mendHostSocket(names));
+  const isDone = async () => fileIdOf(taken) !== file || (await repairHostSocket(names));
   if (file === undefined || (await until(isDone))) return;
   throw new ClusterError(
     "unavailable",
@@ -73,7 +73,7 @@ export async function guardHostSocket(taken: string, agent: string, log: Logger)
   const names = hostNames(taken, dirname(agent));
   for (;;) {
     try {
-      if (await mendHostSocket(names)) {
+      if (await repairHostSocket(names)) {
         log.warn(
           { path: taken },
           "The proxy on the host's Docker socket died; restored the engine's socket",

@@ -20,7 +20,7 @@ export type Caller = {
 };
 
 /** Describes each role's permissions in the console. */
-export const ACCESS_WORDS: Record<Access, string> = {
+export const ROLE_DESCRIPTIONS: Record<Access, string> = {
   look: "view the cluster",
   run: "view the cluster, and scale, restart and roll back services",
   steer: "manage the cluster, but not its hosts",
@@ -39,17 +39,21 @@ export function isLimited({ access, stacks }: Caller): boolean {
 /**
  * Returns true if an object in `stack` (undefined for no stack) is within a caller's stack limit, or there is no limit.
  */
-export function isOfStacks(stack: string | undefined, stacks: Caller["stacks"]): boolean {
+export function isInStackScope(stack: string | undefined, stacks: Caller["stacks"]): boolean {
   return stacks === undefined || (stack !== undefined && stacks.includes(stack));
 }
 
 /** Returns the message for a request that needs a higher role. `action` is a phrase such as "creating service web". */
-export function refusalFor({ name, access }: Caller, action: string, needed: Access): string {
+export function roleDeniedMessage(
+  { name, access }: Caller,
+  action: string,
+  needed: Access,
+): string {
   const role = roleName(needed);
   return `Permission denied: ${action} requires the ${role} role (--role ${role}). User "${name}" has the ${roleName(access)} role; see "shoal help security"`;
 }
 
 /** Returns the message for a request that affects objects outside the caller's stacks. */
-export function scopeRefusalFor({ name, stacks = [] }: Caller, problem: string): string {
+export function scopeDeniedMessage({ name, stacks = [] }: Caller, problem: string): string {
   return `Permission denied: ${problem}. User "${name}" is limited to ${stacks.length === 1 ? "stack" : "stacks"} ${stacks.join(", ")}`;
 }

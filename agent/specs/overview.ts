@@ -2,16 +2,16 @@
  * The types of the cluster overview, which the API serves to the console and to custom dashboards. This file has no
  * imports, because the web console also loads it.
  */
-export type Picture = {
+export type Overview = {
   /** The Raft index of the state shown. Two overviews with the same index are identical. */
   index: number;
-  nodes: PictureNode[];
-  services: PictureService[];
+  nodes: OverviewNode[];
+  services: OverviewService[];
   /** The tasks that should be running or have not stopped yet. */
-  tasks: PictureTask[];
+  tasks: OverviewTask[];
 };
 
-export type PictureNode = {
+export type OverviewNode = {
   id: string;
   name: string;
   role: "manager" | "worker";
@@ -27,7 +27,7 @@ export type PictureNode = {
   labels: Record<string, string>;
 };
 
-export type PictureService = {
+export type OverviewService = {
   id: string;
   name: string;
   mode: "replicated" | "global" | "replicated-job" | "global-job";
@@ -39,7 +39,7 @@ export type PictureService = {
   completed: number;
   /** Published ports, such as `8080:80/tcp`. */
   ports: string[];
-  update?: PictureUpdate;
+  update?: OverviewUpdate;
   /** The volumes whose data exists only on the node that runs the task. Absent if there are none. */
   localVolumes?: string[];
   /** Set if the service's slots are pinned to their nodes. */
@@ -47,32 +47,32 @@ export type PictureService = {
   /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
   /** The failed tasks in the task history, newest first. */
-  failures: PictureFailure[];
+  failures: OverviewFailure[];
 };
 
 /** The progress of an update: `updated` of `total` tasks are running with the new spec. */
-export type PictureUpdate = {
+export type OverviewUpdate = {
   state: string;
   message: string;
   startedAtMs: number;
   updated: number;
   total: number;
   /** The batches started so far, newest first. Absent once the update has finished, and on older managers. */
-  batches?: PictureBatch[];
+  batches?: OverviewBatch[];
 };
 
 /** The slots that an update started to replace at the same time. */
-export type PictureBatch = {
+export type OverviewBatch = {
   atMs: number;
   count: number;
   /** Truncated for a large batch. Tasks that are not running come first. */
-  tasks: PictureBatchTask[];
+  tasks: OverviewBatchTask[];
 };
 
 /** The newest task of a slot. `error` is the slot's latest failure, or the reason why the task is pending. */
-export type PictureBatchTask = { id: string; name: string; state: string; error?: string };
+export type OverviewBatchTask = { id: string; name: string; state: string; error?: string };
 
-export type PictureFailure = {
+export type OverviewFailure = {
   taskId: string;
   /** The task's short name, such as `web.2`. */
   name: string;
@@ -82,7 +82,7 @@ export type PictureFailure = {
   exitCode?: number;
 };
 
-export type PictureTask = {
+export type OverviewTask = {
   id: string;
   serviceId: string;
   /** The task's short name, such as `web.2`. */

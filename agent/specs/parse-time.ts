@@ -4,7 +4,7 @@
  * Converts `HH:MM[:SS]` to the Unix time of its most recent occurrence. This uses the client's time zone, which may
  * differ from the agent's. Other formats are returned trimmed but otherwise unchanged.
  */
-export function momentOf(text: string, now: Date): string {
+export function resolveTimeOfDay(text: string, now: Date): string {
   const match = /^(\d{1,2}):(\d\d)(?::(\d\d))?$/.exec(text.trim());
   if (!match) return text.trim();
   const [hours = 0, minutes = 0, seconds = 0] = match.slice(1).map((part) => Number(part ?? 0));

@@ -14,8 +14,8 @@ import { shownSlot, type Task, taskName } from "../../core/objects/task.ts";
 import {
   type Budget,
   createBudget,
-  type OwnFunctions,
-  readTemplate,
+  type CustomFunctions,
+  checkTemplate,
   runTemplate,
 } from "../go-template/evaluate.ts";
 import { type Struct, TemplateError } from "../go-template/value.ts";
@@ -26,7 +26,7 @@ export type TemplateContext = {
   /** The step limit shared by all templates of the task. */
   budget: Budget;
   /** Functions in addition to `join` and Go's built-ins. They receive evaluated arguments. */
-  functions?: OwnFunctions;
+  functions?: CustomFunctions;
   /** Names the template's location in error messages, such as `variable A`. */
   of?: string;
   /** Names the secret or config whose payload is being expanded. When set, errors quote no template text. */
@@ -84,7 +84,7 @@ export function expandTemplate(text: string, context: TemplateContext): string {
   try {
     return runTemplate(text, context.fields, { join, ...context.functions }, context.budget);
   } catch (error) {
-    if (error instanceof TemplateError) throw refusal(text, error, context);
+    if (error instanceof TemplateError) throw templateError(text, error, context);
     throw error;
   }
 }
@@ -106,14 +106,14 @@ export function checkPayloadTemplate(
 ): void {
   const context = sampleTemplateContext();
   try {
-    readTemplate(text, context.fields, { join, ...payloadFunctions });
+    checkTemplate(text, context.fields, { join, ...payloadFunctions });
   } catch (error) {
-    if (error instanceof TemplateError) throw refusal(text, error, { ...context, ...names });
+    if (error instanceof TemplateError) throw templateError(text, error, { ...context, ...names });
     throw error;
   }
 }
 
-function refusal(text: string, error: TemplateError, context: TemplateContext): ClusterError {
+function templateError(text: string, error: TemplateError, context: TemplateContext): ClusterError {
   const { why, offset, word } = error;
   const before = text.slice(0, offset);
   const line = before.split("\n").length;

@@ -33,7 +33,7 @@ function compare(path: string, from: unknown, to: unknown, changes: FieldChange[
       const field = path === "" ? key : `${path}.${key}`;
       if (!isMap) compare(field, left[key], right[key], changes);
       else if (left[key] !== right[key])
-        changes.push({ path: field, ...ends(left[key], right[key]) });
+        changes.push({ path: field, ...definedValues(left[key], right[key]) });
     }
     return;
   }
@@ -65,7 +65,7 @@ function compareLists(
 }
 
 /** Builds `from` and `to`, omitting only undefined values. Unlike fieldChange(), it keeps empty strings. */
-function ends(from: unknown, to: unknown): Omit<FieldChange, "path"> {
+function definedValues(from: unknown, to: unknown): Omit<FieldChange, "path"> {
   return { ...(from === undefined ? {} : { from }), ...(to === undefined ? {} : { to }) };
 }
 

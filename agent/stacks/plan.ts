@@ -25,7 +25,7 @@ import {
   withRevision,
 } from "../../core/objects/stack.ts";
 import { isSameSpec, isTaskDirty } from "../../core/placement/task-dirty.ts";
-import { isWanted } from "../../core/placement/slot.ts";
+import { shouldRun } from "../../core/placement/slot.ts";
 import type { Random } from "../../core/random.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import { parseIpv4Block } from "../../core/ipv4.ts";
@@ -38,7 +38,7 @@ import { specWarnings } from "../specs/validate/spec-warnings.ts";
 import { checkDataSpec, DATA_KINDS, type DataKind } from "../specs/validate/data-spec.ts";
 import { withoutNulls } from "../specs/request/go-values.ts";
 import { nodeName } from "../specs/request/lookup.ts";
-import { withWords } from "../specs/render/render.ts";
+import { withEnumDefaults } from "../specs/render/render.ts";
 import {
   checkNetworkRequest,
   isClusterNetwork,
@@ -47,7 +47,7 @@ import {
 import {
   createServiceAction,
   keptAuth,
-  refuseFixedChanges,
+  rejectImmutableChanges,
   sameAuth,
   sealedAuth,
   updateAction,
@@ -68,7 +68,7 @@ import {
 import { resolveContainerOptions } from "../specs/options/container-options.ts";
 import { openSecret, sealSecret, type Vault } from "../sealing/vault.ts";
 import { diffFields, type FieldChange } from "./diff.ts";
-import { portTakers, withoutGivenPorts } from "./port-moves.ts";
+import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { createScratch, type Scratch } from "./scratch.ts";
 
 export type StackWish = {
@@ -131,7 +131,7 @@ type Draft = {
  */
 export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools): StackPlan {
   validateName(wish.name);
-  refuseOldManagers(view);
+  checkManagersSupportStacks(view);
   const known = view.stackByName(wish.name);
   const draft: Draft = {
     scratch: createScratch(view, tools.nowMs),
@@ -145,7 +145,7 @@ export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools):
     warnings: [],
     basis: [known?.version ?? 0],
   };
-  refuseMissing(view, wish.model.externals);
+  checkExternalsExist(view, wish.model.externals);
   planRemovals(draft);
   planReleases(draft);
   for (const network of wish.model.networks)
@@ -156,7 +156,7 @@ export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools):
     named("config", config, () => planData(draft, DATA_KINDS.configs, config));
   for (const service of wish.model.services)
     named("service", service, () => planService(draft, service));
-  tellLeftovers(draft, known?.revisions.at(-1)?.model);
+  listUnusedNetworks(draft, known?.revisions.at(-1)?.model);
   const newest = known?.revisions.at(-1);
   // Sort the images, because revisions are compared as JSON.
   const images = Object.fromEntries(byKey(wish.images));
@@ -173,7 +173,7 @@ export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools):
       images,
       ...(wish.repeats === undefined ? {} : { repeats: wish.repeats }),
     });
-    refuseSize(wish.name, revisions);
+    checkStackSize(wish.name, revisions);
     revision = revisions.at(-1)?.number ?? 0;
     propose(
       draft,
@@ -202,7 +202,7 @@ export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools):
   };
 }
 
-function refuseOldManagers(view: ClusterView): void {
+function checkManagersSupportStacks(view: ClusterView): void {
   const old = view
     .nodes()
     .filter(
@@ -217,7 +217,7 @@ function refuseOldManagers(view: ClusterView): void {
   );
 }
 
-function refuseSize(name: string, revisions: readonly StackRevision[]): void {
+function checkStackSize(name: string, revisions: readonly StackRevision[]): void {
   const length = JSON.stringify(revisions).length;
   if (length <= STACK_LENGTH_MAX) return;
   throw new ClusterError(
@@ -271,14 +271,14 @@ function withoutKnownVersion(draft: Draft, action: StoreAction): StoreAction {
   return rest;
 }
 
-function tell(
+function addChange(
   draft: Draft,
   change: Omit<StackChange, "fields" | "effect"> & Partial<StackChange>,
 ): void {
   draft.changes.push({ fields: [], effect: "", ...change });
 }
 
-function refuseMissing(view: ClusterView, externals: StackModel["externals"]): void {
+function checkExternalsExist(view: ClusterView, externals: StackModel["externals"]): void {
   const missing = [
     ...externals.networks
       .filter((name) => !view.networkByName(name))
@@ -302,8 +302,8 @@ function planRemovals(draft: Draft): void {
   for (const { id, spec } of draft.scratch.view.services()) {
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || wanted.has(spec.Name)) continue;
     propose(draft, { type: "remove", table: "service", id });
-    const count = draft.scratch.view.tasksByService(id).filter(isWanted).length;
-    tell(draft, { kind: "service", name: spec.Name, action: "remove", effect: stops(count) });
+    const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
+    addChange(draft, { kind: "service", name: spec.Name, action: "remove", effect: stops(count) });
   }
 }
 
@@ -317,7 +317,7 @@ function planReleases(draft: Draft): void {
   for (const wish of services) {
     const service = draft.scratch.view.serviceByName(wish.Name);
     if (!service || service.spec.Labels?.[STACK_LABEL] !== draft.stack) continue;
-    const set = withoutGivenPorts(service, wish, takers);
+    const set = withoutMovedPorts(service, wish, takers);
     if (!set) continue;
     const { id, version: ifVersion } = service;
     // A later action in the same proposal sets the new spec.
@@ -338,8 +338,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
   const { scratch, tools, wish } = draft;
   const current = scratch.view.serviceByName(given.Name);
   const before = draft.released.get(given.Name) ?? current;
-  if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw notOurs(draft);
-  const wanted = wantedSpec(draft, given, before);
+  if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
+  const wanted = desiredSpec(draft, given, before);
   const auth = wish.authOf(wanted);
   const sealed = before
     ? (sameAuth(tools.vault, before, auth) ??
@@ -358,23 +358,23 @@ function planService(draft: Draft, given: ServiceSpec): void {
   if (!before || !current) {
     warn();
     propose(draft, createServiceAction(newId(tools.random), spec, tools.nowMs));
-    tell(draft, { ...change, action: "create", effect: starts(spec) });
+    addChange(draft, { ...change, action: "create", effect: starts(spec) });
     return;
   }
-  refuseFixedChanges(before.spec, spec);
+  rejectImmutableChanges(before.spec, spec);
   draft.basis.push(before.specVersion);
   // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
-  if (isSameSpec(withWords(before.spec), withWords(spec))) {
+  if (isSameSpec(withEnumDefaults(before.spec), withEnumDefaults(spec))) {
     keepService(draft, before);
     return;
   }
   warn();
   // `current` lacks the released ports, so a rollback does not reclaim ports that other services now use.
   propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
-  tell(draft, {
+  addChange(draft, {
     ...change,
     action: "update",
-    fields: diffFields(shown(scratch.view, before.spec), shown(scratch.view, spec)),
+    fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
     effect: replaces(scratch.view, before, spec),
   });
 }
@@ -386,18 +386,18 @@ function keepService(draft: Draft, { id, spec, version, updateStatus }: Service)
   const change = { kind: "service", name: spec.Name } as const;
   const state = updateStatus?.state;
   if (state === undefined || state === "updating" || state === "completed") {
-    tell(draft, { ...change, action: "keep" });
+    addChange(draft, { ...change, action: "keep" });
     return;
   }
   const unset = ["updateStatus"];
   propose(draft, { type: "update", table: "service", id, ifVersion: version, set: {}, unset });
-  tell(draft, { ...change, action: "update", effect: `no longer ${state.replace("_", " ")}` });
+  addChange(draft, { ...change, action: "update", effect: `no longer ${state.replace("_", " ")}` });
 }
 
 /**
  * Returns the normalized spec, with names resolved to IDs, the image pinned and the existing ForceUpdate count kept.
  */
-function wantedSpec(draft: Draft, given: ServiceSpec, before: Service | undefined): ServiceSpec {
+function desiredSpec(draft: Draft, given: ServiceSpec, before: Service | undefined): ServiceSpec {
   const { view } = draft.scratch;
   const aligned = alignKeys(withoutNulls(structuredClone(given)), serviceSpecSchema);
   const named = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
@@ -437,8 +437,8 @@ function wantedSpec(draft: Draft, given: ServiceSpec, before: Service | undefine
 }
 
 /** Prepares a spec for the diff: removes credentials, IDs and derived fields, and shows networks by name. */
-function shown(view: ClusterView, spec: ServiceSpec): unknown {
-  const { TaskTemplate, ...rest } = withWords(spec);
+function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
+  const { TaskTemplate, ...rest } = withEnumDefaults(spec);
   const { PullOptions: _auth, EngineOptions: _resolved, ...container } = TaskTemplate.ContainerSpec;
   const withoutIds = (references: Record<string, unknown>[] | undefined) =>
     references?.map(({ SecretID: _secret, ConfigID: _config, ...reference }) => reference);
@@ -475,7 +475,7 @@ function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string
   if (isJob(spec)) return "the job runs again";
   // No task has version -1, so isTaskDirty() compares the spec of every task.
   const after = { ...before, spec, specVersion: -1 };
-  const wanted = view.tasksByService(before.id).filter(isWanted);
+  const wanted = view.tasksByService(before.id).filter(shouldRun);
   const count = wanted.filter((task) => isTaskDirty(view, after, task)).length;
   const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
@@ -489,7 +489,7 @@ function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string
 
 // ---- networks, secrets, configs ---------------------------------------------------------------
 
-function notOurs(draft: Draft): ClusterError {
+function ownershipConflict(draft: Draft): ClusterError {
   return new ClusterError(
     "name-conflict",
     `already exists and does not belong to stack ${draft.stack} (label ${STACK_LABEL}): remove it, or use a different name`,
@@ -500,7 +500,7 @@ function notOurs(draft: Draft): ClusterError {
  * Updates an existing object's labels if needed. This adopts an object created by `docker stack deploy`, or left behind
  * by a removed stack of the same name.
  */
-function keep(
+function adoptOrRelabel(
   draft: Draft,
   change: Pick<StackChange, "kind" | "name">,
   labels: { before: Labels; wanted: Labels },
@@ -509,12 +509,12 @@ function keep(
   const wanted = { ...labels.wanted, [STACK_ID_LABEL]: draft.stackId };
   const fields = diffFields({ Labels: labels.before }, { Labels: wanted });
   if (fields.length === 0) {
-    tell(draft, { ...change, action: "keep" });
+    addChange(draft, { ...change, action: "keep" });
     return;
   }
   propose(draft, relabel(wanted));
   const isOurs = labels.before[STACK_ID_LABEL] === draft.stackId;
-  tell(draft, {
+  addChange(draft, {
     ...change,
     action: "update",
     fields: fields.filter(({ path }) => path !== `Labels.${STACK_ID_LABEL}`),
@@ -531,11 +531,11 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
   const change = { kind: "network", name: request.Name } as const;
   const before = view.networkByName(request.Name);
   if (before) {
-    if (before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw notOurs(draft);
-    refuseOtherNetwork(before, request);
-    warnOfOtherNetwork(draft, before, request);
+    if (before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
+    checkNetworkUnchanged(before, request);
+    warnOfIgnoredNetworkChanges(draft, before, request);
     const { Labels } = before.spec;
-    keep(draft, change, { before: Labels, wanted: Labels }, (Labels) => ({
+    adoptOrRelabel(draft, change, { before: Labels, wanted: Labels }, (Labels) => ({
       type: "update",
       table: "network",
       id: before.id,
@@ -556,7 +556,7 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
   }
   const object = planNetwork(view, request, newId(draft.tools.random));
   propose(draft, { type: "create", table: "network", object });
-  tell(draft, { ...change, action: "create" });
+  addChange(draft, { ...change, action: "create" });
 }
 
 /** Normalizes a subnet to its first and last address, so that different notations compare equal. */
@@ -570,7 +570,7 @@ function addressText(address: string): string {
 }
 
 /** Rejects a change to an existing network's settings. The network cannot be recreated while tasks use it. */
-function refuseOtherNetwork({ spec }: Network, wanted: NetworkCreate): void {
+function checkNetworkUnchanged({ spec }: Network, wanted: NetworkCreate): void {
   // Compare only the address families that the file specifies, because the cluster allocates the other family.
   const named = new Set(wanted.IPAM.Config.map(({ Subnet }) => Subnet?.includes(":")));
   const subnets = (config: readonly { Subnet?: string }[]) =>
@@ -594,7 +594,7 @@ function refuseOtherNetwork({ spec }: Network, wanted: NetworkCreate): void {
 }
 
 /** Warns about changed labels, gateways and IP ranges. They cannot be applied, but the services work without them. */
-function warnOfOtherNetwork(draft: Draft, { spec }: Network, wanted: NetworkCreate): void {
+function warnOfIgnoredNetworkChanges(draft: Draft, { spec }: Network, wanted: NetworkCreate): void {
   const { [STACK_ID_LABEL]: _before, ...before } = spec.Labels;
   const { [STACK_ID_LABEL]: _wanted, ...labels } = wanted.Labels;
   const fields = diffFields({ Labels: before }, { Labels: labels });
@@ -624,11 +624,11 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   const labels = { ...model.Labels, [STACK_ID_LABEL]: draft.stackId };
   const change = { kind: of.kind, name: model.Name } as const;
   if (before) {
-    if (before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw notOurs(draft);
-    if (data !== undefined) refuseOtherData(tools.vault, before, data);
-    refuseOtherTemplating(before, model);
+    if (before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
+    if (data !== undefined) checkDataUnchanged(tools.vault, before, data);
+    checkTemplatingUnchanged(before, model);
     const { Labels } = before.spec;
-    keep(draft, change, { before: Labels, wanted: labels }, (Labels) => ({
+    adoptOrRelabel(draft, change, { before: Labels, wanted: labels }, (Labels) => ({
       type: "update",
       table: of.kind,
       id: before.id,
@@ -648,11 +648,11 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   const id = newId(tools.random);
   const stored: SecretSpec = of.isSealed ? sealSecret(tools.vault, id, spec) : spec;
   propose(draft, { type: "create", table: of.kind, object: { id, spec: stored } });
-  tell(draft, { ...change, action: "create" });
+  addChange(draft, { ...change, action: "create" });
 }
 
 /** Rejects changed data. This can only happen with an explicit `name`, because generated names include a digest. */
-function refuseOtherData(vault: Vault, { id, spec }: Secret, data: string): void {
+function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): void {
   const before = Buffer.from(openSecret(vault, id, spec).Data ?? "", "base64");
   if (before.equals(Buffer.from(data, "base64"))) return;
   throw new ClusterError(
@@ -661,7 +661,7 @@ function refuseOtherData(vault: Vault, { id, spec }: Secret, data: string): void
   );
 }
 
-function refuseOtherTemplating({ spec }: Secret, { Templating }: StackData): void {
+function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): void {
   const [from, to] = [spec.Templating?.Name ?? "", Templating?.Name ?? ""];
   if (from === to) return;
   throw new ClusterError(
@@ -671,12 +671,12 @@ function refuseOtherTemplating({ spec }: Secret, { Templating }: StackData): voi
 }
 
 /** Lists the networks that the stack no longer declares. The stack reaper removes them once they are unused. */
-function tellLeftovers(draft: Draft, before: StackModel | undefined): void {
+function listUnusedNetworks(draft: Draft, before: StackModel | undefined): void {
   const wanted = new Set(draft.wish.model.networks.map(({ Name }) => Name));
   for (const { Name } of before?.networks ?? []) {
     const labels = draft.scratch.view.networkByName(Name)?.spec.Labels;
     if (wanted.has(Name) || labels?.[STACK_ID_LABEL] !== draft.stackId) continue;
     const effect = "once no task uses it";
-    tell(draft, { kind: "network", name: Name, action: "remove", effect });
+    addChange(draft, { kind: "network", name: Name, action: "remove", effect });
   }
 }

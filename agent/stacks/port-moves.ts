@@ -22,7 +22,7 @@ export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
  * Returns the service's spec and endpoint without the ports that move to other services, or `undefined` if none move.
  * @param wish the service's spec in the new revision
  */
-export function withoutGivenPorts(
+export function withoutMovedPorts(
   { spec, endpoint }: Service,
   wish: ServiceSpec,
   takers: PortTakers,

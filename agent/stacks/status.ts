@@ -5,9 +5,13 @@ import { isJob, type Service } from "../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../core/objects/stack.ts";
 import type { Task } from "../../core/objects/task.ts";
 import { diedByItself } from "../../core/placement/may-restart.ts";
-import { failedForGood, hasCompleted, serviceStatus } from "../../core/placement/service-status.ts";
-import { isAway } from "../../core/placement/disconnected-tasks.ts";
-import { compareTasks, isWanted } from "../../core/placement/slot.ts";
+import {
+  permanentlyFailedTask,
+  hasCompleted,
+  serviceStatus,
+} from "../../core/placement/service-status.ts";
+import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
+import { compareTasks, shouldRun } from "../../core/placement/slot.ts";
 import { UPDATE_IN_PROGRESS } from "../../core/orchestrator/update.ts";
 import { isTaskDirty } from "../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -80,7 +84,7 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   if (isJob(service.spec)) {
     if (isScheduled(service.spec)) return { ...told, state: "scheduled", ...withReason };
     if (hasCompleted(service, view)) return { ...told, state: "completed" };
-    const failed = failedForGood(service, view);
+    const failed = permanentlyFailedTask(service, view);
     if (!failed) return { ...told, state: "starting", ...withReason };
     return { ...told, state: "failed", reason: failed.status.err ?? failed.status.message };
   }
@@ -88,13 +92,13 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   switch (updateState) {
     case "paused":
     case "rollback_paused":
-      return { ...told, state: "paused", reason: withLastWords(updateStatus?.message, tasks) };
+      return { ...told, state: "paused", reason: withLastTaskError(updateStatus?.message, tasks) };
     case "rollback_started":
     case "rollback_completed":
       return {
         ...told,
         state: "rolled-back",
-        reason: withLastWords(updateStatus?.message, tasks),
+        reason: withLastTaskError(updateStatus?.message, tasks),
       };
     case "updating":
       return {
@@ -111,7 +115,7 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
       unreachable(updateState);
   }
   const isOutdated = tasks.some(
-    (task) => isWanted(task) && !isAway(view, task) && isTaskDirty(view, service, task),
+    (task) => shouldRun(task) && !isDisconnected(view, task) && isTaskDirty(view, service, task),
   );
   if (isOutdated) return { ...told, state: "updating", ...withReason };
   // A new global service has no desired tasks until the orchestrator has processed it.
@@ -124,7 +128,7 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
  * Appends the error of the most recently failed task, of any spec version, as the likely cause of the failed update.
  * The message of a completed rollback no longer includes that error.
  */
-function withLastWords(message: string | undefined, tasks: readonly Task[]): string {
+function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
   const dead = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
   const err = dead.toSorted((a, b) => a.status.atMs - b.status.atMs).at(-1)?.status.err;
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
@@ -136,5 +140,5 @@ function newestError(view: ClusterView, service: Service): string | undefined {
     .tasksByService(service.id)
     .filter((task) => task.specVersion === service.specVersion && task.status.err !== undefined)
     .toSorted(compareTasks);
-  return (tasks.findLast(isWanted) ?? tasks.findLast(diedByItself))?.status.err;
+  return (tasks.findLast(shouldRun) ?? tasks.findLast(diedByItself))?.status.err;
 }

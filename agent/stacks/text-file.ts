@@ -2,7 +2,7 @@
 import { isUtf8 } from "node:buffer";
 
 /** The error message for a file that `decodeText` cannot decode. */
-export const NO_TEXT = "the file is not valid UTF-8; save it as UTF-8";
+export const INVALID_ENCODING = "the file is not valid UTF-8; save it as UTF-8";
 
 const MARKS = [
   { mark: [0xef, 0xbb, 0xbf], encoding: "utf-8" },

@@ -8,33 +8,33 @@ import { OWN_LEVEL } from "../../core/store/levels.ts";
 import { VERSION } from "../host/version.ts";
 
 /** The output of `shoal version --json`. */
-export type ProgramVersion = { version: string; commit: string; level: number };
+export type BinaryVersion = { version: string; commit: string; level: number };
 export const versionSchema = z.object({
   version: z.string().max(100),
   commit: z.string().max(100),
   level: z.int().min(1),
-} satisfies { [K in keyof ProgramVersion]: z.ZodType });
+} satisfies { [K in keyof BinaryVersion]: z.ZodType });
 
 /** The running binary, even after another file has taken its name. */
-export const OWN_FILE = "/proc/self/exe";
+export const RUNNING_BINARY = "/proc/self/exe";
 /** An upgrade runs the new binary under a name that ends with the first 12 digits of its SHA-256. */
-const TRIED_SUFFIX = /\.[0-9a-f]{12}$/;
+const TRIAL_SUFFIX = /\.[0-9a-f]{12}$/;
 const VERSION_TIMEOUT_MS = 30_000;
 /** Architectures by the e_machine field of the ELF header. Source: elf(5). */
 const MACHINES: Record<number, string> = { 62: "x86-64", 183: "arm64" };
 
-export const ownVersion = (): ProgramVersion => ({ ...VERSION, level: OWN_LEVEL });
+export const ownVersion = (): BinaryVersion => ({ ...VERSION, level: OWN_LEVEL });
 
 /**
  * Returns the path from which the init system starts the agent. Returns undefined when shoal runs from source, because
  * there is no binary to replace then.
  */
-export function programPath(): string | undefined {
+export function installedBinaryPath(): string | undefined {
   if (!Bun.main.startsWith("/$bunfs/")) return undefined;
-  return process.execPath.replace(TRIED_SUFFIX, "");
+  return process.execPath.replace(TRIAL_SUFFIX, "");
 }
 
-export function triedPath(program: string, sha256: string): string {
+export function trialBinaryPath(program: string, sha256: string): string {
   return `${program}.${sha256.slice(0, 12)}`;
 }
 
@@ -44,14 +44,14 @@ export function isSameFile(one: string, other: string): boolean {
 }
 
 /** Removes the binaries that earlier upgrades left next to `program`, except for the paths in `kept`. */
-export function sweepTried(program: string, kept: readonly string[]): void {
+export function removeTrialBinaries(program: string, kept: readonly string[]): void {
   const dir = dirname(program);
   for (const name of readdirSync(dir)) {
     const path = join(dir, name);
     // A binary whose unpacking was interrupted still has the suffix .part.
     const whole = name.replace(/\.part$/, "");
     const wasTried =
-      TRIED_SUFFIX.test(whole) && whole.replace(TRIED_SUFFIX, "") === basename(program);
+      TRIAL_SUFFIX.test(whole) && whole.replace(TRIAL_SUFFIX, "") === basename(program);
     if (wasTried && !kept.includes(path)) rmSync(path, { force: true });
   }
 }
@@ -70,7 +70,7 @@ export function ownArchitecture(): string {
  * Runs the binary to get its version.
  * @throws {ClusterError} failed-precondition if it cannot run on this host or is not an upgradable shoal binary.
  */
-export async function askVersion(path: string): Promise<ProgramVersion> {
+export async function readBinaryVersion(path: string): Promise<BinaryVersion> {
   const refuse = (why: string, cause?: unknown) =>
     new ClusterError("failed-precondition", `The new binary does not run on this host: ${why}`, {
       cause,

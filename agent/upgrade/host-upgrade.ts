@@ -9,13 +9,13 @@ import { createPatchStore } from "./staging.ts";
 import { applyPatch } from "./patch.ts";
 import {
   architectureOf,
-  askVersion,
-  OWN_FILE,
+  readBinaryVersion,
+  RUNNING_BINARY,
   ownArchitecture,
   ownVersion,
-  programPath,
-  type ProgramVersion,
-  triedPath,
+  installedBinaryPath,
+  type BinaryVersion,
+  trialBinaryPath,
 } from "./binary.ts";
 import {
   beginTrial,
@@ -27,12 +27,12 @@ import {
   type TrialFiles,
 } from "./trial.ts";
 
-export const PROGRAM_BYTES_MAX = 512 * 1024 * 1024;
+export const BINARY_BYTES_MAX = 512 * 1024 * 1024;
 /** The disk space that must remain free after unpacking. */
 const RESERVE_BYTES = 64 * 1024 * 1024;
 
 /** A host's report on its running binary and its upgrade state. */
-export type ProgramReport = ProgramVersion & {
+export type BinaryReport = BinaryVersion & {
   sha256: string;
   architecture: string;
   /** How many bytes of the requested patch the host has. */
@@ -42,7 +42,7 @@ export type ProgramReport = ProgramVersion & {
 };
 
 /** A request to build a binary from an uploaded patch and activate it. */
-export type Exchange = {
+export type ActivateRequest = {
   /** `id` is the SHA-256 of the patch, and `sha256` is that of the resulting binary. */
   id: string;
   sha256: string;
@@ -54,13 +54,13 @@ export type Exchange = {
 
 export type HostUpgrade = {
   /** Reports on this host's binary and, if `id` is given, on the upload of that patch. */
-  report(id?: string): Promise<ProgramReport>;
-  take(part: BlobChunk): Promise<number>;
+  report(id?: string): Promise<BinaryReport>;
+  putChunk(part: BlobChunk): Promise<number>;
   /**
    * Verifies the new binary and resolves just before the agent restarts with it.
    * @throws {ClusterError} invalid-argument or failed-precondition if it is rejected; the agent then keeps running.
    */
-  exchange(wish: Exchange): Promise<void>;
+  activate(wish: ActivateRequest): Promise<void>;
   /** Starts the health check if this binary is on trial. `missing` returns why the agent is not healthy yet. */
   start(missing: () => string | undefined): void;
 };
@@ -75,13 +75,13 @@ export function createHostUpgrade(options: {
 }): HostUpgrade {
   const { log } = options;
   const dir = join(options.dataDir, "upgrade");
-  const program = programPath();
+  const program = installedBinaryPath();
   const files: TrialFiles | undefined = program === undefined ? undefined : { dir, program };
   const patches = createPatchStore(dir);
   /** The upgrade that is being verified or is about to start. */
   let coming: Trial | undefined;
   let ownSha256: Promise<string> | undefined;
-  const own = () => (ownSha256 ??= sha256OfFile(OWN_FILE));
+  const own = () => (ownSha256 ??= sha256OfFile(RUNNING_BINARY));
   const trial = files && findTrial(files);
   if (trial)
     log.info(
@@ -89,25 +89,25 @@ export function createHostUpgrade(options: {
       "Running the new binary on trial until it passes its health check",
     );
 
-  const prepare = async ({ program: path }: TrialFiles, wish: Exchange): Promise<string> => {
+  const prepare = async ({ program: path }: TrialFiles, wish: ActivateRequest): Promise<string> => {
     if (!(await patches.verify(wish.id))) {
       throw refuse("the uploaded patch is missing or has the wrong SHA-256; run the upgrade again");
     }
     if (wish.base !== undefined && wish.base !== (await own())) {
       throw refuse("the patch was made for a different binary than the one running on this host");
     }
-    await mustHaveRoom(dirname(path));
-    const tried = triedPath(path, wish.sha256);
+    await requireDiskSpace(dirname(path));
+    const tried = trialBinaryPath(path, wish.sha256);
     const fresh = `${tried}.part`;
     try {
       const made = await applyPatch({
         patch: patches.pathOf(wish.id),
-        base: OWN_FILE,
+        base: RUNNING_BINARY,
         to: fresh,
-        bytesMax: PROGRAM_BYTES_MAX,
+        bytesMax: BINARY_BYTES_MAX,
       });
       if (made !== wish.sha256) throw refuse("the unpacked binary has the wrong SHA-256");
-      await mustFit(fresh, wish.level);
+      await requireCompatible(fresh, wish.level);
       rmSync(tried, { force: true });
       linkSync(fresh, tried);
       return tried;
@@ -127,11 +127,11 @@ export function createHostUpgrade(options: {
         ...(last ? { trial: last } : {}),
       };
     },
-    take: (part) =>
+    putChunk: (part) =>
       patches.put(part).catch((error: unknown) => {
-        throw plainly(error);
+        throw toOperatorError(error);
       }),
-    exchange: async (wish) => {
+    activate: async (wish) => {
       if (!files) {
         throw refuse("shoal runs from source on this host; upgrade it with npm or bun");
       }
@@ -153,7 +153,7 @@ export function createHostUpgrade(options: {
         options.end(() => beginTrial(files, begun));
       } catch (error) {
         coming = undefined;
-        throw plainly(error);
+        throw toOperatorError(error);
       }
     },
     start: (missing) => {
@@ -179,14 +179,14 @@ function refuse(why: string): ClusterError {
 }
 
 /** Reports file system errors (disk full, read-only) to the operator instead of treating them as bugs. */
-function plainly(error: unknown): unknown {
+function toOperatorError(error: unknown): unknown {
   const isRefusal = error instanceof Error && "syscall" in error && "code" in error;
   return isRefusal ? refuse(error.message) : error;
 }
 
-async function mustHaveRoom(dir: string): Promise<void> {
+async function requireDiskSpace(dir: string): Promise<void> {
   const { bavail, bsize } = await statfs(dir);
-  const { size } = Bun.file(OWN_FILE);
+  const { size } = Bun.file(RUNNING_BINARY);
   const neededBytes = size + RESERVE_BYTES;
   if (bavail * bsize >= neededBytes) return;
   const mb = (bytes: number) => Math.round(bytes / 1e6);
@@ -194,7 +194,7 @@ async function mustHaveRoom(dir: string): Promise<void> {
 }
 
 /** @throws {ClusterError} failed-precondition if the binary has the wrong architecture or too low a feature level. */
-async function mustFit(path: string, level: number): Promise<void> {
+async function requireCompatible(path: string, level: number): Promise<void> {
   const file = await open(path, "r");
   const head = Buffer.alloc(64);
   await file.read(head, 0, head.length, 0);
@@ -205,7 +205,7 @@ async function mustFit(path: string, level: number): Promise<void> {
       `the binary is for ${found ?? "an unknown architecture"}, but this host is ${ownArchitecture()}`,
     );
   }
-  const version = await askVersion(path);
+  const version = await readBinaryVersion(path);
   if (version.level >= level) return;
   throw refuse(
     `shoal ${version.version} supports feature level ${version.level}, but the cluster is already at level ${level}`,

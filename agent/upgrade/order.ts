@@ -13,19 +13,19 @@ export type Host = {
 };
 
 /** How many workers are upgraded one at a time before batches start. */
-const ALONE_MIN = 3;
-/** The batch size is this fraction of all workers, up to AT_ONCE_MAX. */
-const PART = 0.1;
-const AT_ONCE_MAX = 10;
+const SERIAL_WORKERS = 3;
+/** The batch size is this fraction of all workers, up to BATCH_MAX. */
+const BATCH_FRACTION = 0.1;
+const BATCH_MAX = 10;
 
 /** Splits the hosts into consecutive batches. The hosts of one batch are upgraded concurrently. */
 export function groupsOf<T extends Host>(hosts: readonly T[]): T[][] {
   const byName = hosts.toSorted((a, b) => (a.name < b.name ? -1 : 1));
   const workers = byName.filter(({ role }) => role === "worker");
   const managers = byName.filter(({ role }) => role === "manager");
-  const atOnce = Math.max(1, Math.min(AT_ONCE_MAX, Math.floor(workers.length * PART)));
-  const groups = workers.slice(0, ALONE_MIN).map((host) => [host]);
-  for (let from = ALONE_MIN; from < workers.length; from += atOnce) {
+  const atOnce = Math.max(1, Math.min(BATCH_MAX, Math.floor(workers.length * BATCH_FRACTION)));
+  const groups = workers.slice(0, SERIAL_WORKERS).map((host) => [host]);
+  for (let from = SERIAL_WORKERS; from < workers.length; from += atOnce) {
     groups.push(workers.slice(from, from + atOnce));
   }
   const followers = managers.filter(({ isLeader }) => !isLeader);

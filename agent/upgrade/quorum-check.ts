@@ -1,12 +1,12 @@
 /** Checks quorum immediately before a manager restarts, because two upgrade commands may run at the same time. */
-import type { ApiPorts } from "../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import { quorumProblem } from "./order.ts";
 
 /**
- * Returns why this node must not restart now, if there is a reason. @throws {ClusterError} as ApiPorts.clusterStatus.
+ * Returns why this node must not restart now, if there is a reason. @throws {ClusterError} as ApiDeps.clusterStatus.
  */
-export async function reasonToStay(
-  api: Pick<ApiPorts, "localNode" | "clusterStatus" | "logs">,
+export async function restartBlocker(
+  api: Pick<ApiDeps, "localNode" | "clusterStatus" | "logs">,
 ): Promise<string | undefined> {
   const { nodeId, isManager } = api.localNode();
   if (!isManager || nodeId === undefined) return undefined;

@@ -11,17 +11,17 @@ import { z } from "zod";
 import { isSystemError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
-import { isSameFile, sweepTried, triedPath } from "./binary.ts";
+import { isSameFile, removeTrialBinaries, trialBinaryPath } from "./binary.ts";
 
 /** How long the new binary has to become healthy. Including the rollback, a failed trial takes under two minutes. */
 export const TRIAL_MS = 80_000;
 /** How long the agent must stay healthy, so that a binary that crashes just after startup is not committed. */
-const WELL_MS = 10_000;
-const LOOK_PERIOD_MS = 500;
+const HEALTHY_MS = 10_000;
+const HEALTH_POLL_MS = 500;
 /** How long the watchdog waits for the init system to restart an agent that has exited. */
 const INIT_S = 15;
 /** The watchdog gives up after this long, for example if a process survives SIGKILL or the old binary hangs. */
-const GUARD_S = 300;
+const WATCHDOG_TIMEOUT_S = 300;
 
 export type Trial = {
   /** The SHA-256 of the new binary. */
@@ -50,7 +50,7 @@ const latePath = (dir: string) => join(dir, "late");
  * is a shell script so that it depends on neither binary. Arguments: the agent's PID, the new binary, the state
  * directory, the old binary, and then the agent's own arguments.
  */
-const GUARD = `
+const WATCHDOG_SCRIPT = `
 pid=$1 tried=$2 dir=$3 program=$4
 shift 4
 left=${TRIAL_MS / 1_000} gone=0 rounds=0
@@ -75,7 +75,7 @@ while [ -e "$dir/trial.json" ] && ! grep -q '"failure"' "$dir/trial.json"; do
     fi
   fi
   rounds=$((rounds + 1))
-  [ $rounds -lt ${GUARD_S} ] || exit 1
+  [ $rounds -lt ${WATCHDOG_TIMEOUT_S} ] || exit 1
   sleep 1
 done
 `;
@@ -103,11 +103,20 @@ function writeTrial(dir: string, trial: Trial): void {
  * @throws {Error} if execve fails.
  */
 export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
-  const path = triedPath(program, trial.sha256);
+  const path = trialBinaryPath(program, trial.sha256);
   for (const old of [missingPath(dir), latePath(dir)]) rmSync(old, { force: true });
   writeTrial(dir, trial);
   const args = process.argv.slice(2);
-  const guard = ["sh", "-c", GUARD, "shoal-upgrade", String(process.pid), path, dir, program];
+  const guard = [
+    "sh",
+    "-c",
+    WATCHDOG_SCRIPT,
+    "shoal-upgrade",
+    String(process.pid),
+    path,
+    dir,
+    program,
+  ];
   // An agent that the watchdog starts inherits this agent's log output.
   const stdio = ["ignore", "inherit", "inherit"] as const;
   Bun.spawn([...guard, ...args], { stdio: [...stdio], detached: true }).unref();
@@ -121,11 +130,12 @@ export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
  */
 export function findTrial({ dir, program }: TrialFiles): Trial | undefined {
   const trial = readTrial(dir);
-  const path = trial && trial.failure === undefined ? triedPath(program, trial.sha256) : undefined;
+  const path =
+    trial && trial.failure === undefined ? trialBinaryPath(program, trial.sha256) : undefined;
   const isTried = path === process.execPath;
   // The new binary was committed, but exited before it removed trial.json.
   const isSettled = path !== undefined && isSameFile(path, program);
-  sweepTried(program, [process.execPath]);
+  removeTrialBinaries(program, [process.execPath]);
   if (isSettled) forgetTrial(dir);
   if (!trial || isSettled) return undefined;
   if (isTried) return trial;
@@ -142,7 +152,7 @@ function failureOf(dir: string): string {
   return missing === undefined ? `${how}, and reported no reason` : `${how}: ${missing}`;
 }
 
-/** Polls the agent's health, and commits the new binary once it has been healthy for WELL_MS. */
+/** Polls the agent's health, and commits the new binary once it has been healthy for HEALTHY_MS. */
 export function followTrial(
   files: TrialFiles,
   trial: Trial,
@@ -162,20 +172,20 @@ export function followTrial(
     const what = missing();
     if (what !== undefined) {
       wellSinceMs = undefined;
-      if (what !== told) tell(missingPath(dir), what);
+      if (what !== told) writeDiagnostic(missingPath(dir), what);
       told = what;
       return;
     }
     wellSinceMs ??= performance.now();
-    if (performance.now() - wellSinceMs < WELL_MS) return;
+    if (performance.now() - wellSinceMs < HEALTHY_MS) return;
     clearInterval(timer);
-    settleTrial(files, triedPath(files.program, trial.sha256));
+    commitTrial(files, trialBinaryPath(files.program, trial.sha256));
     settled();
-  }, LOOK_PERIOD_MS);
+  }, HEALTH_POLL_MS);
 }
 
 /** Writes a diagnostic file. Failures are ignored because the log has the same information. */
-function tell(path: string, text: string): void {
+function writeDiagnostic(path: string, text: string): void {
   try {
     writeFileSync(path, text);
   } catch (error) {
@@ -184,7 +194,7 @@ function tell(path: string, text: string): void {
 }
 
 /** Replaces the old binary atomically. This process keeps running under its trial name until the next start. */
-function settleTrial({ dir, program }: TrialFiles, path: string): void {
+function commitTrial({ dir, program }: TrialFiles, path: string): void {
   const fresh = `${program}.new`;
   rmSync(fresh, { force: true });
   linkSync(path, fresh);

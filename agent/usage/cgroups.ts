@@ -120,7 +120,7 @@ function diskBytesOf(group: Group | undefined): number | undefined {
     ? read(join(group.dir, "io.stat"))
     : (read(join(group.dir, "blkio.throttle.io_service_bytes_recursive")) ??
       read(join(group.dir, "blkio.throttle.io_service_bytes")));
-  return text === undefined ? undefined : bytesOfDisks(text, isMadeOfOthers);
+  return text === undefined ? undefined : bytesOfDisks(text, isStackedDevice);
 }
 
 /**
@@ -137,7 +137,7 @@ export function bytesOfDisks(text: string, isMade: (device: string) => boolean):
   );
 }
 
-function isMadeOfOthers(device: string): boolean {
+function isStackedDevice(device: string): boolean {
   try {
     return readdirSync(`/sys/dev/block/${device}/slaves`).length > 0;
   } catch (error) {

@@ -5,34 +5,34 @@
  */
 import { appendFileSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
-import type { UsePoint } from "../../net/rpc/methods.ts";
+import type { UsagePoint } from "../../net/rpc/methods.ts";
 import { USAGE_POINTS_MAX } from "../../net/rpc/schemas.ts";
 import { read } from "./cgroups.ts";
 
-export const PAST_MS = 8 * 3_600_000;
+export const HISTORY_MS = 8 * 3_600_000;
 const FLUSH_MS = 600_000;
 /** The limit on tasks per sample, at which about 15 MB are written a day. */
 const TASKS_MAX = 300;
 const FILE_NAME = /^use-(\d+)$/;
 const HOST = "host";
 
-type Numbers = Omit<UsePoint, "atMs">;
+type Numbers = Omit<UsagePoint, "atMs">;
 /** `of` maps "host" or a task ID to its values in the order of `FIELDS`. Unknown values are null. */
 type Line = { atMs: number; of: Record<string, (number | null)[]> };
 const FIELDS = ["cpus", "memoryBytes", "diskBytesPerS", "networkBytesPerS"] as const;
 
-export type Past = {
+export type UsageHistory = {
   add(atMs: number, host: Numbers | undefined, tasks: ReadonlyMap<string, Numbers>): void;
   /** Returns the history of a task, or of the host if `taskId` is undefined, oldest first. */
-  of(taskId: string | undefined, nowMs: number): UsePoint[];
+  of(taskId: string | undefined, nowMs: number): UsagePoint[];
   flush(): void;
   forget(): void;
 };
 
-export function openPast(dir: string): Past {
+export function openUsageHistory(dir: string): UsageHistory {
   let waiting: string[] = [];
   let flushedAtMs: number | undefined;
-  const span = (atMs: number) => Math.floor(atMs / PAST_MS);
+  const span = (atMs: number) => Math.floor(atMs / HISTORY_MS);
   const pathOf = (number: number) => join(dir, `use-${number}`);
   const removeFiles = (isOld: (number: number) => boolean) => {
     for (const name of readdirSync(dir)) {
@@ -75,7 +75,7 @@ export function openPast(dir: string): Past {
         [...written, ...waiting]
           .filter((line) => line.includes(`"${taskId}"`))
           .flatMap((line) => pointOf(line, taskId))
-          .filter(({ atMs }) => atMs > nowMs - PAST_MS && atMs <= nowMs)
+          .filter(({ atMs }) => atMs > nowMs - HISTORY_MS && atMs <= nowMs)
           // Samples can be out of order if the clock was set back.
           .toSorted((one, other) => one.atMs - other.atMs)
           .slice(-USAGE_POINTS_MAX)
@@ -98,7 +98,7 @@ function pack(numbers: Numbers): (number | null)[] {
 }
 
 /** Extracts one object's point from a stored line. A truncated line yields no point. */
-function pointOf(text: string, id: string): UsePoint[] {
+function pointOf(text: string, id: string): UsagePoint[] {
   try {
     // Only this module writes these lines.
     const { atMs, of } = JSON.parse(text) as Line;

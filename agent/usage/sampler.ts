@@ -5,10 +5,10 @@
  * A container without an earlier reading is omitted, because its total since startup would look like a spike.
  * Concurrent requests share one measurement.
  */
-import type { TaskUse, Use, UseHere } from "../../net/rpc/methods.ts";
+import type { TaskUsage, ResourceUsage, LocalUsage } from "../../net/rpc/methods.ts";
 import type { Counters } from "./counters.ts";
 import type { Space } from "./host-counters.ts";
-import { openPast } from "./history.ts";
+import { openUsageHistory } from "./history.ts";
 
 const PERIOD_MS = 120_000;
 /** The first sample is taken early, so that a newly installed host soon has a chart. */
@@ -18,13 +18,13 @@ const NOW_MS_MIN = 1_000;
 const NOW_MS_MAX = 20_000;
 
 /** A task's running container. */
-export type Running = { taskId: string; id: string; pid: number };
-export type SamplerPorts = {
+export type RunningContainer = { taskId: string; id: string; pid: number };
+export type SamplerDeps = {
   /** The directory of the history files. */
   dir: string;
-  running(): Iterable<Running>;
+  running(): Iterable<RunningContainer>;
   host(): Counters | undefined;
-  container(one: Running): Counters | undefined;
+  container(one: RunningContainer): Counters | undefined;
   /** Returns the size and free space of the disk that holds the engine's data. */
   space(): Space | undefined;
   nowMs(): number;
@@ -34,7 +34,7 @@ export type SamplerPorts = {
 };
 export type Sampler = {
   /** Returns the current usage. `past` ("host" or a task ID) adds that object's history. */
-  use(past?: string): Promise<UseHere>;
+  use(past?: string): Promise<LocalUsage>;
   /** Adds one sample to the history. */
   sample(): void;
   /** Deletes the history. Called when the node leaves its cluster. */
@@ -49,11 +49,11 @@ type Reading = {
   containers: Map<string, { taskId: string; counters: Counters }>;
 };
 
-export function startSampler(ports: SamplerPorts): Sampler {
-  const past = openPast(ports.dir);
+export function startSampler(ports: SamplerDeps): Sampler {
+  const past = openUsageHistory(ports.dir);
   let sampled = readAll(ports);
   let looked: Reading | undefined;
-  let answer: Promise<UseHere> | undefined;
+  let answer: Promise<LocalUsage> | undefined;
 
   const sample = () => {
     const reading = readAll(ports);
@@ -61,7 +61,7 @@ export function startSampler(ports: SamplerPorts): Sampler {
     sampled = reading;
     past.add(ports.nowMs(), host, new Map(tasks.map(({ taskId, ...use }) => [taskId, use])));
   };
-  const look = async (): Promise<UseHere> => {
+  const look = async (): Promise<LocalUsage> => {
     const age = looked ? ports.steadyMs() - looked.steadyMs : Infinity;
     if (!looked || age > NOW_MS_MAX) looked = readAll(ports);
     if (age < NOW_MS_MIN || age > NOW_MS_MAX) await ports.sleep(NOW_MS_MIN);
@@ -93,7 +93,7 @@ export function startSampler(ports: SamplerPorts): Sampler {
   };
 }
 
-function readAll(ports: SamplerPorts): Reading {
+function readAll(ports: SamplerDeps): Reading {
   const containers: Reading["containers"] = new Map();
   for (const one of ports.running()) {
     const counters = ports.container(one);
@@ -102,21 +102,21 @@ function readAll(ports: SamplerPorts): Reading {
   return { steadyMs: ports.steadyMs(), host: ports.host(), containers };
 }
 
-function between(before: Reading, after: Reading): { host?: Use; tasks: TaskUse[] } {
+function between(before: Reading, after: Reading): { host?: ResourceUsage; tasks: TaskUsage[] } {
   const seconds = (after.steadyMs - before.steadyMs) / 1_000;
-  const host = useBetween(before.host, after.host, seconds);
+  const host = usageBetween(before.host, after.host, seconds);
   const tasks = [...after.containers].flatMap(([id, { taskId, counters }]) => {
-    const use = useBetween(before.containers.get(id)?.counters, counters, seconds);
+    const use = usageBetween(before.containers.get(id)?.counters, counters, seconds);
     return use ? [{ taskId, ...use }] : [];
   });
   return { ...(host ? { host } : {}), tasks };
 }
 
-function useBetween(
+function usageBetween(
   before: Counters | undefined,
   after: Counters | undefined,
   seconds: number,
-): Use | undefined {
+): ResourceUsage | undefined {
   if (!before || !after || seconds <= 0) return undefined;
   /** Also undefined if the counter was reset, for example because an interface was recreated. */
   const rate = (from: number | undefined, to: number | undefined) =>

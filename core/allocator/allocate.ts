@@ -20,20 +20,20 @@ import {
   updateService,
   updateTask,
 } from "../placement/plan-draft.ts";
-import { compareTasks, isWanted } from "../placement/slot.ts";
+import { compareTasks, shouldRun } from "../placement/slot.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { address6Part } from "./address6.ts";
-import { type KeptAddresses, takeFixedAddresses } from "./fixed.ts";
+import { type ReservedAddresses, takeFixedAddresses } from "./fixed.ts";
 import {
   type AddressPool,
   explainExhaustion,
   openAddressPools,
-  returnAddress,
+  releaseAddress,
   takeAddress,
 } from "./ipam.ts";
 import { allocatePorts, openPortTable, type PortTable } from "./ports.ts";
-import { keepAddresses, takeSlotAddresses } from "./slot-addresses.ts";
+import { reserveAddresses, takeSlotAddresses } from "./slot-addresses.ts";
 
 type Pools = Map<string, AddressPool>;
 
@@ -44,12 +44,12 @@ export const planAllocation: Planner = (input) => {
     .filter((service) => service.endpoint?.specVersion !== service.specVersion);
   const tasks = input.view
     .tasks()
-    .filter((task) => task.status.state === "new" && isWanted(task))
+    .filter((task) => task.status.state === "new" && shouldRun(task))
     .sort(compareTasks);
   if (services.length === 0 && tasks.length === 0) return closeDraft(draft);
 
   const pools = openAddressPools(input.view);
-  const kept = keepAddresses(input.view, pools);
+  const kept = reserveAddresses(input.view, pools);
   const ports = openPortTable(input.view);
   const results = new Map<string, ServiceEndpoint | string>();
   for (const service of services) {
@@ -96,7 +96,7 @@ function allocateService(
     const pool = pools.get(network.id);
     const address = kept?.address ?? (pool && takeAddress(pool));
     if (address === undefined) {
-      for (const item of taken) returnAddress(item.pool, item.address);
+      for (const item of taken) releaseAddress(item.pool, item.address);
       return report(draft, service, pool ? explainExhaustion(pool) : withoutSubnet(network));
     }
     if (!kept && pool) taken.push({ pool, address });
@@ -115,7 +115,7 @@ function allocateTask(
   draft: PlanDraft,
   task: Task,
   endpoint: ServiceEndpoint,
-  { pools, kept }: { pools: Pools; kept: KeptAddresses },
+  { pools, kept }: { pools: Pools; kept: ReservedAddresses },
 ): string | undefined {
   const wanted = attachmentsOf(draft.view, task, endpoint);
   if (typeof wanted === "string") return wanted;
@@ -132,17 +132,17 @@ function allocateTask(
     }
     const given = fixed.get(network.id) ?? slots.get(network.id);
     if (given !== undefined) {
-      networks.push(legOf(network, given, aliases));
+      networks.push(taskNetworkOf(network, given, aliases));
       continue;
     }
     const pool = pools.get(network.id);
     const address = pool && takeAddress(pool);
     if (pool === undefined || address === undefined) {
-      for (const item of taken) returnAddress(item.pool, item.address);
+      for (const item of taken) releaseAddress(item.pool, item.address);
       return pool ? explainExhaustion(pool) : withoutSubnet(network);
     }
     taken.push({ pool, address });
-    networks.push(legOf(network, address, aliases));
+    networks.push(taskNetworkOf(network, address, aliases));
   }
   updateTask(draft, task, {
     networks,
@@ -152,7 +152,7 @@ function allocateTask(
   return undefined;
 }
 
-function legOf(network: Network, address: string, aliases: string[]): TaskNetwork {
+function taskNetworkOf(network: Network, address: string, aliases: string[]): TaskNetwork {
   return { networkId: network.id, address, ...address6Part(network, address), aliases };
 }
 

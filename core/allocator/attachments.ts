@@ -3,7 +3,7 @@
  * requests one (`planAttachment`). It is released when the node reports that no container uses it, or when the node is
  * removed (`planDetachment`).
  */
-import { encryptionLack } from "../encryption/mesh-keys.ts";
+import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import { ClusterError } from "../errors.ts";
 import { newId, type NodeId } from "../ids.ts";
 import { isEncrypted, isNodeLocal, type Network } from "../objects/network.ts";
@@ -13,7 +13,7 @@ import type { Draft } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { address6Part } from "./address6.ts";
 import { explainExhaustion, openAddressPools, takeAddress, takeGivenAddress } from "./ipam.ts";
-import { keepAddresses } from "./slot-addresses.ts";
+import { reserveAddresses } from "./slot-addresses.ts";
 
 /** The maximum number of attachments per node. It guards against a runaway loop that creates containers. */
 export const ATTACHMENTS_PER_NODE_MAX = 1_000;
@@ -54,7 +54,7 @@ export function planAttachment(
     );
   }
   const node = view.node(request.nodeId);
-  const lack = node && isEncrypted(network) ? encryptionLack(node) : undefined;
+  const lack = node && isEncrypted(network) ? whyCannotEncrypt(node) : undefined;
   if (lack !== undefined) {
     throw new ClusterError(
       "failed-precondition",
@@ -77,7 +77,7 @@ export function planAttachment(
     return { network, object: known ?? fresh, isNew: known === undefined };
   }
   const pools = openAddressPools(view);
-  keepAddresses(view, pools);
+  reserveAddresses(view, pools);
   const pool = pools.get(network.id);
   const wanted = request.address;
   const address =

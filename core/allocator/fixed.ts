@@ -15,7 +15,7 @@ import type { ClusterView } from "../store/view.ts";
 import type { AddressPool } from "./ipam.ts";
 
 /** The reserved addresses that the current plan has not yet assigned, as `<network id>/<address>`. */
-export type KeptAddresses = Set<string>;
+export type ReservedAddresses = Set<string>;
 
 type Fixed = { network: Network; address: string };
 
@@ -40,26 +40,26 @@ function fixedAddresses(view: ClusterView, spec: TaskSpec): Fixed[] | string {
 }
 
 /** Reserves all services' static addresses, so that they are not allocated dynamically. */
-export function keepFixedAddresses(
+export function reserveFixedAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
-): KeptAddresses {
-  const kept: KeptAddresses = new Set();
+): ReservedAddresses {
+  const kept: ReservedAddresses = new Set();
   for (const service of view.services()) {
     const fixed = fixedAddresses(view, service.spec.TaskTemplate);
     if (typeof fixed === "string") continue;
     for (const { network, address } of fixed) {
-      keepAddress(pools.get(network.id), address, kept);
+      reserveAddress(pools.get(network.id), address, kept);
     }
   }
   return kept;
 }
 
 /** Reserves an address in the pool, unless it is invalid or already in use. */
-export function keepAddress(
+export function reserveAddress(
   pool: AddressPool | undefined,
   address: string,
-  kept: KeptAddresses,
+  kept: ReservedAddresses,
 ): void {
   const value = parseIpv4(address);
   if (!pool || value === undefined || !isUsable(pool, value) || pool.used.has(value)) return;
@@ -71,7 +71,7 @@ export function keepAddress(
 export function takeFixedAddresses(
   view: ClusterView,
   spec: TaskSpec,
-  kept: KeptAddresses,
+  kept: ReservedAddresses,
 ): Map<string, string> | string {
   const fixed = fixedAddresses(view, spec);
   if (typeof fixed === "string") return fixed;

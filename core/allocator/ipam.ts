@@ -249,7 +249,7 @@ export type AddressPool = {
   /** The inclusive range of usable addresses. */
   range: Ipv4Range;
   /** The range for dynamic allocation: the network's IP range if it has one, otherwise all usable addresses. */
-  chosen: Ipv4Range;
+  dynamicRange: Ipv4Range;
   gateway: number | undefined;
   used: Set<number>;
   /** The last address allocated. The next search starts after it. */
@@ -267,11 +267,11 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
     if (range === undefined || network.predefined) continue;
     const gateway = network.gateway === undefined ? undefined : parseIpv4(network.gateway);
     const usable = { first: range.first + 1, last: range.last - 1 };
-    const chosen = chosenOf(network, usable);
+    const chosen = dynamicRangeOf(network, usable);
     pools.set(network.id, {
       network,
       range: usable,
-      chosen,
+      dynamicRange: chosen,
       gateway,
       used: new Set(),
       last: chosen.first - 1,
@@ -288,7 +288,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       const before = newest.get(networkId);
       if (before === undefined || compareTasks(task, before) > 0) {
         newest.set(networkId, task);
-        if (isInBlock(pool.chosen, value)) pool.last = value;
+        if (isInBlock(pool.dynamicRange, value)) pool.last = value;
       }
     }
   }
@@ -299,7 +299,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       if (pool === undefined || value === undefined) continue;
       pool.used.add(value);
       const isLast = !newest.has(networkId) && value > pool.last;
-      if (isLast && isInBlock(pool.chosen, value)) pool.last = value;
+      if (isLast && isInBlock(pool.dynamicRange, value)) pool.last = value;
     }
   }
   for (const { networkId, address } of view.attachments()) {
@@ -311,7 +311,7 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
 
 /** Takes the next free address, or returns undefined if there is none. It is amortised O(1) for a sparse subnet. */
 export function takeAddress(pool: AddressPool): string | undefined {
-  const { first, last } = pool.chosen;
+  const { first, last } = pool.dynamicRange;
   const size = last - first + 1;
   // Without this shortcut, every failed allocation would scan the whole subnet.
   if (pool.used.size >= poolSize(pool) && freeCount(pool) === 0) return undefined;
@@ -326,20 +326,20 @@ export function takeAddress(pool: AddressPool): string | undefined {
 }
 
 /** Returns the number of addresses available for dynamic allocation, including those in use. */
-export function poolSize({ chosen, gateway }: AddressPool): number {
+export function poolSize({ dynamicRange: chosen, gateway }: AddressPool): number {
   const hasGateway = gateway !== undefined && isInBlock(chosen, gateway);
   return chosen.last - chosen.first + (hasGateway ? 0 : 1);
 }
 
 /** Returns the number of free dynamic addresses. It is O(1) unless the network has an IP range. */
 export function freeCount(pool: AddressPool): number {
-  const { chosen, range, used } = pool;
+  const { dynamicRange: chosen, range, used } = pool;
   const isWhole = chosen.first === range.first && chosen.last === range.last;
   const count = isWhole ? used.size : [...used].filter((value) => isInBlock(chosen, value)).length;
   return poolSize(pool) - count;
 }
 
-function chosenOf({ spec }: Network, usable: Ipv4Range): Ipv4Range {
+function dynamicRangeOf({ spec }: Network, usable: Ipv4Range): Ipv4Range {
   const ipRange = parseIpv4Block(spec.IPAM.Config[0]?.IPRange ?? "");
   if (!ipRange) return usable;
   return {
@@ -373,7 +373,7 @@ export function takeGivenAddress(pool: AddressPool, address: string): string {
 }
 
 /** Releases an address that the plan took but will not use. */
-export function returnAddress(pool: AddressPool, address: string): void {
+export function releaseAddress(pool: AddressPool, address: string): void {
   const value = parseIpv4(address);
   assert(value !== undefined && pool.used.delete(value), `Address ${address} is not taken`);
 }

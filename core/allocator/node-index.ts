@@ -14,19 +14,19 @@ import {
 } from "../objects/node.ts";
 import { assert } from "../assert.ts";
 import { formatIpv4, parseIpv4, parseIpv4Block } from "../ipv4.ts";
-import { BEYOND_MARKS_LEVEL, clusterLevel, nodeLevel } from "../store/levels.ts";
+import { UNMARKED_PEERS_LEVEL, clusterLevel, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** The maximum number of outdated nodes named in an error message. */
 const NAMES_MAX = 5;
 
 /** A node's unique identifiers in the mesh. */
-export type NodePlace = { index: number; meshAddress: string };
+export type NodeMeshIdentity = { index: number; meshAddress: string };
 
-/** Chooses the index and mesh address for one new node. It throws like `chooseNodePlaces`. */
-export function chooseNodePlace(view: ClusterView): NodePlace {
-  const [place] = chooseNodePlaces(view, 1);
-  assert(place, "chooseNodePlaces returned nothing");
+/** Chooses the index and mesh address for one new node. It throws like `chooseMeshIdentities`. */
+export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
+  const [place] = chooseMeshIdentities(view, 1);
+  assert(place, "chooseMeshIdentities returned nothing");
   return place;
 }
 
@@ -36,7 +36,7 @@ export function chooseNodePlace(view: ClusterView): NodePlace {
  * @throws {ClusterError} failed-precondition if the cluster is full, the mesh pool is exhausted, or older nodes would
  * ignore the new node.
  */
-export function chooseNodePlaces(view: ClusterView, count: number): NodePlace[] {
+export function chooseMeshIdentities(view: ClusterView, count: number): NodeMeshIdentity[] {
   const pool = view.cluster()?.meshPool;
   assert(pool !== undefined, "Cannot add a node without a cluster object");
   const range = parseIpv4Block(pool);
@@ -75,7 +75,7 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
       "failed-precondition",
       `Cannot add a node: the cluster has ${nodes.length} nodes, and ${why}`,
     );
-  const obstacle = obstacleBeyond(view, nodes);
+  const obstacle = whyNoUnmarkedIndexes(view, nodes);
   if (obstacle !== undefined) {
     if (indexes.length > 0) return indexes;
     throw refuse(obstacle);
@@ -91,14 +91,14 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
  * Returns the reason why indexes above MARKED_INDEX_MAX cannot be used yet, if any. The cluster's level matters too,
  * because it keeps older nodes, which would ignore such peers, from joining later.
  */
-function obstacleBeyond(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
-  const old = nodes.filter((node) => nodeLevel(node) < BEYOND_MARKS_LEVEL && !hasLeft(node));
+function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
+  const old = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));
   if (old.length > 0) {
     const names = old.slice(0, NAMES_MAX).map((node) => node.description?.Hostname ?? node.id);
     const more = old.length > names.length ? ` and ${old.length - names.length} more` : "";
     return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
   }
-  if (clusterLevel(view) >= BEYOND_MARKS_LEVEL) return undefined;
+  if (clusterLevel(view) >= UNMARKED_PEERS_LEVEL) return undefined;
   return `its feature level allows only ${MARKED_INDEX_MAX}: all nodes are up to date, and the level will rise automatically within a minute`;
 }
 

@@ -8,23 +8,23 @@
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
 import { mayStillRun } from "../placement/slot.ts";
-import { addressesOf, homeOf } from "../placement/stateful.ts";
+import { addressesOf, pinnedNodeOf } from "../placement/stateful.ts";
 import type { PlanInput } from "../store/plan.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
-import { type KeptAddresses, keepAddress, keepFixedAddresses } from "./fixed.ts";
+import { type ReservedAddresses, reserveAddress, reserveFixedAddresses } from "./fixed.ts";
 import type { AddressPool } from "./ipam.ts";
 
 /** Reserves services' static addresses and slots' recorded addresses, so that they are not allocated dynamically. */
-export function keepAddresses(
+export function reserveAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
-): KeptAddresses {
-  const kept = keepFixedAddresses(view, pools);
+): ReservedAddresses {
+  const kept = reserveFixedAddresses(view, pools);
   for (const service of view.services()) {
     for (const { addresses = {} } of Object.values(service.slots ?? {})) {
       for (const [networkId, address] of Object.entries(addresses)) {
-        keepAddress(pools.get(networkId), address, kept);
+        reserveAddress(pools.get(networkId), address, kept);
       }
     }
   }
@@ -38,12 +38,12 @@ export function keepAddresses(
 export function takeSlotAddresses(
   { view, nowMs }: Pick<PlanInput, "view" | "nowMs">,
   task: Task,
-  { pools, kept }: { pools: ReadonlyMap<string, AddressPool>; kept: KeptAddresses },
+  { pools, kept }: { pools: ReadonlyMap<string, AddressPool>; kept: ReservedAddresses },
 ): Map<string, string> | string {
   const taken = new Map<string, string>();
   const service = view.service(task.serviceId);
   if (!service || !isStateful(service.spec)) return taken;
-  const homeId = homeOf(view, service, task.slot, nowMs);
+  const homeId = pinnedNodeOf(view, service, task.slot, nowMs);
   const before = view
     .tasksByService(service.id)
     .find(
@@ -58,7 +58,7 @@ export function takeSlotAddresses(
     return `waiting for task ${taskName(before)} to stop and release the slot's addresses`;
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
     // An address that is not yet recorded in `service.slots` has not been reserved, but may still be free.
-    keepAddress(pools.get(networkId), address, kept);
+    reserveAddress(pools.get(networkId), address, kept);
     if (kept.delete(`${networkId}/${address}`)) taken.set(networkId, address);
   }
   return taken;

@@ -3,7 +3,7 @@
  * old disk image with a superseded certificate must not regain the node's identity that way, so the cluster records the
  * certificate that each node presents in its session.
  */
-import type { ShownCertificate } from "../objects/node.ts";
+import type { PresentedCertificate } from "../objects/node.ts";
 
 /**
  * How much earlier a newer certificate's validity may start. Managers' clocks differ, and CAs backdate by different
@@ -12,7 +12,10 @@ import type { ShownCertificate } from "../objects/node.ts";
 const SKEW_MS = 2 * 3_600_000;
 
 /** Reports whether a certificate presented in a session should replace the recorded one. */
-export function isSuccessor(known: ShownCertificate | undefined, shown: ShownCertificate): boolean {
+export function isSuccessor(
+  known: PresentedCertificate | undefined,
+  shown: PresentedCertificate,
+): boolean {
   if (!known) return true;
   return shown.key !== known.key && shown.atMs > known.atMs - SKEW_MS;
 }
@@ -21,6 +24,9 @@ export function isSuccessor(known: ShownCertificate | undefined, shown: ShownCer
  * Reports whether an expired certificate may be renewed. It must be the recorded one, or a newer one that the node had
  * no chance to present. If none is recorded (version 0.1.0 recorded none), any certificate qualifies.
  */
-export function isLast(known: ShownCertificate | undefined, expired: ShownCertificate): boolean {
+export function isLatestCertificate(
+  known: PresentedCertificate | undefined,
+  expired: PresentedCertificate,
+): boolean {
   return !known || expired.key === known.key || expired.atMs > known.atMs - SKEW_MS;
 }

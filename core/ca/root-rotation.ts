@@ -36,7 +36,10 @@ export function signingCa(cluster: Cluster): Cluster["rootCa"] {
 }
 
 /** Returns the nodes that have not yet completed the rotation's current step. */
-export function lateNodes(rotation: CaRotation, nodes: readonly NodeObject[]): NodeObject[] {
+export function nodesPendingRotation(
+  rotation: CaRotation,
+  nodes: readonly NodeObject[],
+): NodeObject[] {
   const isThere = rotation.isSigning ? isIssued : isTrusting;
   return nodes.filter((node) => !hasLeft(node) && !isThere(rotation, node));
 }
@@ -47,7 +50,7 @@ export function planRootRotation({ view }: PlanInput): Plan {
   const rotation = cluster?.caRotation;
   if (!cluster || !rotation) return { actions: [], reasons: [] };
   const { id, version } = cluster;
-  const late = lateNodes(rotation, view.nodes());
+  const late = nodesPendingRotation(rotation, view.nodes());
   const base = { type: "update", table: "cluster", id, ifVersion: version } as const;
   const actions: StoreAction[] = [];
   if (!rotation.isSigning) {

@@ -3,12 +3,11 @@
  *
  * | Situation | State | Until |
  * |---|---|---|
- * | The agent announced a restart | `unknown` (still gets traffic) | `shoal.restart-hold`, 30 s by default |
- * | The agent announced an upgrade | `unknown` | `shoal.restart-hold`, 150 s by default, to allow for a rollback |
- * | The host announced a shutdown | `down` | it returns |
- * | Heartbeats are missing | `down` | it returns |
- * | The same, with the label `shoal.down-after` | `disconnected` | that duration has passed |
- * | The same, for most nodes at once (a "wave") | `disconnected` | WAVE_HOLD_MS has passed, or most nodes are back |
+ * | The agent announced a restart | `unknown` (still gets traffic) | `shoal.restart-hold`, 30 s by default | | The
+ * agent announced an upgrade | `unknown` | `shoal.restart-hold`, 150 s by default, to allow for a rollback | | The host
+ * announced a shutdown | `down` | it returns | | Heartbeats are missing | `down` | it returns | | The same, with the
+ * label `shoal.down-after` | `disconnected` | that duration has passed | | The same, for most nodes at once (a "wave")
+ * | `disconnected` | MASS_DISCONNECT_HOLD_MS has passed, or most nodes are back |
  *
  * Most nodes rarely fail at once; a fault in the leader's own link, switch or host is more likely. Rescheduling all of
  * their tasks would only overload the few remaining nodes.
@@ -18,31 +17,31 @@ import { DOWN_AFTER_LABEL, downAfterMs, restartHoldMs } from "../objects/node-ab
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
 
-export const WAVE_HOLD_MS = 60_000;
+export const MASS_DISCONNECT_HOLD_MS = 60_000;
 /** A mass disconnect needs at least this many nodes, because a single node can fail at any time. */
-const WAVE_NODES_MIN = 2;
+const MASS_DISCONNECT_NODES_MIN = 2;
 
 /** The status message of a node that has missed its heartbeats. Source: SwarmKit manager/dispatcher. */
-export const SILENT_MESSAGE = "heartbeat failure";
+export const HEARTBEAT_FAILURE_MESSAGE = "heartbeat failure";
 export const RESTARTS_MESSAGE = STATUS_TEXTS.agentRestarting;
-export const WAVE_MESSAGE = STATUS_TEXTS.massDisconnect;
+export const MASS_DISCONNECT_MESSAGE = STATUS_TEXTS.massDisconnect;
 const HELD_MESSAGE = `unreachable; its tasks are not rescheduled yet (label ${DOWN_AFTER_LABEL})`;
 
 /** The reason that an agent gives in its shutdown notice. */
-export type Farewell = "restarts" | "upgrades" | "shuts-down";
+export type ShutdownReason = "restarts" | "upgrades" | "shuts-down";
 
 export type Absence = {
   /** The time since the last heartbeat or, if this leader has had no contact with the node, since its election. */
   silentMs: number;
   /** The node counts as unreachable once `silentMs` reaches this limit. */
   limitMs: number;
-  farewell: Farewell | undefined;
+  farewell: ShutdownReason | undefined;
   isInWave(): boolean;
 };
 
 /** Returns the nodes affected by a mass disconnect, whose tasks are not rescheduled yet. */
-export function nodesInWave(view: Pick<ClusterView, "nodes">): NodeObject[] {
-  return view.nodes().filter(({ status }) => status.message === WAVE_MESSAGE);
+export function massDisconnectedNodes(view: Pick<ClusterView, "nodes">): NodeObject[] {
+  return view.nodes().filter(({ status }) => status.message === MASS_DISCONNECT_MESSAGE);
 }
 
 /** Returns the status for a node without a session, or undefined if its status should stay unchanged. */
@@ -59,10 +58,10 @@ export function statusOfAbsent(
   }
   if (silentMs < limitMs) return undefined;
   if (silentMs < downAfterMs(node)) return { state: "disconnected", message: HELD_MESSAGE };
-  if (silentMs < limitMs + WAVE_HOLD_MS && isInWave()) {
-    return { state: "disconnected", message: WAVE_MESSAGE };
+  if (silentMs < limitMs + MASS_DISCONNECT_HOLD_MS && isInWave()) {
+    return { state: "disconnected", message: MASS_DISCONNECT_MESSAGE };
   }
-  return { state: "down", message: SILENT_MESSAGE };
+  return { state: "down", message: HEARTBEAT_FAILURE_MESSAGE };
 }
 
 /**
@@ -71,7 +70,7 @@ export function statusOfAbsent(
  * the `nodeCount` nodes that are not down. `lostSinceMs` has those of nodes already marked down, which count only if
  * they were lost at that time too.
  */
-export function findWave(options: {
+export function detectMassDisconnect(options: {
   silentSinceMs: readonly number[];
   lostSinceMs: readonly number[];
   nodeCount: number;
@@ -83,7 +82,7 @@ export function findWave(options: {
   return (sinceMs) => {
     const lostCount = lost(sinceMs);
     const count = silent(sinceMs) + lostCount;
-    return count >= WAVE_NODES_MIN && count * 2 > nodeCount + lostCount;
+    return count >= MASS_DISCONNECT_NODES_MIN && count * 2 > nodeCount + lostCount;
   };
 }
 

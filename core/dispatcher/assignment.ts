@@ -150,7 +150,7 @@ export type AssignmentsMessage = {
 };
 
 /** The assignments that a node has cached from its previous session. It reports them when it opens the next one. */
-export type Held = {
+export type CachedAssignments = {
   /** The node's position in the shared table (`Mark` in recent.ts). */
   mark: string;
   /** The cached secrets and configs, named by `payloadName`. */

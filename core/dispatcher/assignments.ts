@@ -224,7 +224,7 @@ function meshKeysItem(view: ClusterView): AssignmentItem | undefined {
 }
 
 function peerItem(node: NodeObject): AssignmentItem | undefined {
-  // A node's address is unverified until its first session opens (`refuseAddress` in sessions.ts).
+  // A node's address is unverified until its first session opens (`findAddressConflict` in sessions.ts).
   if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
   const { addresses4 = [], addresses6 = [] } = node.description;
   const others4 = addresses4.filter((address) => address !== node.dataPathAddr);

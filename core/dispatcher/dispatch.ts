@@ -18,20 +18,20 @@ import type { ClusterView } from "../store/view.ts";
 import {
   type AssignmentItem,
   type AssignmentsMessage,
-  type Held,
+  type CachedAssignments,
   type NodeSettings,
   payloadName,
   type SharedUpdate,
 } from "./assignment.ts";
 import { type AssignmentDiff, diffAssignments, managersOf, ownAssignments } from "./assignments.ts";
-import type { Recent } from "./recent.ts";
+import type { RecentChanges } from "./recent.ts";
 import {
   catchUp,
   createSharedTable,
   isNewPeer,
-  moveShared,
+  advanceSharedTable,
   type SharedTable,
-  touchShared,
+  markSharedDirty,
 } from "./shared-table.ts";
 import {
   acknowledgeWithdrawals,
@@ -64,7 +64,7 @@ type Receiver = {
   /**
    * The node's cached assignments when the session began. It is undefined for 0.1.0 nodes, which do not report them.
    */
-  held: Held | undefined;
+  held: CachedAssignments | undefined;
   /** The node's own items as last sent, or undefined until the complete set has been sent. */
   own: Map<string, AssignmentItem> | undefined;
   generation: number;
@@ -72,7 +72,7 @@ type Receiver = {
 
 export type Dispatch = {
   table: SharedTable;
-  recent: Recent;
+  recent: RecentChanges;
   receivers: Map<string, Receiver>;
   withdrawals: Withdrawals;
   /** The tasks whose endpoints the next step marks as not ready. */
@@ -91,7 +91,7 @@ export type DispatchRound = {
 };
 
 /** Creates the dispatcher's state from a view. Throughout this module, `nowMs` is monotonic time. */
-export function createDispatch(view: ClusterView, recent: Recent, nowMs: number): Dispatch {
+export function createDispatch(view: ClusterView, recent: RecentChanges, nowMs: number): Dispatch {
   const withdrawals: Withdrawals = new Map();
   for (const task of view.tasks()) beginWithdrawal(withdrawals, view, task, { nowMs });
   return {
@@ -137,7 +137,7 @@ export function dispatchRound(
 ): DispatchRound {
   const { withdrawals, table } = dispatch;
   beginWithdrawals(dispatch, view, changes, nowMs);
-  touchShared(table, view, changes);
+  markSharedDirty(table, view, changes);
   const touched = touchedNodes(dispatch, view, changes);
   const step = nowMs >= stepDueMs(dispatch) ? takeStep(dispatch, view, nowMs) : undefined;
   const { ended, wakeAtMs } = endWithdrawals(withdrawals, view, nowMs);
@@ -195,7 +195,7 @@ function wholeSet(table: SharedTable, own: ReadonlyMap<string, AssignmentItem>) 
 /** Returns a node's own complete set, omitting the secrets and configs that it has cached from its last session. */
 function ownSet(
   own: ReadonlyMap<string, AssignmentItem>,
-  held: Held,
+  held: CachedAssignments,
   steps: readonly SharedUpdate[],
 ) {
   const goesOn = steps.every(({ from }) => from !== undefined);
@@ -252,7 +252,7 @@ function stepDueMs({ table, nextStepMs, nextPeersMs }: Dispatch): number {
 function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedUpdate | undefined {
   const { table, withdrawals } = dispatch;
   const leaving = dispatch.leaving.splice(0);
-  const step = moveShared(table, view, dispatch.recent);
+  const step = advanceSharedTable(table, view, dispatch.recent);
   const generations = new Map<string, number>();
   if (step) {
     for (const [sessionId, receiver] of dispatch.receivers) {

@@ -19,7 +19,7 @@ const ENTRIES_MAX = 50_000;
 export type Mark = string;
 export type Touched = { table: TableName; id: string };
 
-export type Recent = {
+export type RecentChanges = {
   /** Records an applied batch. Batches must be passed in log order. */
   take(batch: {
     outcomes: readonly { proposalId: string; outcome: Outcome }[];
@@ -34,7 +34,10 @@ export type Recent = {
 };
 
 /** Creates an empty history. Tests can lower the limits. */
-export function createRecent(changesMax = CHANGES_MAX, entriesMax = ENTRIES_MAX): Recent {
+export function createRecentChanges(
+  changesMax = CHANGES_MAX,
+  entriesMax = ENTRIES_MAX,
+): RecentChanges {
   /** The changed objects by table and ID, in order of their latest change. */
   const changed = new Map<string, Touched & { index: RaftIndex }>();
   const proposals = new Map<RaftIndex, string>();

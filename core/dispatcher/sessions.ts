@@ -7,10 +7,10 @@
  * 3. A node without a session counts as unreachable after the same time (see absence.ts for its status). A node that
  *    has not contacted this leader yet gets a longer grace period. The exception is a manager that Raft cannot reach
  *    either, which is most likely the former leader.
- * 4. A node that was marked down becomes ready only once it has reported all of its tasks, or after TOLD_WAIT_MS. Until
- *    then their status is stale, and must not cause their replacements to be stopped.
+ * 4. A node that was marked down becomes ready only once it has reported all of its tasks, or after
+ *    TASK_REPORT_TIMEOUT_MS. Until then their status is stale, and must not cause their replacements to be stopped.
  * 5. If a node is marked down while its session is open (because it leaves the cluster), the session is closed.
- * 6. Times are monotonic milliseconds. The caller reports its own stalls with `forgiveDelay`.
+ * 6. Times are monotonic milliseconds. The caller reports its own stalls with `extendTimeoutsAfterStall`.
  *
  * The messages come from SwarmKit manager/dispatcher. Docker Swarm waits 3 × 5 s, or 6 × 5 s after a leader change.
  */
@@ -21,12 +21,12 @@ import { isSuccessor } from "../ca/last-certificate.ts";
 import type { NodeId } from "../ids.ts";
 import { nodeLevel } from "../store/levels.ts";
 import { HEARTBEAT_MISSED_MAX, HEARTBEAT_PERIOD_MS_MIN } from "../objects/cluster.ts";
-import type { NodeDescription, NodeObject, ShownCertificate } from "../objects/node.ts";
+import type { NodeDescription, NodeObject, PresentedCertificate } from "../objects/node.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { heartbeatPeriodOf, silentAfterMs } from "../objects/node-absence.ts";
+import { heartbeatPeriodOf, heartbeatTimeoutMs } from "../objects/node-absence.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { type Farewell, findWave, statusOfAbsent } from "./absence.ts";
+import { type ShutdownReason, detectMassDisconnect, statusOfAbsent } from "./absence.ts";
 
 /** The grace period for nodes that have not contacted this leader, in session timeouts. It is at least GRACE_MS_MIN. */
 const GRACE_EXPIRIES = 3;
@@ -35,11 +35,11 @@ const GRACE_MS_MIN = 8_000;
  * The election took at least this long. A manager that Raft cannot reach was already unreachable then, so this time
  * counts towards its timeout.
  */
-const SILENT_BEFORE_MS = 1_000;
+const ELECTION_MS_MIN = 1_000;
 /** Nodes that are lost within this many session timeouts of each other count as lost at the same time. */
-const WAVE_EXPIRIES = 1.5;
+const MASS_DISCONNECT_EXPIRIES = 1.5;
 /** How long a returning node may take to report its tasks, for which it has to query its Docker Engine. */
-const TOLD_WAIT_MS = 10_000;
+const TASK_REPORT_TIMEOUT_MS = 10_000;
 /** The heartbeat period if the cluster object does not set one. */
 const HEARTBEAT_PERIOD_MS_DEFAULT = 1_000;
 
@@ -53,28 +53,28 @@ export type SessionInfo = {
   dataPathAddr: string;
   /** The feature level of the node's binary (core/store/levels.ts). */
   level: number;
-  certificate?: ShownCertificate;
+  certificate?: PresentedCertificate;
   /** How far the node's clock is ahead of the cluster's time. */
   clockAheadMs?: number;
 };
 
 type Presence = {
   session: SessionInfo | undefined;
-  /** The time of the last contact or, if `isHeard` is false, the start of the grace period. */
+  /** The time of the last contact or, if `hasMadeContact` is false, the start of the grace period. */
   sinceMs: number;
   /** The session's heartbeat period at the last check. */
   periodMs?: number;
-  isHeard: boolean;
+  hasMadeContact: boolean;
   /** The view has shown the node ready since its session was opened. */
   wasReady: boolean;
   /** The deadline for the node to report all of its tasks, or 0 once it has. */
-  toldByMs: number;
+  reportDeadlineMs: number;
   /** When the node was last seen to be part of a mass disconnect. */
   waveAtMs?: number;
   /** The time of the last contact, recorded when this leader marks the node down for missed heartbeats. */
   lostSinceMs?: number;
   /** The reason in the node's shutdown notice, if it sent one. */
-  farewell?: Farewell;
+  farewell?: ShutdownReason;
   /** The last node object found to match the session. It need not be compared again. */
   settled?: NodeObject;
 };
@@ -112,7 +112,7 @@ export function heartbeatPeriodMs(view: ClusterView, node?: NodeObject): number 
 /** Returns how long after its last heartbeat a node counts as unreachable. Without `node`, returns the default. */
 function expiryMsOf(view: ClusterView, node?: NodeObject): number {
   const periodMs = heartbeatPeriodMs(view);
-  return node ? silentAfterMs(node, periodMs) : periodMs * HEARTBEAT_MISSED_MAX;
+  return node ? heartbeatTimeoutMs(node, periodMs) : periodMs * HEARTBEAT_MISSED_MAX;
 }
 
 /**
@@ -120,7 +120,7 @@ function expiryMsOf(view: ClusterView, node?: NodeObject): number {
  * one of them. A node that already had this address keeps it. A known node whose address has changed, for example
  * because its site was renumbered, may take the address of a node that has no session, which has presumably moved too.
  */
-export function refuseAddress(
+export function findAddressConflict(
   sessions: Sessions,
   view: ClusterView,
   { nodeId, description, dataPathAddr }: SessionInfo,
@@ -157,9 +157,9 @@ export function openSession(
   sessions.nodes.set(info.nodeId, {
     session: info,
     sinceMs: nowMs,
-    isHeard: true,
+    hasMadeContact: true,
     wasReady: false,
-    toldByMs: nowMs + TOLD_WAIT_MS,
+    reportDeadlineMs: nowMs + TASK_REPORT_TIMEOUT_MS,
   });
   sessions.nodeBySession.set(info.sessionId, info.nodeId);
   // The same session ID means that the message was duplicated.
@@ -177,23 +177,28 @@ export function closeSession(sessions: Sessions, sessionId: string): void {
 }
 
 /** Records a node's shutdown notice and closes its session. Returns the ID of that session, if there was one. */
-export function takeFarewell(
+export function recordShutdownNotice(
   sessions: Sessions,
   nodeId: NodeId,
-  farewell: Farewell,
+  farewell: ShutdownReason,
   nowMs: number,
 ): string | undefined {
   const sessionId = sessions.nodes.get(nodeId)?.session?.sessionId;
   if (sessionId !== undefined) sessions.nodeBySession.delete(sessionId);
-  const absent = { session: undefined, isHeard: true, wasReady: false, toldByMs: nowMs };
+  const absent = {
+    session: undefined,
+    hasMadeContact: true,
+    wasReady: false,
+    reportDeadlineMs: nowMs,
+  };
   sessions.nodes.set(nodeId, { ...absent, sinceMs: nowMs, farewell });
   return sessionId;
 }
 
 /** Records that the session's node has reported all of its tasks. */
-export function recordTold(sessions: Sessions, sessionId: string): void {
+export function recordTasksReported(sessions: Sessions, sessionId: string): void {
   const presence = sessions.nodes.get(sessions.nodeBySession.get(sessionId) ?? "");
-  if (presence) presence.toldByMs = 0;
+  if (presence) presence.reportDeadlineMs = 0;
 }
 
 /** Records a heartbeat. Returns false if the session is not open, in which case the node must open a new one. */
@@ -255,7 +260,12 @@ export function expireSessions(
   }
   for (const id of changed ?? view.nodes().map((node) => node.id)) {
     if (!sessions.nodes.has(id) && view.node(id)) {
-      const absent = { session: undefined, isHeard: false, wasReady: false, toldByMs: 0 };
+      const absent = {
+        session: undefined,
+        hasMadeContact: false,
+        wasReady: false,
+        reportDeadlineMs: 0,
+      };
       sessions.nodes.set(id, { ...absent, sinceMs: nowMs });
     }
   }
@@ -278,7 +288,7 @@ function endReason(
  * Extends all timeouts after the leader was stalled for `delayMs`, because heartbeats may be waiting unread. After a
  * long stall the nodes will have dropped their sessions, so they get a full timeout to reconnect.
  */
-export function forgiveDelay(sessions: Sessions, delayMs: number, nowMs: number): void {
+export function extendTimeoutsAfterStall(sessions: Sessions, delayMs: number, nowMs: number): void {
   const isLong = delayMs >= ((sessions.periodMs ?? 0) * HEARTBEAT_MISSED_MAX) / 2;
   for (const presence of sessions.nodes.values()) {
     presence.sinceMs = isLong ? nowMs : Math.min(nowMs, presence.sinceMs + delayMs);
@@ -292,10 +302,10 @@ export function planNodeStatus(
   nowMs: number,
 ): StoreAction[] {
   const expiryMs = expiryMsOf(view);
-  const limitMs = (node: NodeObject, isHeard: boolean) => {
+  const limitMs = (node: NodeObject, hasMadeContact: boolean) => {
     const ownMs = expiryMsOf(view, node);
-    if (isHeard) return ownMs;
-    if (sessions.silentMembers.has(node.id)) return ownMs - SILENT_BEFORE_MS;
+    if (hasMadeContact) return ownMs;
+    if (sessions.silentMembers.has(node.id)) return ownMs - ELECTION_MS_MIN;
     return Math.max(GRACE_EXPIRIES * expiryMs, GRACE_MS_MIN, ownMs);
   };
   const waveOf = () => {
@@ -305,7 +315,7 @@ export function planNodeStatus(
     for (const node of view.nodes()) {
       const presence = sessions.nodes.get(node.id);
       if (!presence) continue;
-      const { sinceMs, isHeard, farewell } = presence;
+      const { sinceMs, hasMadeContact, farewell } = presence;
       if (node.status.state === "down") {
         // Nodes that were just marked down may be part of the same outage, since last heartbeats arrive at different
         // times.
@@ -314,10 +324,15 @@ export function planNodeStatus(
       }
       nodeCount += 1;
       // Count nodes that are halfway to their timeout, because they will expire shortly after the first node.
-      const isLate = nowMs - sinceMs >= limitMs(node, isHeard) / 2;
+      const isLate = nowMs - sinceMs >= limitMs(node, hasMadeContact) / 2;
       if (isLate && !farewell) silentSinceMs.push(sinceMs);
     }
-    return findWave({ silentSinceMs, lostSinceMs, nodeCount, withinMs: WAVE_EXPIRIES * expiryMs });
+    return detectMassDisconnect({
+      silentSinceMs,
+      lostSinceMs,
+      nodeCount,
+      withinMs: MASS_DISCONNECT_EXPIRIES * expiryMs,
+    });
   };
   let isInWave: ReturnType<typeof waveOf> | undefined;
   const actions: StoreAction[] = [];
@@ -327,17 +342,17 @@ export function planNodeStatus(
     if (presence.session) {
       if (presence.settled === node) continue;
       if (presence.wasReady && node.status.state === "down") continue;
-      if (nowMs < presence.toldByMs && isReturning(view, node)) continue;
+      if (nowMs < presence.reportDeadlineMs && isReturning(view, node)) continue;
       const set = readyFields(node, presence.session);
       if (!set) presence.settled = node;
       if (set) actions.push({ type: "update", table: "node", id: node.id, set });
       continue;
     }
     if (node.status.state === "down") continue;
-    const { sinceMs, isHeard, farewell } = presence;
+    const { sinceMs, hasMadeContact, farewell } = presence;
     const found = statusOfAbsent(node, {
       silentMs: nowMs - sinceMs,
-      limitMs: limitMs(node, isHeard),
+      limitMs: limitMs(node, hasMadeContact),
       farewell,
       isInWave: () => {
         isInWave ??= waveOf();

@@ -11,7 +11,7 @@ import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { AssignmentItem, SharedUpdate } from "./assignment.ts";
 import { isSameItem, sharedAssignments, sharedItem, sharedKeysOf } from "./assignments.ts";
-import type { Mark, Recent } from "./recent.ts";
+import type { Mark, RecentChanges } from "./recent.ts";
 
 /** The whole table is sent instead of an update if more than this fraction of it has changed. */
 const CHANGED_PART_MAX = 0.25;
@@ -28,7 +28,7 @@ export type SharedTable = {
 };
 
 /** Creates the table for a view, which must be at the current mark of `recent`. */
-export function createSharedTable(view: ClusterView, recent: Recent): SharedTable {
+export function createSharedTable(view: ClusterView, recent: RecentChanges): SharedTable {
   return {
     items: sharedAssignments(view),
     mark: recent.mark(),
@@ -38,8 +38,8 @@ export function createSharedTable(view: ClusterView, recent: Recent): SharedTabl
   };
 }
 
-/** Marks the keys that the changes may affect as dirty, for the next `moveShared`. */
-export function touchShared(
+/** Marks the keys that the changes may affect as dirty, for the next `advanceSharedTable`. */
+export function markSharedDirty(
   table: SharedTable,
   view: ClusterView,
   changes: readonly Change[],
@@ -55,10 +55,10 @@ export function isNewPeer(table: SharedTable, key: string): boolean {
 }
 
 /** Recomputes the dirty keys from the view. Returns the resulting update, or undefined if nothing changed. */
-export function moveShared(
+export function advanceSharedTable(
   table: SharedTable,
   view: ClusterView,
-  recent: Recent,
+  recent: RecentChanges,
 ): SharedUpdate | undefined {
   const put: AssignmentItem[] = [];
   const removed: string[] = [];
@@ -84,7 +84,7 @@ export function moveShared(
 export function catchUp(
   table: SharedTable,
   view: ClusterView,
-  recent: Recent,
+  recent: RecentChanges,
   held: Mark | undefined,
 ): SharedUpdate[] {
   const fromHeld = held === undefined ? undefined : stepFrom(table, view, recent, held);
@@ -101,7 +101,7 @@ export function catchUp(
 function stepFrom(
   table: SharedTable,
   view: ClusterView,
-  recent: Recent,
+  recent: RecentChanges,
   from: Mark,
 ): SharedUpdate | undefined {
   if (table.steps.has(from)) return table.steps.get(from);

@@ -4,15 +4,15 @@
  * that are in use at once (net/mesh/plan/esp.ts).
  */
 
-const TURNS = [0, 1, 2, 3];
+const EPOCHS = [0, 1, 2, 3];
 
 /** Returns the epoch encoded in a name. It also works for names created before epochs existed. */
-export function turnOf(name: string): number {
+export function epochOf(name: string): number {
   return Number.parseInt(name.slice(-1), 36) & 3;
 }
 
 /** Replaces the name's last character with an epoch that none of the `used` names (at most three) has. */
-export function withFreeTurn(name: string, used: readonly string[]): string {
-  const taken = new Set(used.map(turnOf));
-  return `${name.slice(0, -1)}${TURNS.find((turn) => !taken.has(turn)) ?? 0}`;
+export function withFreeEpoch(name: string, used: readonly string[]): string {
+  const taken = new Set(used.map(epochOf));
+  return `${name.slice(0, -1)}${EPOCHS.find((turn) => !taken.has(turn)) ?? 0}`;
 }

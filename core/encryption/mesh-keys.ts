@@ -63,7 +63,9 @@ function mayEncrypt(node: NodeObject): boolean {
 }
 
 /** Returns the reason why a node cannot use encrypted networks, or undefined if it can. */
-export function encryptionLack({ encryption }: Pick<NodeObject, "encryption">): string | undefined {
+export function whyCannotEncrypt({
+  encryption,
+}: Pick<NodeObject, "encryption">): string | undefined {
   if (!encryption) return "it has not reported encryption support";
   return encryption.lack;
 }

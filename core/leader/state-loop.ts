@@ -4,9 +4,9 @@
  *
  * The store, clocks, timers and message ports are injected, so worker.ts and the cluster simulator run the same code.
  */
-import { chooseNodePlaces } from "../allocator/node-index.ts";
+import { chooseMeshIdentities } from "../allocator/node-index.ts";
 import { assert, unreachable } from "../assert.ts";
-import { createRecent, type Recent } from "../dispatcher/recent.ts";
+import { createRecentChanges, type RecentChanges } from "../dispatcher/recent.ts";
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
 import type { Random } from "../random.ts";
@@ -15,7 +15,7 @@ import type { Planner } from "../store/plan.ts";
 import type { AppliedBatch, Entry, StateStore } from "../store/sqlite-store.ts";
 import type {
   ConsensusToState,
-  StateAnswer,
+  StateResponse,
   StateInput,
   StateOutput,
   StateToConsensus,
@@ -56,7 +56,7 @@ export type StateLoopDeps = {
 
 export type StateLoop = {
   /** Handles a message from the main thread. The caller handles `init` by opening the store and starting the loop. */
-  fromMain(input: LoopInput): Promise<StateAnswer> | StateAnswer | undefined;
+  fromMain(input: LoopInput): Promise<StateResponse> | StateResponse | undefined;
   fromConsensus(message: ConsensusToState): void;
 };
 
@@ -64,7 +64,7 @@ type LoopInput = Exclude<StateInput, { type: "init" }>;
 
 type Loop = StateLoopDeps & {
   publisher: ReturnType<typeof createPublisher>;
-  recent: Recent;
+  recent: RecentChanges;
   leader: Leader | undefined;
   leaderTerm: number;
   /** A request on the main thread is waiting for an entry, so batches are persisted without delay. */
@@ -82,7 +82,7 @@ export function startStateLoop(deps: StateLoopDeps): StateLoop {
   const loop: Loop = {
     ...deps,
     publisher: createPublisher(deps),
-    recent: createRecent(),
+    recent: createRecentChanges(),
     leader: undefined,
     leaderTerm: 0,
     isAwaited: false,
@@ -119,7 +119,7 @@ function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMai
       leader?.assignmentsApplied(input);
       return undefined;
     case "choose-places":
-      return { type: "places", places: chooseNodePlaces(store.rows, input.count) };
+      return { type: "places", places: chooseMeshIdentities(store.rows, input.count) };
     case "farewell":
       requireLeader(loop).farewell(input);
       return { type: "done" };

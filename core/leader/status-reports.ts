@@ -21,7 +21,7 @@ const REPORTS_PER_PROPOSAL_MAX = 1_000;
 const REPORT_BYTES_MAX = 1024 * 1024;
 /** Limits on the number and total size of status proposals in flight. */
 const REPORT_PROPOSALS_MAX = 16;
-const REPORT_BYTES_UNDER_WAY_MAX = 4 * 1024 * 1024;
+const REPORT_BYTES_IN_FLIGHT_MAX = 4 * 1024 * 1024;
 /** The queue's capacity. Further statuses are rejected as busy, and their nodes retry. */
 const REPORTS_WAITING_MAX = 100_000;
 /** The limit on queued statuses per node, so that one node cannot crowd out the others. */
@@ -30,7 +30,7 @@ const REPORT_TIMEOUT_MS = 5_000;
 /** The tolerated clock skew. A status timestamp that is further off is replaced by the leader's time. */
 const CLOCK_SKEW_MS_MAX = 10_000;
 
-export type ReportPorts = {
+export type ReportDeps = {
   view: ClusterView;
   random: Random;
   propose(id: string, data: Uint8Array): void;
@@ -38,7 +38,7 @@ export type ReportPorts = {
 };
 
 /** Starts the queue that batches status reports into proposals. */
-export function startReports(ports: ReportPorts) {
+export function startReports(ports: ReportDeps) {
   const { view, time } = ports;
   const { wallMs, after } = time;
   type Request = { pendingCount: number; resolve(): void; reject(error: Error): void };
@@ -50,7 +50,7 @@ export function startReports(ports: ReportPorts) {
   let bytesUnderWay = 0;
   let cancelFlush: (() => void) | undefined;
   const hasRoom = () =>
-    proposed.size < REPORT_PROPOSALS_MAX && bytesUnderWay < REPORT_BYTES_UNDER_WAY_MAX;
+    proposed.size < REPORT_PROPOSALS_MAX && bytesUnderWay < REPORT_BYTES_IN_FLIGHT_MAX;
   /** Removes a proposal from the in-flight set, and returns its batch. */
   const settle = (proposalId: string) => {
     const batch = proposed.get(proposalId);
@@ -120,10 +120,10 @@ export function startReports(ports: ReportPorts) {
       const nowMs = wallMs();
       const actions = statuses
         .map(({ taskId, status: told }) => {
-          const status = withKnownTime(told, view.task(taskId), nowMs);
+          const status = withPlausibleTime(told, view.task(taskId), nowMs);
           return { type: "task-status", id: taskId, nodeId, status } as const;
         })
-        .filter((action) => isNews(view, action));
+        .filter((action) => changesTask(view, action));
       if (actions.length === 0) return;
       refuseFull(actions.length);
       await new Promise<void>((resolve, reject) => {
@@ -166,7 +166,7 @@ export function startReports(ports: ReportPorts) {
  * task is already in the reported state, its stored time is used instead, also for a report that is older than it.
  * Repeated reports are then idempotent, and `apply` does not drop them as stale.
  */
-function withKnownTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
+function withPlausibleTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
   const firstMs = (task?.createdAtMs ?? nowMs) - CLOCK_SKEW_MS_MAX;
   const isKnown = task?.status.state === status.state;
   const earliestMs = isKnown ? Math.max(firstMs, task.status.atMs) : firstMs;
@@ -175,7 +175,7 @@ function withKnownTime(status: TaskStatus, task: Task | undefined, nowMs: number
 }
 
 /** Reports whether the status would change the task. Nodes resend all statuses after opening a session. */
-function isNews(view: ClusterView, action: TaskStatusAction): boolean {
+function changesTask(view: ClusterView, action: TaskStatusAction): boolean {
   const task = view.task(action.id);
   if (!task || task.nodeId !== action.nodeId) return false;
   if (refuseStatus(task, action.status)) return false;

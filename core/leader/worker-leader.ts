@@ -11,8 +11,8 @@
  * The decisions are made by pure code: planners.ts, dispatcher/sessions.ts and dispatcher/dispatch.ts. Clocks and
  * timers are injected, so that the simulator can run this code in virtual time.
  */
-import type { Farewell } from "../dispatcher/absence.ts";
-import type { Held, SharedUpdate } from "../dispatcher/assignment.ts";
+import type { ShutdownReason } from "../dispatcher/absence.ts";
+import type { CachedAssignments, SharedUpdate } from "../dispatcher/assignment.ts";
 import {
   acknowledge,
   addReceiver,
@@ -21,22 +21,22 @@ import {
   dispatchRound,
   dropReceiver,
 } from "../dispatcher/dispatch.ts";
-import type { Recent } from "../dispatcher/recent.ts";
+import type { RecentChanges } from "../dispatcher/recent.ts";
 import {
   closeSession,
   createSessions,
   type EndedSession,
   expireSessions,
-  forgiveDelay,
+  extendTimeoutsAfterStall,
   hasSession,
   heartbeatPeriodMs,
   openSession,
   planNodeStatus,
   recordHeartbeat,
-  refuseAddress,
-  recordTold,
+  findAddressConflict,
+  recordTasksReported,
   type SessionInfo,
-  takeFarewell,
+  recordShutdownNotice,
 } from "../dispatcher/sessions.ts";
 import { ClusterError, type ErrorBody, reasonDetails } from "../errors.ts";
 import { newId } from "../ids.ts";
@@ -46,11 +46,11 @@ import { packUpdate } from "./worker-update.ts";
 import type { TaskStatus } from "../objects/task.ts";
 import type { Plan, Planner } from "../store/plan.ts";
 import { PULSE_MS, type StateOutput } from "../threads/protocol.ts";
-import { STEPS_LEVEL } from "../store/levels.ts";
+import { SHARED_UPDATES_LEVEL } from "../store/levels.ts";
 import { encodeProposal } from "../store/proposal.ts";
 import type { Random } from "../random.ts";
 import type { Change, StoreAction } from "../store/action.ts";
-import { cutPlan } from "../store/cut-plan.ts";
+import { splitPlan } from "../store/cut-plan.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -73,15 +73,15 @@ const TICK_DELAY_MS_MAX = 500;
 /** A larger change in the offset between the wall clock and the monotonic clock counts as a clock jump. */
 const CLOCK_JUMP_MS_MIN = 1_000;
 const DISPATCH_DEBOUNCE_MS = 5;
-const NOTHING_HELD: Held = { mark: "", payloads: [] };
+const NOTHING_CACHED: CachedAssignments = { mark: "", payloads: [] };
 
-export type LeaderPorts = {
+export type LeaderDeps = {
   /** The live view over the worker's rows. */
   view: ClusterView;
   planners: readonly Planner[];
   random: Random;
   /** The history of recent changes. Each batch is added to it before `applied` is called. */
-  recent: Recent;
+  recent: RecentChanges;
   /** Submits a proposal. Its result is reported under `id`, through `applied` or `refused`. */
   propose(id: string, data: Uint8Array): void;
   output(output: StateOutput): void;
@@ -103,7 +103,7 @@ export type Leader = {
    * Opens a session. Its complete assignment set is sent through `output` afterwards.
    * @throws {ClusterError} not-found for a removed node; failed-precondition if another node has its address.
    */
-  openSession(info: SessionInfo, held?: Held): { heartbeatPeriodMs: number };
+  openSession(info: SessionInfo, held?: CachedAssignments): { heartbeatPeriodMs: number };
   closeSession(sessionId: string): void;
   /** Records a heartbeat. An unknown session gets a `session-end`, so that the node opens a new one. */
   heartbeat(beat: { nodeId: string; sessionId: string }): void;
@@ -112,7 +112,7 @@ export type Leader = {
   /** Sets the managers that Raft currently cannot reach. */
   silentMembers(nodeIds: readonly string[]): void;
   /** Records a node's shutdown notice. */
-  farewell(word: { nodeId: string; farewell: Farewell }): void;
+  farewell(word: { nodeId: string; farewell: ShutdownReason }): void;
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
@@ -138,7 +138,7 @@ export type Leader = {
  * Starts the leader's duties and plans immediately. Node timeouts start now, so that no node is marked down because of
  * the time without a leader.
  */
-export function startLeader(ports: LeaderPorts): Leader {
+export function startLeader(ports: LeaderDeps): Leader {
   const { view } = ports;
   const { wallMs, monotonicMs, after } = ports.time;
   const sessions = createSessions();
@@ -168,7 +168,7 @@ export function startLeader(ports: LeaderPorts): Leader {
   const tickAfter = (lastMs: number): number => {
     const nowMs = monotonicMs();
     const delayMs = nowMs - lastMs - PULSE_MS;
-    if (delayMs > TICK_DELAY_MS_MAX) forgiveDelay(sessions, delayMs, nowMs);
+    if (delayMs > TICK_DELAY_MS_MAX) extendTimeoutsAfterStall(sessions, delayMs, nowMs);
     return nowMs;
   };
   const tick = () => {
@@ -186,11 +186,11 @@ export function startLeader(ports: LeaderPorts): Leader {
   planning.planNow();
 
   return {
-    openSession: (info, held = NOTHING_HELD) => {
+    openSession: (info, held = NOTHING_CACHED) => {
       if (!view.node(info.nodeId)) {
         throw new ClusterError("not-found", `node ${info.nodeId} not found`);
       }
-      const refusal = refuseAddress(sessions, view, info);
+      const refusal = findAddressConflict(sessions, view, info);
       if (refusal !== undefined) {
         throw new ClusterError("failed-precondition", refusal, {
           retry: "later",
@@ -200,7 +200,10 @@ export function startLeader(ports: LeaderPorts): Leader {
       const replaced = openSession(sessions, info, monotonicMs());
       if (replaced) endSessions([replaced]);
       const { nodeId, sessionId, level } = info;
-      addReceiver(dispatch, sessionId, { nodeId, held: level < STEPS_LEVEL ? undefined : held });
+      addReceiver(dispatch, sessionId, {
+        nodeId,
+        held: level < SHARED_UPDATES_LEVEL ? undefined : held,
+      });
       dispatching.schedule();
       planning.planNow();
       return { heartbeatPeriodMs: heartbeatPeriodMs(view, view.node(nodeId)) };
@@ -216,7 +219,7 @@ export function startLeader(ports: LeaderPorts): Leader {
       sessions.silentMembers = new Set(nodeIds);
     },
     farewell: ({ nodeId, farewell }) => {
-      const sessionId = takeFarewell(sessions, nodeId, farewell, monotonicMs());
+      const sessionId = recordShutdownNotice(sessions, nodeId, farewell, monotonicMs());
       if (sessionId !== undefined) dropReceiver(dispatch, sessionId);
       planning.planNow();
     },
@@ -234,7 +237,7 @@ export function startLeader(ports: LeaderPorts): Leader {
       }
       await reports.add(report.nodeId, report.statuses);
       if (!report.hasToldAll || hasStopped) return;
-      recordTold(sessions, report.sessionId);
+      recordTasksReported(sessions, report.sessionId);
       planning.planNow();
     },
     applied: (batch) => {
@@ -266,7 +269,7 @@ export function startLeader(ports: LeaderPorts): Leader {
 }
 
 /** Starts the dispatch loop, which batches store changes and sends the resulting assignments to the sessions. */
-function startDispatching({ view, time, output }: LeaderPorts, dispatch: Dispatch) {
+function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch) {
   let undispatched: Change[] = [];
   /** Caches encoded updates, because many sessions receive the same update, some of them in a later round. */
   const packed = new WeakMap<SharedUpdate, Uint8Array>();
@@ -305,7 +308,7 @@ function startDispatching({ view, time, output }: LeaderPorts, dispatch: Dispatc
 }
 
 /** Starts the planning loop: debounce changes, plan, propose, wait until the plan is applied, and repeat. */
-function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
+function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
   const { wallMs, monotonicMs, after } = ports.time;
   const inFlight = new Set<string>();
   /** Something changed since the last plan was made. */
@@ -356,7 +359,7 @@ function startPlanning(ports: LeaderPorts, planSessions: () => StoreAction[]) {
       return;
     }
     roundCount += 1;
-    const { proposals, oversized } = cutPlan(actions, nowMs, ports.random);
+    const { proposals, oversized } = splitPlan(actions, nowMs, ports.random);
     for (const one of oversized) warnOnce(one);
     if (proposals.length === 0) return;
     for (const { id, data } of proposals) {

@@ -13,13 +13,13 @@ import { clearTimeout, setTimeout } from "node:timers";
 import type { MessagePort } from "node:worker_threads";
 import { assert } from "../assert.ts";
 import type { Random } from "../random.ts";
-import type { Room } from "../sqlite-disk-full.ts";
+import type { DiskFullOptions } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
 import { OWN_LEVEL } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
-import { CLEAR_ROWS, sealedRows } from "../store/sqlite-row-form.ts";
+import { PLAINTEXT_ROWS, sealedRows } from "../store/sqlite-row-form.ts";
 import { openOrRebuildStateStore } from "../store/sqlite-store.ts";
-import type { StateAnswer, StateInput, StateOutput } from "../threads/protocol.ts";
+import type { StateResponse, StateInput, StateOutput } from "../threads/protocol.ts";
 import { serveWorker } from "../threads/worker-server.ts";
 import { PLANNERS } from "./planners.ts";
 import { type StateLoop, startStateLoop } from "./state-loop.ts";
@@ -29,7 +29,7 @@ import type { LeaderTime } from "./worker-leader.ts";
 export function startStateWorker(planners: readonly Planner[] = PLANNERS): void {
   let loop: StateLoop | undefined;
 
-  const server = serveWorker<StateInput, StateAnswer, StateOutput>((input, port) => {
+  const server = serveWorker<StateInput, StateResponse, StateOutput>((input, port) => {
     if (input.type === "init") return init(input, port);
     if (loop) return loop.fromMain(input);
     // The manager also stops a worker whose `init` has failed.
@@ -44,14 +44,14 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
   const init = (
     { dir, ballastPath, storageKey }: Extract<StateInput, { type: "init" }>,
     port: MessagePort | undefined,
-  ): StateAnswer => {
+  ): StateResponse => {
     assert(!loop, "The state worker received init twice");
     assert(port, "init must include the port to the consensus thread");
-    const room: Room = {
+    const room: DiskFullOptions = {
       ...(ballastPath === undefined ? {} : { ballastPath }),
       onFull: (isFull) => server.notify({ type: "disk-full", isFull }),
     };
-    const form = storageKey ? sealedRows(createRowSealer(storageKey)) : CLEAR_ROWS;
+    const form = storageKey ? sealedRows(createRowSealer(storageKey)) : PLAINTEXT_ROWS;
     const { store, rebuiltBecause } = openOrRebuildStateStore(join(dir, "state.db"), room, form);
     loop = startStateLoop({
       store,

@@ -159,7 +159,8 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
       // Skip only to 22:00, because a daylight-saving change can shorten the day by up to two hours.
       minutes = Math.max(1, 22 - clock.hour) * HOUR_MINUTES - clock.minute;
     } else if (!times.hours.has(clock.hour)) minutes = HOUR_MINUTES - clock.minute;
-    else if (times.minutes.has(clock.minute) && !isAgain(times, zone, clock, atMs)) return atMs;
+    else if (times.minutes.has(clock.minute) && !isRepeatedLocalTime(times, zone, clock, atMs))
+      return atMs;
     atMs += minutes * MINUTE_MS;
   }
   return undefined;
@@ -176,7 +177,12 @@ function isDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock)
 const PUT_BACK_MINUTES = [30, 60, 90, 120, 150, 180];
 
 /** Reports whether this local time has already occurred today, before the clocks were put back. */
-function isAgain(times: CronTimes, zone: TimeZone, clock: Clock, atMs: UnixMs): boolean {
+function isRepeatedLocalTime(
+  times: CronTimes,
+  zone: TimeZone,
+  clock: Clock,
+  atMs: UnixMs,
+): boolean {
   if (times.isEveryHour) return false;
   return PUT_BACK_MINUTES.some((minutes) => {
     const before = zone.clockAt(atMs - minutes * MINUTE_MS);

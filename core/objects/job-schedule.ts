@@ -20,7 +20,7 @@ const OVERLAP_LABEL = "shoal.schedule.overlap";
 export const SCHEDULE_LABELS: readonly string[] = [SCHEDULE_LABEL, TIME_ZONE_LABEL, OVERLAP_LABEL];
 
 /** The tolerated clock skew between hosts that start runs. A skew within it must not start a run twice. */
-export const CLOCKS_APART_MS_MAX = 60_000;
+export const CLOCK_SKEW_MS_MAX = 60_000;
 
 type JobSchedule = { times: CronTimes; zone: TimeZone; overlap: "skip" | "replace" };
 

@@ -58,7 +58,7 @@ export function isEncrypted(network: { spec: Pick<NetworkSpec, "Driver" | "Optio
  * Orders networks as the engine does when it picks a container's default route (the first wins): dual-stack networks
  * first, internal networks last, and otherwise by name. Source: libnetwork's order of a sandbox's endpoints.
  */
-export function compareWaysOut(a: Network, b: Network): number {
+export function compareDefaultRoutePriority(a: Network, b: Network): number {
   const rank = ({ spec }: Network) => (spec.Internal ? 2 : spec.EnableIPv6 ? 0 : 1);
   return rank(a) - rank(b) || (a.spec.Name < b.spec.Name ? -1 : Number(a.spec.Name > b.spec.Name));
 }

@@ -39,7 +39,10 @@ export function heartbeatPeriodOf(
 }
 
 /** Returns how long after its last heartbeat the node counts as unreachable, given the cluster's `periodMs`. */
-export function silentAfterMs(node: Pick<NodeObject, "spec" | "role">, periodMs: number): number {
+export function heartbeatTimeoutMs(
+  node: Pick<NodeObject, "spec" | "role">,
+  periodMs: number,
+): number {
   const expiryMs = periodMs * HEARTBEAT_MISSED_MAX;
   return isQuiet(node) ? Math.max(expiryMs, HEARTBEAT_PERIOD_MS_MAX * QUIET_MISSED_MAX) : expiryMs;
 }

@@ -70,7 +70,7 @@ export const KNOWN_KINDS = ["stack"] as const;
 export const ADDRESSES_MAX = 16;
 
 /** Identifies a certificate by the SHA-256 of its public key (`key`, base64) and the start of its validity (`atMs`). */
-export type ShownCertificate = { key: string; atMs: UnixMs };
+export type PresentedCertificate = { key: string; atMs: UnixMs };
 
 /** A node's reported state for encrypted networks. See net/mesh/DESIGN.md. */
 export type NodeEncryption = {
@@ -117,7 +117,7 @@ export type NodeObject = ObjectMeta & {
   /** Underlay IPv4 address that carries VXLAN. */
   dataPathAddr: string;
   /** The latest certificate that the node presented in a session (core/ca/last-certificate.ts), if one is recorded. */
-  certificate?: ShownCertificate;
+  certificate?: PresentedCertificate;
   /**
    * The feature level of the node's binary as of its last session (core/store/levels.ts). The default is FIRST_LEVEL.
    */

@@ -1,6 +1,6 @@
 import type { NetworkId, RaftIndex, UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
-import type { SlotMemory } from "./stateful.ts";
+import type { SlotRecord } from "./stateful.ts";
 import type { TaskSpec } from "./task.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
@@ -69,7 +69,7 @@ export type Service = ObjectMeta & {
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
   /** Stateful services only (stateful.ts): each slot's pinned node and addresses, by slot number. */
-  slots?: Record<number, SlotMemory>;
+  slots?: Record<number, SlotRecord>;
 };
 
 export type ServiceEndpoint = {

@@ -41,16 +41,16 @@ export function dependencyProblem(
   const byName = new Map(others.map((other) => [other.Name, other]));
   for (const dependency of read) {
     const other = byName.get(dependency.serviceName);
-    const misfit = other && misfitOf(dependency, other);
+    const misfit = other && whyUnsatisfiable(dependency, other);
     if (misfit !== undefined) return misfit;
   }
-  const circle = circleOf(spec, byName);
+  const circle = findCycle(spec, byName);
   if (circle === undefined) return undefined;
   return `${circle.join(" waits for ")}, so none of them would ever start: remove one of these dependencies`;
 }
 
 /** Returns the reason why the dependency's condition can never hold for `spec`, or undefined if it can. */
-export function misfitOf({ condition }: Dependency, spec: ServiceSpec): string | undefined {
+export function whyUnsatisfiable({ condition }: Dependency, spec: ServiceSpec): string | undefined {
   const { Name: name } = spec;
   if (condition === "completed" && !isJob(spec)) {
     return `${name} is not a job, so it never completes: make it a job (mode replicated-job), or wait for it to be healthy`;
@@ -81,7 +81,7 @@ function parse(text: string | undefined): Dependency[] | string {
 }
 
 /** Finds a dependency cycle through `spec`. Returns the service names along it, starting and ending with its own. */
-function circleOf(
+function findCycle(
   spec: ServiceSpec,
   byName: ReadonlyMap<string, ServiceSpec>,
 ): string[] | undefined {

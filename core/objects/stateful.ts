@@ -17,7 +17,7 @@ import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts
 import type { Task } from "./task.ts";
 
 /** A slot's pinned node and addresses. They are kept, even without a task, until a user removes them. */
-export type SlotMemory = {
+export type SlotRecord = {
   /**
    * The node to which the slot is pinned (its "home"). If it is absent, the slot has been unpinned, and will be pinned
    * to the next node that the scheduler chooses.

@@ -18,7 +18,7 @@ const STOP_MS_MAX = 24 * 3_600_000;
 /** How much longer the managers wait than the node, because the node may have noticed the disconnection later. */
 const STOP_MARGIN_MS = 15_000;
 
-export function staysWhenSilent(labels: Labels | undefined): boolean {
+export function staysOnDisconnect(labels: Labels | undefined): boolean {
   return labels?.[WHEN_SILENT_LABEL] === "stay";
 }
 

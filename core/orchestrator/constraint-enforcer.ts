@@ -18,15 +18,15 @@ import type { PlanInput, Planner } from "../store/plan.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { capacityOf, namesOf, reservationsOf } from "../placement/node-info.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
-import { compareTasks, isWanted } from "../placement/slot.ts";
+import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
 /** The prefix of every `status.err` written here. The error stays on the task after it has stopped. */
 const UNFIT = STATUS_TEXTS.unfitNodePrefix;
 
 /** Reports whether the constraint enforcer stopped the task. */
-export function isPutOut(task: Task): boolean {
-  return !isWanted(task) && (task.status.err?.startsWith(UNFIT) ?? false);
+export function wasEvicted(task: Task): boolean {
+  return !shouldRun(task) && (task.status.err?.startsWith(UNFIT) ?? false);
 }
 
 export const planConstraintEnforcement: Planner = (input) => {
@@ -61,7 +61,7 @@ export const planConstraintEnforcement: Planner = (input) => {
       if (!isMatch) ended.push(task);
       else if (isReserving) reserving.push(task);
     }
-    ended.push(...withoutRoom(node, reserving));
+    ended.push(...tasksOverCapacity(node, reserving));
     for (const task of ended) stop(task, `${UNFIT} no longer meets constraints`);
     for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
   }
@@ -77,11 +77,11 @@ function isOnEncrypted(view: PlanInput["view"], task: Task): boolean {
 
 function isPlaced(task: Task): boolean {
   const { state } = task.status;
-  return isWanted(task) && !isTaskDead(state) && taskStateAtLeast(state, "assigned");
+  return shouldRun(task) && !isTaskDead(state) && taskStateAtLeast(state, "assigned");
 }
 
 /** Returns the tasks whose reservations no longer fit on the node. It runs in O(n log n). */
-function withoutRoom(node: NodeObject, reserving: Task[]): Task[] {
+function tasksOverCapacity(node: NodeObject, reserving: Task[]): Task[] {
   if (reserving.length === 0) return [];
   const free = new Map(capacityOf(node));
   // Every node has CPU and memory, so 0 means that the amount was not reported.

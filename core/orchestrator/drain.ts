@@ -19,10 +19,10 @@ import type { Service } from "../objects/service.ts";
 import { type Task, taskStateAtLeast } from "../objects/task.ts";
 import { endOfWait, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
 import { progressDeadlineMs } from "./progress-deadline.ts";
-import { canBeRelieved, isPreparedFor, isReadyFor } from "./prepared-update.ts";
+import { canPrepareSuccessor, isPreparedFor, isReadyFor } from "./prepared-update.ts";
 import { lossOf } from "./restart.ts";
 import { diedByItself, mayRestart } from "../placement/may-restart.ts";
-import { type Slot, wantedIn } from "../placement/slot.ts";
+import { type Slot, activeTasksIn } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
 /** If a successor is still unscheduled after this long, the next slot may move. */
@@ -55,11 +55,11 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   let isUpdateStuck: boolean | undefined;
   const isUpdates = (task: Task) => {
     if (!isOutdated(task)) return false;
-    isUpdateStuck ??= slots.some((slot) => isPlaceless(draft, service, slot));
+    isUpdateStuck ??= slots.some((slot) => isStuckUnscheduled(draft, service, slot));
     return !isUpdateStuck;
   };
   for (const slot of slots) {
-    const wanted = wantedIn(draft, slot);
+    const wanted = activeTasksIn(draft, slot);
     // A task that is not running serves no traffic, so it leaves immediately and is not considered here.
     const leaving = wanted.filter(
       (task) => task.status.state === "running" && lossOf(draft.view, task) === "node-drained",
@@ -73,13 +73,13 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
     if (leaving.length === 0 || newest?.status.state === "running") continue;
     const hasSuccessor = leaving.some((task) => mayRestart(policy, task, slot.tasks));
     if (newest === undefined && !hasSuccessor) continue;
-    if (newest === undefined && hasFailedForGood(service, slot, leaving)) {
+    if (newest === undefined && hasExhaustedRestarts(service, slot, leaving)) {
       for (const task of leaving) moves.staying.add(task.id);
       continue;
     }
     const isRetry = newcomer !== undefined && diedByItself(newcomer);
     if (newest === undefined && !leaving.some(isUpdates)) waiting.push({ slot, leaving, isRetry });
-    else if (newest !== undefined && isLeftFor(draft, service, newest, { leaving, isOutdated }))
+    else if (newest !== undefined && shouldStopFor(draft, service, newest, { leaving, isOutdated }))
       continue;
     for (const task of leaving) moves.staying.add(task.id);
   }
@@ -92,7 +92,8 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
     for (const task of leaving) {
       const isRelieved = Order !== "start-first";
       // Do not wait if the task is outdated: its update cannot be scheduled, so this successor could not be either.
-      const canWait = leaving.length === 1 && !isOutdated(task) && canBeRelieved(draft, service);
+      const canWait =
+        leaving.length === 1 && !isOutdated(task) && canPrepareSuccessor(draft, service);
       if (isRelieved && !canWait) {
         moves.staying.delete(task.id);
         continue;
@@ -108,7 +109,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
  * Reports whether the successors of these tasks have used up the restart policy's attempts. The old tasks then stay
  * where they are, because further successors would be created in a tight loop.
  */
-function hasFailedForGood(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
+function hasExhaustedRestarts(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
   const after = slot.tasks.slice(1 + slot.tasks.findLastIndex((task) => leaving.includes(task)));
   const failed = after.findLast(
     (task) => task.specVersion === service.specVersion && diedByItself(task),
@@ -118,7 +119,7 @@ function hasFailedForGood(service: Service, slot: Slot, leaving: readonly Task[]
 }
 
 /** Reports whether the tasks on drained nodes should stop now, although their successor `newest` is not running yet. */
-function isLeftFor(
+function shouldStopFor(
   draft: PlanDraft,
   service: Service,
   newest: Task,
@@ -128,19 +129,19 @@ function isLeftFor(
     (old) =>
       isPreparedFor(newest, old) &&
       // An update whose new task cannot be scheduled does not stop the old one.
-      (isReadyFor(draft, newest) || (hasNoPlace(newest) && !isOutdated(old))),
+      (isReadyFor(draft, newest) || (isUnschedulable(newest) && !isOutdated(old))),
   );
   return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
 }
 
 /** Reports whether the scheduler or allocator has rejected the task, so that waiting longer is pointless. */
-function hasNoPlace({ status }: Task): boolean {
+function isUnschedulable({ status }: Task): boolean {
   return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }
 
 /** Reports whether the slot's up-to-date task has been unscheduled for longer than PLACE_WAIT_MS. */
-function isPlaceless(draft: PlanDraft, service: Service, slot: Slot): boolean {
-  const newest = wantedIn(draft, slot).at(-1);
+function isStuckUnscheduled(draft: PlanDraft, service: Service, slot: Slot): boolean {
+  const newest = activeTasksIn(draft, slot).at(-1);
   return (
     newest !== undefined &&
     !taskStateAtLeast(newest.status.state, "assigned") &&

@@ -2,10 +2,10 @@
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { staysWhenSilent } from "../objects/when-silent.ts";
+import { staysOnDisconnect } from "../objects/when-silent.ts";
 import { endOfWait, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
-import { isWanted } from "../placement/slot.ts";
-import { homeOf } from "../placement/stateful.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { pinnedNodeOf } from "../placement/stateful.ts";
 
 /** An ordinary restart of the engine takes less than this, and moves nothing. */
 export const STRANDED_AFTER_MS = 5_000;
@@ -19,12 +19,12 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   const stranded = view.tasksByNode(node.id).filter((task) => {
     const { state } = task.status;
     const isUnstarted = taskStateAtLeast(state, "assigned") && state !== "running";
-    if (!isWanted(task) || !isUnstarted || isTaskDead(state)) return false;
+    if (!shouldRun(task) || !isUnstarted || isTaskDead(state)) return false;
     const service = view.service(task.serviceId);
     if (!service || service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
     const isGlobal = task.slot === 0;
-    const isPinned = homeOf(view, service, task.slot, nowMs) === node.id;
-    return !isGlobal && !isPinned && !staysWhenSilent(service.spec.Labels);
+    const isPinned = pinnedNodeOf(view, service, task.slot, nowMs) === node.id;
+    return !isGlobal && !isPinned && !staysOnDisconnect(service.spec.Labels);
   });
   return stranded.filter(({ status }) => {
     const waitMs = status.state === "starting" ? STARTING_STRANDED_AFTER_MS : STRANDED_AFTER_MS;

@@ -14,7 +14,7 @@ import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { planSlotRestart } from "./restart.ts";
-import { createTask, isWanted, releaseHeldTasks, type Slot, slotsOf } from "../placement/slot.ts";
+import { createTask, shouldRun, releaseHeldTasks, type Slot, slotsOf } from "../placement/slot.ts";
 import { planUpdate } from "./update.ts";
 
 export const planGlobal: Planner = (input) => {
@@ -42,7 +42,7 @@ function planService(draft: PlanDraft, service: Service): void {
     if (fit === "open") open.push(slot);
     if (fit !== "barred") continue;
     for (const task of slot.tasks) {
-      if (isWanted(task)) updateTask(draft, task, { desiredState: "shutdown" });
+      if (shouldRun(task)) updateTask(draft, task, { desiredState: "shutdown" });
     }
   }
   for (const slot of byNode.values()) {

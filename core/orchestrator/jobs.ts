@@ -38,12 +38,12 @@ import { planSlotRestart } from "./restart.ts";
 import {
   compareTasks,
   createTask,
-  isWanted,
+  shouldRun,
   mayStillRun,
   releaseHeldTasks,
   type Slot,
   slotsOf,
-  wantedIn,
+  activeTasksIn,
   stopWaitMs,
 } from "../placement/slot.ts";
 
@@ -133,14 +133,14 @@ function settleSlot(draft: PlanDraft, service: Service, slot: Slot): boolean {
     return false;
   }
   if (planSlotRestart(draft, service, slot)) return true;
-  endDuplicates(draft, slot);
+  stopDuplicates(draft, slot);
   releaseHeldTasks(draft, slot);
-  return wantedIn(draft, slot).length > 0;
+  return activeTasksIn(draft, slot).length > 0;
 }
 
 /** Stops all but the most advanced task in a slot. Duplicates arise when a plan is proposed twice. */
-function endDuplicates(draft: PlanDraft, slot: Slot): void {
-  const [, ...rest] = wantedIn(draft, slot).sort(
+function stopDuplicates(draft: PlanDraft, slot: Slot): void {
+  const [, ...rest] = activeTasksIn(draft, slot).sort(
     (a, b) =>
       TASK_STATE_ORDER[b.status.state] - TASK_STATE_ORDER[a.status.state] || compareTasks(a, b),
   );
@@ -158,7 +158,7 @@ function isVacating(draft: PlanDraft, service: Service, slot: Slot): boolean {
 }
 
 function isUnfinished(task: Task): boolean {
-  return isWanted(task) && task.status.state !== "complete";
+  return shouldRun(task) && task.status.state !== "complete";
 }
 
 function end(draft: PlanDraft, task: Task): void {

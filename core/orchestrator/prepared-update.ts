@@ -11,17 +11,17 @@
  * If the successor fails earlier, for example because its image cannot be pulled, the old task keeps running. Stateful
  * slots always stop first, because the successor inherits their address and volume.
  */
-import { CLUSTER_KNOWS_HELD_LEVEL, clusterLevel } from "../store/levels.ts";
+import { PREPARED_UPDATES_LEVEL, clusterLevel } from "../store/levels.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
-import { isInOwnWay } from "../scheduler/blocked-by-predecessor.ts";
+import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 
 /** Reports whether the service's tasks may keep running until their successors are prepared. */
-export function canBeRelieved(draft: PlanDraft, service: Service): boolean {
-  return !isStateful(service.spec) && clusterLevel(draft.view) >= CLUSTER_KNOWS_HELD_LEVEL;
+export function canPrepareSuccessor(draft: PlanDraft, service: Service): boolean {
+  return !isStateful(service.spec) && clusterLevel(draft.view) >= PREPARED_UPDATES_LEVEL;
 }
 
 /** Returns the outdated task that keeps running while its successor is prepared, or undefined if all stop first. */
@@ -30,7 +30,7 @@ export function servingUntilPrepared(
   service: Service,
   outdated: readonly Task[],
 ): Task | undefined {
-  if (!canBeRelieved(draft, service)) return undefined;
+  if (!canPrepareSuccessor(draft, service)) return undefined;
   const { Image, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
   // With this pull policy, the same tag may resolve to a new image.
   const isPulledAnew = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
@@ -57,10 +57,14 @@ export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task)
 }
 
 /** Stops the old task once its successor is prepared or is blocked by it. Returns true if it did. */
-export function relieve(draft: PlanDraft, newcomer: Task, old: Task): boolean {
+export function stopIfSuperseded(draft: PlanDraft, newcomer: Task, old: Task): boolean {
   const { state, err } = newcomer.status;
   const hasNoAddress = state === "new" && err !== undefined;
-  if (!isReadyFor(draft, newcomer) && !hasNoAddress && !isInOwnWay(draft, newcomer, old))
+  if (
+    !isReadyFor(draft, newcomer) &&
+    !hasNoAddress &&
+    !isBlockedByPredecessor(draft, newcomer, old)
+  )
     return false;
   updateTask(draft, old, { desiredState: "shutdown" });
   return true;

@@ -20,9 +20,9 @@ import { isUpdateActive, type Service } from "../objects/service.ts";
 import { dependenciesOf } from "../objects/start-order.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
-import { staysWhenSilent } from "../objects/when-silent.ts";
+import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/disconnected-tasks.ts";
+import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import {
   closeDraft,
   openDraft,
@@ -31,9 +31,9 @@ import {
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { diedByItself } from "../placement/may-restart.ts";
-import { compareTasks, isWanted, slotKeyOf } from "../placement/slot.ts";
+import { compareTasks, shouldRun, slotKeyOf } from "../placement/slot.ts";
 import { isPlaced } from "../placement/start-order.ts";
-import { homeOf } from "../placement/stateful.ts";
+import { pinnedNodeOf } from "../placement/stateful.ts";
 
 /**
  * How long a node must be down before its tasks are orphaned. Source: SwarmKit manager/dispatcher,
@@ -58,7 +58,8 @@ export const planReaping: Planner = (input) => {
   for (const tasks of slots.values()) {
     for (const task of tasks) {
       const why = orphanedBy(draft, task);
-      if (why === undefined || (isAway(input.view, task) && !isServed(input.view, tasks))) continue;
+      if (why === undefined || (isDisconnected(input.view, task) && !isServed(input.view, tasks)))
+        continue;
       orphans.set(task, why);
     }
     reapHistory(draft, tasks, orphans);
@@ -94,8 +95,8 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (node === undefined) return "its node was removed";
   if (node.status.state !== "down") return undefined;
   const service = draft.view.service(task.serviceId);
-  if (staysWhenSilent(service?.spec.Labels)) return undefined;
-  const isHome = service && homeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
+  if (staysOnDisconnect(service?.spec.Labels)) return undefined;
+  const isHome = service && pinnedNodeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
   if (isHome) return undefined;
   // `updatedAtMs` is no earlier than the time at which the node was marked down.
   const orphanAtMs = node.updatedAtMs + ORPHAN_AFTER_MS;
@@ -105,7 +106,7 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
 }
 
 function isServed(view: ClusterView, slot: readonly Task[]): boolean {
-  const isServing = (task: Task) => isWanted(task) && task.status.state === "running";
+  const isServing = (task: Task) => shouldRun(task) && task.status.state === "running";
   return slot.some((task) => isServing(task) && mayServe(view.node(task.nodeId ?? "")));
 }
 
@@ -117,7 +118,7 @@ function isOver(task: Task): boolean {
 function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>): void {
   const [first] = tasks;
   if (first === undefined) return;
-  const limit = limitOf(draft.view, first.serviceId, tasks.filter(isWanted).length);
+  const limit = limitOf(draft.view, first.serviceId, tasks.filter(shouldRun).length);
   let excess = tasks.length - limit;
   if (limit < 0 || excess <= 0) return;
   tasks.sort(compareTasks);
@@ -130,7 +131,7 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
     const isReapable = isOver(task) || orphans.has(task);
     const isCompletion = task.jobIteration !== undefined && task.status.state === "complete";
     const isMemory = [newestToKeep, startToKeep, attemptToKeep].includes(task);
-    if (isWanted(task) || isCompletion || !isReapable || isMemory) continue;
+    if (shouldRun(task) || isCompletion || !isReapable || isMemory) continue;
     orphans.delete(task);
     remove(draft, task);
     excess -= 1;
@@ -154,7 +155,7 @@ function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): T
 /** Returns a scheduled task to keep for a service with dependencies. It shows that the service has already started. */
 function startOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (dependenciesOf(service?.spec.Labels).length === 0) return undefined;
-  return tasks.findLast((task) => isWanted(task) && isPlaced(task)) ?? tasks.findLast(isPlaced);
+  return tasks.findLast((task) => shouldRun(task) && isPlaced(task)) ?? tasks.findLast(isPlaced);
 }
 
 /** Returns the first task of the current update that exited. The update's delay and monitor period count from it. */

@@ -24,12 +24,18 @@ import {
   closeDraft,
   openDraft,
   type PlanDraft,
-  takeNewTaskRoom,
+  takeNewTaskBudget,
   updateTask,
 } from "../placement/plan-draft.ts";
 import { planSlotRestart } from "./restart.ts";
-import { createTask, releaseHeldTasks, type Slot, slotsOf, wantedIn } from "../placement/slot.ts";
-import { forgetLeft, planHomes } from "../placement/stateful.ts";
+import {
+  createTask,
+  releaseHeldTasks,
+  type Slot,
+  slotsOf,
+  activeTasksIn,
+} from "../placement/slot.ts";
+import { pruneSlotRecords, planPinnedNodes } from "../placement/stateful.ts";
 import { planUpdate } from "./update.ts";
 
 export const planReplicated: Planner = (input) => {
@@ -45,7 +51,7 @@ export const planReplicated: Planner = (input) => {
 
 function planService(draft: PlanDraft, service: Service, replicas: number): void {
   const slots = slotsOf(draft.view.tasksByService(service.id));
-  planHomes(draft, service, slots);
+  planPinnedNodes(draft, service, slots);
   const hasHomes = isStateful(service.spec);
   const occupied = slots.filter((slot) => slot.tasks.length > 0);
   const inOrder = hasHomes || occupied.length <= replicas ? occupied : inKeepOrder(draft, occupied);
@@ -73,7 +79,7 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   });
   for (const slot of restless) releaseHeldTasks(draft, slot);
   fill(draft, service, slots, replicas);
-  forgetLeft(draft, service);
+  pruneSlotRecords(draft, service);
 }
 
 /**
@@ -96,7 +102,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
   const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
   // Ordered services start one slot at a time, so they do not draw on the plan's budget of new tasks.
-  let missing = isInTurn ? allMissing : takeNewTaskRoom(draft, Math.max(0, allMissing));
+  let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, Math.max(0, allMissing));
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
     const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
@@ -113,7 +119,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
 }
 
 function isServing(draft: PlanDraft, slot: Slot): boolean {
-  return wantedIn(draft, slot).some(
+  return activeTasksIn(draft, slot).some(
     (task) => isTaskAlive(task) && mayServe(draft.view.node(task.nodeId ?? "")),
   );
 }
@@ -138,6 +144,6 @@ function inKeepOrder(draft: PlanDraft, slots: readonly Slot[]): Slot[] {
 }
 
 function bestTask(draft: PlanDraft, slot: Slot): Task | undefined {
-  const wanted = wantedIn(draft, slot);
+  const wanted = activeTasksIn(draft, slot);
   return wanted.find(isTaskAlive) ?? wanted.at(-1);
 }

@@ -12,20 +12,20 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
-import { replacedAfterMs, staysWhenSilent } from "../objects/when-silent.ts";
+import { replacedAfterMs, staysOnDisconnect } from "../objects/when-silent.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/disconnected-tasks.ts";
-import { isPutOut } from "./constraint-enforcer.ts";
+import { isDisconnected } from "../placement/disconnected-tasks.ts";
+import { wasEvicted } from "./constraint-enforcer.ts";
 import type { Moves } from "./drain.ts";
 import { mayRestart } from "../placement/may-restart.ts";
 import { type PlanDraft, updateTask, wakeAt } from "../placement/plan-draft.ts";
 import {
   createTask,
-  isWanted,
-  lastIn,
+  shouldRun,
+  lastTaskIn,
   restartDelayMs,
   type Slot,
-  wantedIn,
+  activeTasksIn,
 } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
@@ -48,13 +48,13 @@ export function lossOf(
     if (homeId !== undefined && homeId !== node.id) return "moved";
     if (node.status.state === "down") {
       const isToGo = node.spec.Availability === "drain" || hasLeft(node);
-      const mayStay = staysWhenSilent(view.service(task.serviceId)?.spec.Labels) && !isToGo;
+      const mayStay = staysOnDisconnect(view.service(task.serviceId)?.spec.Labels) && !isToGo;
       const isWaitedFor = homeId === node.id || mayStay;
       if (!isWaitedFor) return "node-lost";
     } else if (node.spec.Availability === "drain") return "node-drained";
     // A replacement could only be placed on another node, which the label forbids.
     const isHeld = engineOutageOf(node) && node.spec.Availability !== "drain";
-    if (isHeld && staysWhenSilent(view.service(task.serviceId)?.spec.Labels)) return undefined;
+    if (isHeld && staysOnDisconnect(view.service(task.serviceId)?.spec.Labels)) return undefined;
   }
   return isTaskDead(task.status.state) ? "dead" : undefined;
 }
@@ -62,7 +62,7 @@ export function lossOf(
 /** Returns the time at which the successor of `task` may start. */
 function startAfterMs(draft: PlanDraft, service: Service, slot: Slot, task: Task): UnixMs {
   const { view, nowMs } = draft;
-  const wasStopped = task.status.state === "shutdown" && !isWanted(task);
+  const wasStopped = task.status.state === "shutdown" && !shouldRun(task);
   const loss = lossOf(view, task, slot.stateful);
   const silenceMs = loss === "node-lost" ? replacedAfterMs(task.serviceLabels) : 0;
   const heldUntilMs = Math.max(nowMs + silenceMs, task.startAfterMs ?? 0);
@@ -85,7 +85,7 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
   if (loss === "node-lost") {
     return because(!node ? "was removed" : hasLeft(node) ? "has left the cluster" : "is down");
   }
-  return isPutOut(task) ? { nodeId, why: `${host}: ${status.err}` } : undefined;
+  return wasEvicted(task) ? { nodeId, why: `${host}: ${status.err}` } : undefined;
 }
 
 /**
@@ -100,7 +100,7 @@ export function planSlotRestart(
   moves?: Moves,
 ): boolean {
   const { view, nowMs } = draft;
-  const wanted = slot.tasks.filter((task) => isWanted(task) && !isAway(view, task));
+  const wanted = slot.tasks.filter((task) => shouldRun(task) && !isDisconnected(view, task));
   const isFollowed = (task: Task) => moves?.followed.has(task.id) ?? false;
   const lost = wanted.filter((task) => {
     if (moves?.staying.has(task.id)) return false;
@@ -114,7 +114,7 @@ export function planSlotRestart(
   const kept = wanted.filter((task) => !lost.includes(task));
   for (const task of lost) updateTask(draft, task, { desiredState: "shutdown" });
   // Treat the task that was meant to run as the newest, whatever the creation timestamps say.
-  const newest = wanted.length > 0 ? lost.at(-1) : lastIn(view, slot);
+  const newest = wanted.length > 0 ? lost.at(-1) : lastTaskIn(view, slot);
   const last = newest ?? kept.findLast(isFollowed);
   if (last === undefined) return false;
   // A failed new task of a start-first update is retried while the old task keeps running.
@@ -139,7 +139,7 @@ export function planSlotRestart(
  * Reports whether the slot has no task to run, apart from disconnected ones, and the restart policy allows no other.
  */
 export function isStopped(draft: PlanDraft, service: Service, slot: Slot): boolean {
-  const last = lastIn(draft.view, slot);
-  if (last === undefined || wantedIn(draft, slot).length > 0) return false;
+  const last = lastTaskIn(draft.view, slot);
+  if (last === undefined || activeTasksIn(draft, slot).length > 0) return false;
   return !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, slot.tasks);
 }

@@ -9,7 +9,7 @@
  */
 import type { UnixMs } from "../ids.ts";
 import {
-  CLOCKS_APART_MS_MAX,
+  CLOCK_SKEW_MS_MAX,
   isScheduled,
   nextRunAfter,
   replacesRuns,
@@ -18,11 +18,11 @@ import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "../placement/disconnected-tasks.ts";
+import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import { closeDraft, openDraft, updateService, wakeAt } from "../placement/plan-draft.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../placement/service-status.ts";
-import { isWanted } from "../placement/slot.ts";
+import { shouldRun } from "../placement/slot.ts";
 
 export const planScheduledRuns: Planner = (input) => {
   const draft = openDraft(input);
@@ -31,7 +31,7 @@ export const planScheduledRuns: Planner = (input) => {
     const atMs = nextRunAtMs(view, service, nowMs);
     if (atMs === undefined) continue;
     const { iteration, lastExecutionAtMs } = service.jobStatus ?? { iteration: 0 };
-    if ((lastExecutionAtMs ?? service.createdAtMs) > nowMs + CLOCKS_APART_MS_MAX) {
+    if ((lastExecutionAtMs ?? service.createdAtMs) > nowMs + CLOCK_SKEW_MS_MAX) {
       updateService(draft, service, { jobStatus: { iteration, lastExecutionAtMs: nowMs } });
       continue;
     }
@@ -56,7 +56,7 @@ export function nextRunAtMs(
   if (!replacesRuns(service.spec)) {
     for (const task of lastRun(service, view.tasksByService(service.id))) {
       const atMs = lastRanAtMs(task);
-      if (atMs <= nowMs + CLOCKS_APART_MS_MAX) sinceMs = Math.max(sinceMs, atMs);
+      if (atMs <= nowMs + CLOCK_SKEW_MS_MAX) sinceMs = Math.max(sinceMs, atMs);
     }
   }
   return nextRunAfter(service.spec, sinceMs);
@@ -67,7 +67,7 @@ function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
   if (!isTaskDead(status.state)) return updatedAtMs;
   const endMs = Math.max(status.atMs, status.startedAgain?.atMs ?? 0);
   // `endMs` comes from the node's clock, which may be behind.
-  return Math.min(updatedAtMs, endMs + CLOCKS_APART_MS_MAX);
+  return Math.min(updatedAtMs, endMs + CLOCK_SKEW_MS_MAX);
 }
 
 /**
@@ -92,7 +92,7 @@ function isOver(view: ClusterView, service: Service): boolean {
   if (run.length === 0) return service.jobStatus?.iteration === 0;
   if (hasCompleted(service, view)) return true;
   const isActive = run.some(
-    (task) => isWanted(task) && !isTaskDead(task.status.state) && !isAway(view, task),
+    (task) => shouldRun(task) && !isTaskDead(task.status.state) && !isDisconnected(view, task),
   );
   return !isActive && lastAttempts(service, view).length > 0;
 }

@@ -48,14 +48,14 @@ import { diedByItself } from "../placement/may-restart.ts";
 import {
   compareTasks,
   createTask,
-  isWanted,
-  lastIn,
+  shouldRun,
+  lastTaskIn,
   mayStillRun,
   type Slot,
-  wantedIn,
+  activeTasksIn,
 } from "../placement/slot.ts";
-import { isInOwnWay } from "../scheduler/blocked-by-predecessor.ts";
-import { isPreparedFor, relieve, servingUntilPrepared } from "./prepared-update.ts";
+import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
+import { isPreparedFor, stopIfSuperseded, servingUntilPrepared } from "./prepared-update.ts";
 import { rollbackObstacle } from "./rollback-obstacle.ts";
 import { waitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -94,9 +94,9 @@ export function planUpdate(
   const progress = slots.map((slot) => {
     const item = classify(draft, service, slot, moves);
     // If the slot's unschedulable new task was stopped, classify it again, because it is now waiting.
-    const hasNoPlace = endDuplicates(draft, item, config.order);
+    const hasNoPlace = stopDuplicates(draft, item, config.order);
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
-    left.isPart ||= isLeftBegun(left);
+    left.isPart ||= isInterrupted(left);
     return left;
   });
   const state = service.updateStatus?.state;
@@ -104,7 +104,7 @@ export function planUpdate(
 
   const waiting = progress.filter((item) => item.isWaiting && !touched.has(item.slot.key));
   const isActive = isUpdateActive(service);
-  const isBegun = progress.some(isLeftBegun);
+  const isBegun = progress.some(isInterrupted);
   if (!isActive && waiting.length === 0 && !isBegun) return;
   recordRunning(draft, service, progress);
   if (isActive) {
@@ -115,14 +115,15 @@ export function planUpdate(
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
   }
   if (planWait(draft, service, config)) return;
-  if ((isActive || isBegun) && config.order === "start-first") giveWay(draft, service, progress);
+  if ((isActive || isBegun) && config.order === "start-first")
+    fallBackToStopFirst(draft, service, progress);
   if (isActive && planDeadline(draft, service, progress, config)) return;
   // The move's successor may have been stopped above, leaving only the running task.
   const isMoving = ({ slot, clean, isWaiting }: Progress) =>
     !isWaiting &&
     moves?.moving.has(slot.key) === true &&
     (touched.has(slot.key) || clean.some((task) => task.status.state !== "running"));
-  const isBusy = (item: Progress) => isInWork(draft, item, config, touched) || isMoving(item);
+  const isBusy = (item: Progress) => isInProgress(draft, item, config, touched) || isMoving(item);
   const busyCount = progress.filter(isBusy).length;
   const limit = config.parallelism === 0 ? waiting.length : config.parallelism - busyCount;
   const order = config.isHighestFirst ? waiting.toReversed() : inStartOrder(waiting);
@@ -149,7 +150,7 @@ function withPastStart(draft: PlanDraft, service: Service): Service {
  * Reports whether the slot was left mid-update, with an old task and an untried new one, because another change (such
  * as scaling) cleared `updateStatus`. The update must resume, or the slot could stay like that forever.
  */
-function isLeftBegun({ clean, dirty, attemptedAtMs }: Progress): boolean {
+function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
   const isRetry = (task: Task) => task.startAfterMs !== undefined || task.recentFailures;
   return (
     attemptedAtMs === undefined && dirty.length > 0 && clean.length > 0 && !clean.some(isRetry)
@@ -170,7 +171,12 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
   const wait = waitOf(draft.view, service);
   const isHeld = wait !== undefined && !wait.isFirst;
   if (isHeld && wait.isHopeless) {
-    giveUp(draft, service, config, `because it ${wait.message}; then update ${spec.Name} again`);
+    failUpdate(
+      draft,
+      service,
+      config,
+      `because it ${wait.message}; then update ${spec.Name} again`,
+    );
     return true;
   }
   // Keep any details that have been appended to the message.
@@ -185,10 +191,14 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
  * Falls back to stop-first when no node can hold both tasks of a slot, because the old task has the port, the memory or
  * the last replica place. It handles one slot at a time, since stopping one task may make space for others.
  */
-function giveWay(draft: PlanDraft, service: Service, progress: readonly Progress[]): void {
+function fallBackToStopFirst(
+  draft: PlanDraft,
+  service: Service,
+  progress: readonly Progress[],
+): void {
   const { view } = draft;
   const isStopping = (task: Task) =>
-    (!isWanted(task) || draft.endedIds.has(task.id)) && mayStillRun(view, task);
+    (!shouldRun(task) || draft.stoppedIds.has(task.id)) && mayStillRun(view, task);
   const isBetween = ({ slot, clean, dirty, isPart }: Progress) =>
     [...slot.tasks, ...slot.leaving].some(isStopping) ||
     (isPart &&
@@ -198,7 +208,7 @@ function giveWay(draft: PlanDraft, service: Service, progress: readonly Progress
   if (progress.some(isBetween)) return;
   for (const { slot, clean, dirty } of progress) {
     const [newcomer] = clean;
-    const old = dirty.find((task) => newcomer && isInOwnWay(draft, newcomer, task));
+    const old = dirty.find((task) => newcomer && isBlockedByPredecessor(draft, newcomer, task));
     if (!newcomer || !old) continue;
     updateTask(draft, old, { desiredState: "shutdown" });
     const place = slot.nodeId === undefined ? `slot ${slot.number}` : `node ${slot.nodeId}`;
@@ -244,7 +254,7 @@ function settingsOf(service: Service): Settings {
 
 function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves): Progress {
   const isDirty = (task: Task) => isTaskDirty(draft.view, service, task);
-  const wanted = wantedIn(draft, slot);
+  const wanted = activeTasksIn(draft, slot);
   const dirty = wanted.filter(isDirty);
   const others = wanted.filter((task) => !dirty.includes(task));
   // A task that is leaving a drained node is not a duplicate of its successor. Without one, it represents the slot.
@@ -255,9 +265,9 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
-      (dirty.length === 0 || isWanted(task) || diedByItself(task)),
+      (dirty.length === 0 || shouldRun(task) || diedByItself(task)),
   );
-  const last = lastIn(draft.view, slot);
+  const last = lastTaskIn(draft.view, slot);
   const isRevivable =
     wanted.length === 0 &&
     last !== undefined &&
@@ -295,13 +305,13 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
  * one runs. If the new task is still unscheduled, it is stopped instead, because the old task may be blocking it.
  * Returns true in that case.
  */
-function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
+function stopDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);
   const [serving, ...outdated] = inKeepOrder(item.dirty, (task) => isPreparedFor(best, task));
   const ended = [...rest, ...outdated];
   let hasNoPlace = false;
   if (serving && best && isPreparedFor(best, serving)) {
-    if (relieve(draft, best, serving)) ended.push(serving);
+    if (stopIfSuperseded(draft, best, serving)) ended.push(serving);
   } else if (serving && best) {
     const isIdle = order === "stop-first" && serving.status.state !== "running";
     hasNoPlace =
@@ -310,7 +320,7 @@ function endDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"
     else if (isIdle || isTaskAlive(best)) ended.push(serving);
   }
   for (const task of ended) {
-    if (!draft.endedIds.has(task.id)) updateTask(draft, task, { desiredState: "shutdown" });
+    if (!draft.stoppedIds.has(task.id)) updateTask(draft, task, { desiredState: "shutdown" });
   }
   item.dirty = item.dirty.filter((task) => !ended.includes(task));
   return hasNoPlace;
@@ -327,7 +337,7 @@ function inKeepOrder(tasks: readonly Task[], isFirst: (task: Task) => boolean = 
   return tasks.toSorted((a, b) => rank(b) - rank(a) || compareTasks(a, b));
 }
 
-function isInWork(
+function isInProgress(
   draft: PlanDraft,
   item: Progress,
   config: Settings,
@@ -371,7 +381,7 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
   for (const item of progress) {
     if (!item.isPart) continue;
     for (const task of item.clean) {
-      if (draft.endedIds.has(task.id)) continue;
+      if (draft.stoppedIds.has(task.id)) continue;
       const isNew = task.specVersion === service.specVersion && task.runningAtMs === undefined;
       if (isNew && task.desiredState === "running" && task.status.state === "running") {
         updateTask(draft, task, { runningAtMs: task.status.atMs });
@@ -408,7 +418,12 @@ function planFailure(
   if (last === undefined || failures.length / parts.length <= config.failureRatioMax) return false;
   // Docker Swarm names only the task. Add its error, because the task may be reaped before a user looks.
   const why = last.status.err === undefined ? "" : `: ${last.status.err}`;
-  giveUp(draft, service, config, `due to failure or early termination of task ${last.id}${why}`);
+  failUpdate(
+    draft,
+    service,
+    config,
+    `due to failure or early termination of task ${last.id}${why}`,
+  );
   return true;
 }
 
@@ -455,7 +470,7 @@ function planDeadline(
   }
   const { state, err } = first.status;
   const why = err ? `: ${err}` : "";
-  giveUp(
+  failUpdate(
     draft,
     service,
     config,
@@ -480,7 +495,7 @@ function isNodeUnknown(view: ClusterView, task: Task): boolean {
 }
 
 /** Pauses or rolls back a failed update, according to its failure action. A failed rollback is always paused. */
-function giveUp(draft: PlanDraft, service: Service, config: Settings, cause: string): void {
+function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause: string): void {
   const { previousSpec } = service;
   const isToGoBack = config.failureAction === "rollback" && previousSpec !== undefined;
   const obstacle = isToGoBack ? rollbackObstacle(draft.view, service, previousSpec) : undefined;

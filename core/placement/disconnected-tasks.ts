@@ -1,7 +1,7 @@
 /**
  * Disconnected ("away") tasks are those that should be running on a node that is down. They may well still be running,
  * so they are replaced but not stopped, and are not counted meanwhile. When the node returns, the slot has one task too
- * many, and the longest-serving one stays (`endDuplicates` in update.ts and jobs.ts).
+ * many, and the longest-serving one stays (`stopDuplicates` in update.ts and jobs.ts).
  *
  * This state is not stored; it follows from the node's status. A leader of an older version therefore just sees a task
  * on a down node, and stops it as usual.
@@ -9,14 +9,14 @@
 import { hasLeft } from "../objects/node.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { staysWhenSilent } from "../objects/when-silent.ts";
+import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
 
 /**
  * Reports whether the task is disconnected. It is not if the node was drained or has left, since the task must then
  * stop. Stateful tasks (stateful.ts) and tasks with `shoal.when-silent=stay` follow their own rules.
  */
-export function isAway(view: TaskView, task: Task): boolean {
+export function isDisconnected(view: TaskView, task: Task): boolean {
   const { desiredState, status, nodeId } = task;
   const isLetRun = desiredState === "running" || desiredState === "complete";
   if (nodeId === undefined || !isLetRun) return false;
@@ -27,6 +27,6 @@ export function isAway(view: TaskView, task: Task): boolean {
   if (isTaskDead(status.state) || !taskStateAtLeast(status.state, "assigned")) return false;
   const service = view.service(task.serviceId);
   return (
-    service !== undefined && !isStateful(service.spec) && !staysWhenSilent(service.spec.Labels)
+    service !== undefined && !isStateful(service.spec) && !staysOnDisconnect(service.spec.Labels)
   );
 }

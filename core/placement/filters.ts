@@ -2,7 +2,7 @@
  * The scheduler's filters, in the order in which they are checked, each with its message for nodes that fail it.
  * Source: SwarmKit manager/scheduler/filter.go.
  */
-import { encryptionLack } from "../encryption/mesh-keys.ts";
+import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import type { ServiceId, TaskId } from "../ids.ts";
 import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -12,7 +12,7 @@ import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 
 /** A task's requirements for a node. */
-export type Wish = {
+export type TaskRequirements = {
   serviceId: ServiceId;
   reservations: Amounts;
   plugins: { type: string; name: string }[];
@@ -32,13 +32,13 @@ export type Platform = { Architecture?: string; OS?: string };
 
 export type Filter = {
   name: string;
-  check(wish: Wish, info: NodeInfo): boolean;
+  check(wish: TaskRequirements, info: NodeInfo): boolean;
   /** Returns the message for `nodeCount` nodes (at least 1) that failed this filter. */
   explain(nodeCount: number): string;
 };
 
 /** Extracts a task's requirements, so that they are parsed once instead of once per node. */
-export function wishOf(task: Task, view: Pick<ClusterView, "network">): Wish {
+export function requirementsOf(task: Task, view: Pick<ClusterView, "network">): TaskRequirements {
   const placement = task.spec.Placement;
   return {
     serviceId: task.serviceId,
@@ -90,7 +90,7 @@ export const FILTERS: readonly Filter[] = [
   },
   {
     name: "encryption",
-    check: ({ isEncrypted }, { node }) => !isEncrypted || encryptionLack(node) === undefined,
+    check: ({ isEncrypted }, { node }) => !isEncrypted || whyCannotEncrypt(node) === undefined,
     explain: (count) =>
       `${count === 1 ? "1 node" : `${count} nodes`} cannot encrypt (kernel lacks ESP: load module esp4)`,
   },
@@ -112,13 +112,17 @@ export const FILTERS: readonly Filter[] = [
   },
   {
     name: "max-replicas",
-    check: (wish, info) => wish.maxReplicas === 0 || countBeside(wish, info) < wish.maxReplicas,
+    check: (wish, info) =>
+      wish.maxReplicas === 0 || countOtherReplicas(wish, info) < wish.maxReplicas,
     explain: () => "max replicas per node limit exceed",
   },
 ];
 
 /** Returns the number of the service's tasks on the node that count towards `maxReplicas`. */
-export function countBeside({ serviceId, replaces }: Wish, info: NodeInfo): number {
+export function countOtherReplicas(
+  { serviceId, replaces }: TaskRequirements,
+  info: NodeInfo,
+): number {
   let count = info.countByService.get(serviceId) ?? 0;
   for (const [taskId, ofService] of info.replaced) {
     if (ofService === serviceId && taskId !== replaces) count += 1;
@@ -127,7 +131,7 @@ export function countBeside({ serviceId, replaces }: Wish, info: NodeInfo): numb
 }
 
 /** The first filter that the node fails, or `undefined` when it can take the task. */
-export function failedFilter(wish: Wish, info: NodeInfo): Filter | undefined {
+export function failedFilter(wish: TaskRequirements, info: NodeInfo): Filter | undefined {
   return FILTERS.find((filter) => !filter.check(wish, info));
 }
 
@@ -159,8 +163,8 @@ function nodes(count: number): string {
 }
 
 /** Returns the log, volume and network drivers that the task needs and that a node might lack. */
-function pluginsOf(task: Task, view: Pick<ClusterView, "network">): Wish["plugins"] {
-  const plugins: Wish["plugins"] = [];
+function pluginsOf(task: Task, view: Pick<ClusterView, "network">): TaskRequirements["plugins"] {
+  const plugins: TaskRequirements["plugins"] = [];
   for (const { networkId } of task.networks ?? []) {
     const network = view.network(networkId);
     // The agent implements overlay networks itself, and every engine has the predefined ones.

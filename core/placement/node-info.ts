@@ -3,7 +3,7 @@ import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import { type GenericResource, readGenericResources } from "../objects/generic-resource.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objects/task.ts";
-import { isAway } from "./disconnected-tasks.ts";
+import { isDisconnected } from "./disconnected-tasks.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /** Failures older than this do not count against a node. Source: SwarmKit scheduler, monitorFailures. */
@@ -15,7 +15,7 @@ export const FAILURES_MAX = 5;
 export type Amounts = ReadonlyMap<string, number>;
 
 /** Capacity reserved on a node for a stateful slot that is pinned to it (scheduler/reserved-capacity.ts). */
-export type KeptRoom = {
+export type SlotReservation = {
   serviceId: ServiceId;
   serviceName: string;
   slot: number;
@@ -39,7 +39,7 @@ export type NodeInfo = {
   /** The number of recent task failures, by `failureKey`. */
   failures: Map<string, number>;
   /** The reservations for stateful slots, which `free` and `hostPorts` already account for. */
-  kept: Map<string, KeptRoom>;
+  slotReservations: Map<string, SlotReservation>;
 };
 
 const GENERIC_PREFIX = "generic/";
@@ -82,7 +82,7 @@ export function observeNodes(
       count: 0,
       replaced: new Map(),
       failures: new Map(),
-      kept: new Map(),
+      slotReservations: new Map(),
     });
   }
   // Deduplicate failures, since each is recorded by the failed task and again by its successors.
@@ -100,7 +100,7 @@ export function observeNodes(
     const info = task.nodeId === undefined ? undefined : infos.get(task.nodeId);
     if (info === undefined || !taskStateAtLeast(task.status.state, "assigned")) continue;
     if (isTaskDead(task.status.state) || !isCounted(task)) continue;
-    const isReplaced = replaced.has(task.id) && isWanted(task) && !isAway(view, task);
+    const isReplaced = replaced.has(task.id) && isWanted(task) && !isDisconnected(view, task);
     if (isReplaced) info.replaced.set(task.id, task.serviceId);
     occupy(view, info, isReplaced ? { ...task, desiredState: "shutdown" } : task);
   }
@@ -127,7 +127,7 @@ export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
     if (names) info.freeNames.set(Kind, names);
   }
   for (const port of hostPortsOf(task)) info.hostPorts.add(port);
-  if (!isWanted(task) || isAway(view, task)) return;
+  if (!isWanted(task) || isDisconnected(view, task)) return;
   info.count += 1;
   info.countByService.set(task.serviceId, (info.countByService.get(task.serviceId) ?? 0) + 1);
 }

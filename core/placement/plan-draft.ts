@@ -19,11 +19,11 @@ export type PlanDraft = PlanInput & {
   reasons: Reason[];
   wakeAtMs: UnixMs | undefined;
   /** Tasks whose desired state this plan sets to `shutdown` or `remove`. */
-  endedIds: Set<TaskId>;
+  stoppedIds: Set<TaskId>;
   /** This plan's update action for each service. */
   serviceUpdates: Map<ServiceId, UpdateAction>;
   /** The remaining budget of new tasks for empty slots. */
-  newTaskRoom: number;
+  newTaskBudget: number;
 };
 
 /** Starts an empty plan for a planner's input. */
@@ -33,9 +33,9 @@ export function openDraft(input: PlanInput): PlanDraft {
     actions: [],
     reasons: [],
     wakeAtMs: undefined,
-    endedIds: new Set(),
+    stoppedIds: new Set(),
     serviceUpdates: new Map(),
-    newTaskRoom: NEW_TASKS_MAX,
+    newTaskBudget: NEW_TASKS_MAX,
   };
 }
 
@@ -45,10 +45,10 @@ export function closeDraft(draft: PlanDraft): Plan {
 }
 
 /** Returns how many of a service's missing tasks to create now. It gets up to half of the remaining budget. */
-export function takeNewTaskRoom(draft: PlanDraft, missing: number): number {
-  const most = Math.max(Math.floor(draft.newTaskRoom / 2), NEW_TASKS_OF_SERVICE_MIN);
+export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
+  const most = Math.max(Math.floor(draft.newTaskBudget / 2), NEW_TASKS_OF_SERVICE_MIN);
   const taken = Math.min(missing, most);
-  draft.newTaskRoom -= taken;
+  draft.newTaskBudget -= taken;
   return taken;
 }
 
@@ -78,7 +78,7 @@ type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtM
  */
 export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: string[]): void {
   const isEnd = set.desiredState === "shutdown" || set.desiredState === "remove";
-  if (isEnd) draft.endedIds.add(task.id);
+  if (isEnd) draft.stoppedIds.add(task.id);
   const isEndOnly = isEnd && Object.keys(set).length === 1;
   draft.actions.push({
     type: "update",

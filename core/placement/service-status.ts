@@ -3,10 +3,10 @@ import { mayServe } from "../objects/node.ts";
 import { completionsOf, isJob, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
-import { isAway } from "./disconnected-tasks.ts";
+import { isDisconnected } from "./disconnected-tasks.ts";
 import { diedByItself, mayRestart } from "./may-restart.ts";
 import { nodeFit } from "./node-fit.ts";
-import { isWanted, lastIn, slotsOf } from "./slot.ts";
+import { shouldRun, lastTaskIn, slotsOf } from "./slot.ts";
 
 export type ServiceStatus = { RunningTasks: number; DesiredTasks: number; CompletedTasks: number };
 
@@ -14,7 +14,9 @@ export type ServiceStatus = { RunningTasks: number; DesiredTasks: number; Comple
 export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
   const tasks = view.tasksByService(service.id);
   if (isJob(service.spec)) return jobStatus(service, view, tasks);
-  const wanted = tasks.filter((task) => task.desiredState === "running" && !isAway(view, task));
+  const wanted = tasks.filter(
+    (task) => task.desiredState === "running" && !isDisconnected(view, task),
+  );
   // Unlike Docker Swarm, do not count tasks on unreachable nodes, whose status can stay "running" indefinitely.
   const running = wanted.filter(
     ({ status, nodeId = "" }) =>
@@ -25,7 +27,7 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
     RunningTasks: running.length,
     DesiredTasks: replicated
       ? (replicated.Replicas ?? 1)
-      : wanted.length + nodesGivenUp(service, view, tasks),
+      : wanted.length + countExhaustedNodes(service, view, tasks),
     CompletedTasks: tasks.filter((task) => task.status.state === "complete").length,
   };
 }
@@ -34,12 +36,13 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
  * Counts the nodes on which a global service should run but has exhausted its restart attempts. Docker Swarm omits
  * them, and shows 1/1 for a service that has failed on two of three nodes.
  */
-function nodesGivenUp(service: Service, view: TaskView, tasks: readonly Task[]): number {
+function countExhaustedNodes(service: Service, view: TaskView, tasks: readonly Task[]): number {
   return slotsOf(tasks).filter((slot) => {
     const node = view.node(slot.nodeId ?? "");
-    const last = lastIn(view, slot);
+    const last = lastTaskIn(view, slot);
     const hasFailed = last?.status.state === "failed" || last?.status.state === "rejected";
-    const isOver = hasFailed && !slot.tasks.some((task) => isWanted(task) && !isAway(view, task));
+    const isOver =
+      hasFailed && !slot.tasks.some((task) => shouldRun(task) && !isDisconnected(view, task));
     return isOver && node !== undefined && nodeFit(service, node) === "open";
   }).length;
 }
@@ -53,8 +56,8 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
   const run = lastRun(service, tasks);
   const status = { RunningTasks: 0, DesiredTasks: 0, CompletedTasks: 0 };
   for (const slot of slotsOf(run)) {
-    const wanted = slot.tasks.filter((task) => isWanted(task) && !isAway(view, task));
-    const last = lastIn(view, slot);
+    const wanted = slot.tasks.filter((task) => shouldRun(task) && !isDisconnected(view, task));
+    const last = lastTaskIn(view, slot);
     if (slot.tasks.some((task) => task.status.state === "complete")) status.CompletedTasks += 1;
     else if (wanted.length > 0 || (last && diedByItself(last))) status.DesiredTasks += 1;
     if (wanted.some((task) => task.status.state === "running")) status.RunningTasks += 1;
@@ -76,7 +79,7 @@ export function hasCompleted(service: Service, view: TaskView): boolean {
 }
 
 /** Returns a failed task that the restart policy will not replace, and that so prevents the job from completing. */
-export function failedForGood(job: Service, view: TaskView): Task | undefined {
+export function permanentlyFailedTask(job: Service, view: TaskView): Task | undefined {
   return lastAttempts(job, view).find(diedByItself);
 }
 
@@ -89,9 +92,10 @@ export function lastAttempts(job: Service, view: TaskView): Task[] {
   return slotsOf(lastRun(job, view.tasksByService(job.id))).flatMap((slot) => {
     const { tasks } = slot;
     const isOpen = tasks.some(
-      (task) => (isWanted(task) && !isAway(view, task)) || task.status.state === "complete",
+      (task) =>
+        (shouldRun(task) && !isDisconnected(view, task)) || task.status.state === "complete",
     );
-    const last = lastIn(view, slot);
+    const last = lastTaskIn(view, slot);
     return !isOpen && last && !mayRestart(policy, last, tasks) ? [last] : [];
   });
 }

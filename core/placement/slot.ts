@@ -20,7 +20,7 @@ import {
 } from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
-import { isAway } from "./disconnected-tasks.ts";
+import { isDisconnected } from "./disconnected-tasks.ts";
 import { endOfWait, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
 /** Docker's default stop grace period. Source: moby api/types/container. */
@@ -86,7 +86,7 @@ export function slotsOf(tasks: readonly Task[]): Slot[] {
 }
 
 /** Reports whether the task should run, now or after a delay. It stays true for a job's completed task. */
-export function isWanted(task: Task): boolean {
+export function shouldRun(task: Task): boolean {
   return task.desiredState !== "shutdown" && task.desiredState !== "remove";
 }
 
@@ -107,9 +107,10 @@ function runningState(task: { jobIteration?: number }): "running" | "complete" {
 /**
  * Returns the slot's tasks that should run, oldest first, without those that this plan stops or that are disconnected.
  */
-export function wantedIn(draft: PlanDraft, slot: Slot): Task[] {
+export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
   return slot.tasks.filter(
-    (task) => isWanted(task) && !draft.endedIds.has(task.id) && !isAway(draft.view, task),
+    (task) =>
+      shouldRun(task) && !draft.stoppedIds.has(task.id) && !isDisconnected(draft.view, task),
   );
 }
 
@@ -118,9 +119,9 @@ export function wantedIn(draft: PlanDraft, slot: Slot): Task[] {
  * after the node went down takes precedence over the disconnected task, regardless of timestamps. Otherwise a successor
  * that has failed permanently would be recreated forever.
  */
-export function lastIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
-  const away = slot.tasks.findLast((task) => isAway(view, task));
-  const other = slot.tasks.findLast((task) => !isAway(view, task));
+export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
+  const away = slot.tasks.findLast((task) => isDisconnected(view, task));
+  const other = slot.tasks.findLast((task) => !isDisconnected(view, task));
   if (!away || !other) return away ?? other;
   return other.version > (view.node(away.nodeId ?? "")?.version ?? 0) ? other : away;
 }
@@ -207,7 +208,7 @@ function portsSeenIn(last: Task | undefined): PortSeen[] {
 /** Starts held tasks once their restart delay has passed and their predecessors have stopped. */
 export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
   const { view, nowMs } = draft;
-  const wanted = wantedIn(draft, slot);
+  const wanted = activeTasksIn(draft, slot);
   for (const task of wanted) {
     if (task.desiredState !== "ready") continue;
     // Cap the start time, in case the clock has been set back since it was chosen.
@@ -233,7 +234,7 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
     // A prepared task may be much older than the request to stop its predecessor, so count from that request.
     const before = leaving.find(({ id }) => id === task.replaces);
-    const toldAtMs = before && draft.endedIds.has(before.id) ? nowMs : before?.updatedAtMs;
+    const toldAtMs = before && draft.stoppedIds.has(before.id) ? nowMs : before?.updatedAtMs;
     const sinceMs = Math.max(task.createdAtMs, toldAtMs ?? 0);
     const blockedUntilMs = endOfWait(draft, sinceMs, stopWaitMs(leaving));
     if (isBlocked && nowMs < blockedUntilMs) {

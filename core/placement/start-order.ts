@@ -10,13 +10,13 @@
  */
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
-import { type Dependency, dependenciesOf, misfitOf } from "../objects/start-order.ts";
+import { type Dependency, dependenciesOf, whyUnsatisfiable } from "../objects/start-order.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
-import { isAway } from "./disconnected-tasks.ts";
+import { isDisconnected } from "./disconnected-tasks.ts";
 import { nodeFit } from "./node-fit.ts";
-import { failedForGood, hasCompleted, serviceStatus } from "./service-status.ts";
-import { isWanted } from "./slot.ts";
+import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-status.ts";
+import { shouldRun } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
 /** The reason why a service is waiting, for display. */
@@ -37,7 +37,9 @@ export function waitOf(view: ClusterView, service: Service): Wait | undefined {
   const isFirst = isJob(service.spec) || placed.length === 0;
   for (const dependency of dependencies) {
     const other = view.serviceByName(dependency.serviceName);
-    const why = other ? lackOf(view, dependency, other, isFirst) : missing(dependency, isFirst);
+    const why = other
+      ? unmetCondition(view, dependency, other, isFirst)
+      : missing(dependency, isFirst);
     if (why) return { isFirst, isHopeless: false, ...why };
   }
   return undefined;
@@ -53,25 +55,25 @@ function isOfPresentSpec(view: ClusterView, service: Service, task: Task): boole
   return !isTaskDirty(view, service, task);
 }
 
-type Lack = Pick<Wait, "message"> & { isHopeless?: boolean };
+type UnmetCondition = Pick<Wait, "message"> & { isHopeless?: boolean };
 
-function missing({ serviceName }: Dependency, isFirst: boolean): Lack | undefined {
+function missing({ serviceName }: Dependency, isFirst: boolean): UnmetCondition | undefined {
   // A service that is already running does not wait for a missing dependency.
   if (!isFirst) return undefined;
   return { message: `waits for ${serviceName}, which does not exist: create it` };
 }
 
-function lackOf(
+function unmetCondition(
   view: ClusterView,
   dependency: Dependency,
   other: Service,
   isFirst: boolean,
-): Lack | undefined {
+): UnmetCondition | undefined {
   const { serviceName: name, condition } = dependency;
-  const misfit = misfitOf(dependency, other.spec);
+  const misfit = whyUnsatisfiable(dependency, other.spec);
   if (misfit !== undefined)
     return isFirst ? { message: `dependency can never be met: ${misfit}` } : undefined;
-  if (condition === "completed") return jobLack(view, other);
+  if (condition === "completed") return unmetJobCondition(view, other);
   if (isBeingUpdated(view, other)) return { message: `waits for the update of ${name}` };
   if (!isFirst) return undefined;
   if (replicasOf(other.spec) === 0) {
@@ -82,7 +84,7 @@ function lackOf(
   if (condition === "started") {
     const isStarted = view
       .tasksByService(other.id)
-      .some((task) => hasStarted(task) && !isAway(view, task));
+      .some((task) => hasStarted(task) && !isDisconnected(view, task));
     return isStarted ? undefined : { message: `waits for ${name} to be started` };
   }
   const { RunningTasks, DesiredTasks } = serviceStatus(other, view);
@@ -93,10 +95,10 @@ function lackOf(
   };
 }
 
-function jobLack(view: ClusterView, job: Service): Lack | undefined {
+function unmetJobCondition(view: ClusterView, job: Service): UnmetCondition | undefined {
   if (hasCompleted(job, view)) return undefined;
   const { Name: name } = job.spec;
-  const failed = failedForGood(job, view);
+  const failed = permanentlyFailedTask(job, view);
   if (!failed) {
     const isNowhere = job.spec.Mode.GlobalJob && !view.nodes().some((node) => isOpen(job, node));
     const why = isNowhere ? `, for which there is no node: see shoal why ${name}` : "";
@@ -114,7 +116,7 @@ function jobLack(view: ClusterView, job: Service): Lack | undefined {
 export function hasStarted(task: Task): boolean {
   const { state } = task.status;
   if (state === "complete") return true;
-  return isWanted(task) && taskStateAtLeast(state, "starting") && !isTaskDead(state);
+  return shouldRun(task) && taskStateAtLeast(state, "starting") && !isTaskDead(state);
 }
 
 function isBeingUpdated(view: ClusterView, service: Service): boolean {
@@ -123,7 +125,8 @@ function isBeingUpdated(view: ClusterView, service: Service): boolean {
   // A paused update needs a user's attention, and does not block dependent services.
   if (state === "paused" || state === "rollback_paused" || isJob(service.spec)) return false;
   return view.tasksByService(service.id).some((task) => {
-    if (!isWanted(task) || isAway(view, task) || !isTaskDirty(view, service, task)) return false;
+    if (!shouldRun(task) || isDisconnected(view, task) || !isTaskDirty(view, service, task))
+      return false;
     // A global service's outdated task on a paused node is not updated, so it must not count.
     const node = view.node(task.nodeId ?? "");
     return service.spec.Mode.Global === undefined || (node !== undefined && isOpen(service, node));

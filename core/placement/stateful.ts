@@ -4,7 +4,7 @@
  * 1. A slot is pinned to the node of its first task. That changes only if the node is removed, is down for
  *    `replace-after`, or a user moves the slot.
  * 2. `Service.slots` is written after the tasks have been placed. Until then, the same values are derived from the
- *    tasks (`homeOf`, `addressesOf`), so a lost or late write is harmless.
+ *    tasks (`pinnedNodeOf`, `addressesOf`), so a lost or late write is harmless.
  * 3. A recorded node takes precedence over the tasks: a task on another node is moved back.
  * 4. Addresses are recorded from the slot's serving task, or else its newest one. Addresses on a network that the
  *    service has left are kept until no task uses it and no rollback can restore it.
@@ -16,16 +16,16 @@ import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
-import { isStateful, replaceAfterMs, type SlotMemory } from "../objects/stateful.ts";
+import { isStateful, replaceAfterMs, type SlotRecord } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
-import { compareTasks, isWanted, type Slot } from "./slot.ts";
+import { compareTasks, shouldRun, type Slot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 
 /** Returns the node to which the slot is pinned, or undefined if its next task may run anywhere. */
-export function homeOf(
+export function pinnedNodeOf(
   view: ClusterView,
   service: Service,
   slotNumber: number,
@@ -34,7 +34,7 @@ export function homeOf(
   if (!isStateful(service.spec)) return undefined;
   const memory = service.slots?.[slotNumber];
   const nodeId = memory ? memory.nodeId : lastNodeOf(view, tasksOf(view, service, slotNumber));
-  if (nodeId === undefined || isGivenUp(view, service, nodeId, nowMs)) return undefined;
+  if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
 
@@ -49,7 +49,7 @@ export function addressesOf(
 }
 
 /** Returns the slot numbers that the service should have now, as the replicated orchestrator would choose them. */
-export function wantedSlots(service: Service, tasks: readonly Task[]): Set<number> {
+export function desiredSlots(service: Service, tasks: readonly Task[]): Set<number> {
   const replicas = replicasOf(service.spec) ?? 0;
   const occupied = new Set(
     tasks.filter((task) => task.desiredState !== "remove").map(({ slot }) => slot),
@@ -73,7 +73,12 @@ function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixM
 }
 
 /** Reports whether the service's slots are released from this node, because it is removed or was down for too long. */
-function isGivenUp(view: ClusterView, service: Service, nodeId: NodeId, nowMs: UnixMs): boolean {
+function isUnpinnedFrom(
+  view: ClusterView,
+  service: Service,
+  nodeId: NodeId,
+  nowMs: UnixMs,
+): boolean {
   const node = view.node(nodeId);
   if (node === undefined) return true;
   return isOutOfService(view, service, node) && nowMs >= leaveAtMs(view, service, node);
@@ -91,17 +96,17 @@ function isOutOfService(view: ClusterView, service: Service, node: NodeObject): 
  * Sets `stateful` on each slot, and plans recording any new pinned nodes and addresses. `slots` must include all slots
  * that have tasks.
  */
-export function planHomes(draft: PlanDraft, service: Service, slots: readonly Slot[]): void {
+export function planPinnedNodes(draft: PlanDraft, service: Service, slots: readonly Slot[]): void {
   if (!isStateful(service.spec)) return;
   const { view, nowMs } = draft;
-  const changed: Record<number, SlotMemory> = {};
+  const changed: Record<number, SlotRecord> = {};
   for (const slot of slots) {
     const tasks = [...slot.leaving, ...slot.tasks].sort(compareTasks);
     const memory = service.slots?.[slot.number];
-    const next = memoryOf(draft, service, memory, tasks);
+    const next = slotRecordOf(draft, service, memory, tasks);
     if (next && !isSameSpec(next, memory)) changed[slot.number] = next;
     const homeId = (next ?? memory)?.nodeId;
-    const isHome = homeId !== undefined && !isGivenUp(view, service, homeId, nowMs);
+    const isHome = homeId !== undefined && !isUnpinnedFrom(view, service, homeId, nowMs);
     slot.stateful = isHome ? { homeId } : {};
     const home = isHome ? view.node(homeId) : undefined;
     if (!home || !isOutOfService(view, service, home)) continue;
@@ -116,12 +121,12 @@ export function planHomes(draft: PlanDraft, service: Service, slots: readonly Sl
  * Discards slot records that are no longer needed: all of them if the service is no longer stateful, and addresses on
  * networks that it has left. Call it after planning the update, because a rollback may still need them.
  */
-export function forgetLeft(draft: PlanDraft, service: Service): void {
+export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   const planned = plannedService(draft, service);
   const { spec, previousSpec, slots } = planned;
   if (!slots) return;
   if (!isStateful(spec)) {
-    const mayReturn = previousSpec && isStateful(previousSpec) && isUnderWay(planned);
+    const mayReturn = previousSpec && isStateful(previousSpec) && isUpdateUnfinished(planned);
     if (!mayReturn) updateService(draft, service, {}, ["slots"]);
     return;
   }
@@ -130,14 +135,14 @@ export function forgetLeft(draft: PlanDraft, service: Service): void {
 }
 
 /** Returns the slot's updated record, or undefined if the slot has not been pinned yet. */
-function memoryOf(
+function slotRecordOf(
   { view, nowMs }: PlanDraft,
   service: Service,
-  memory: SlotMemory | undefined,
+  memory: SlotRecord | undefined,
   tasks: readonly Task[],
-): SlotMemory | undefined {
-  const isGone = (nodeId: NodeId) => isGivenUp(view, service, nodeId, nowMs);
-  const wanted = tasks.filter(isWanted);
+): SlotRecord | undefined {
+  const isGone = (nodeId: NodeId) => isUnpinnedFrom(view, service, nodeId, nowMs);
+  const wanted = tasks.filter(shouldRun);
   let nodeId = memory?.nodeId;
   if (memory === undefined) {
     nodeId = lastNodeOf(view, tasks);
@@ -151,10 +156,13 @@ function memoryOf(
   // Ignore the addresses of tasks on other nodes, which are leaving or predate the stateful label.
   const own = memory ? wanted.filter((task) => task.nodeId === nodeId) : tasks;
   const found = addressesIn(view, own);
-  return makeMemory(nodeId, { ...memory?.addresses, ...found });
+  return makeSlotRecord(nodeId, { ...memory?.addresses, ...found });
 }
 
-function makeMemory(nodeId: NodeId | undefined, addresses: Record<NetworkId, string>): SlotMemory {
+function makeSlotRecord(
+  nodeId: NodeId | undefined,
+  addresses: Record<NetworkId, string>,
+): SlotRecord {
   return {
     ...(nodeId === undefined ? {} : { nodeId }),
     ...(Object.keys(addresses).length > 0 ? { addresses } : {}),
@@ -162,13 +170,13 @@ function makeMemory(nodeId: NodeId | undefined, addresses: Record<NetworkId, str
 }
 
 /** Returns the slots that have addresses on networks that the service has left, with those addresses removed. */
-function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotMemory> {
-  const shorter: Record<number, SlotMemory> = {};
+function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
+  const shorter: Record<number, SlotRecord> = {};
   const own = networksOf(view, service);
   for (const [number, { nodeId, addresses = {} }] of Object.entries(service.slots ?? {})) {
     const rest = Object.entries(addresses).filter(([networkId]) => own.has(networkId));
     if (rest.length === Object.keys(addresses).length) continue;
-    shorter[Number(number)] = makeMemory(nodeId, Object.fromEntries(rest));
+    shorter[Number(number)] = makeSlotRecord(nodeId, Object.fromEntries(rest));
   }
   return shorter;
 }
@@ -177,7 +185,7 @@ function withoutLeftNetworks(view: ClusterView, service: Service): Record<number
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   const found = new Set<NetworkId>();
   const specs = [service.spec];
-  if (service.previousSpec && isUnderWay(service)) specs.push(service.previousSpec);
+  if (service.previousSpec && isUpdateUnfinished(service)) specs.push(service.previousSpec);
   for (const { TaskTemplate, EndpointSpec } of specs) {
     for (const { Target } of TaskTemplate.Networks ?? []) {
       const network = view.network(Target) ?? view.networkByName(Target);
@@ -194,7 +202,7 @@ function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
 }
 
 /** Reports whether an update is unfinished, and so may still be rolled back automatically or by a user. */
-function isUnderWay({ updateStatus }: Service): boolean {
+function isUpdateUnfinished({ updateStatus }: Service): boolean {
   const state = updateStatus?.state;
   return state !== undefined && state !== "completed" && state !== "rollback_completed";
 }
@@ -213,7 +221,7 @@ function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefin
 }
 
 function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
-  const serving = tasks.filter((task) => isWanted(task) && task.status.state === "running");
+  const serving = tasks.filter((task) => shouldRun(task) && task.status.state === "running");
   // Before the service became stateful, a disconnected task and its successor may both have been left running.
   return serving.find(({ nodeId }) => mayServe(view.node(nodeId ?? ""))) ?? serving[0];
 }

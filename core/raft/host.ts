@@ -23,7 +23,7 @@ import {
   isSnapshotInUse,
   type PersistBatch,
   type Raft,
-  type RaftAnswer,
+  type RaftResponse,
   type RaftInput,
   type RaftOptions,
   raftStatus,
@@ -40,7 +40,7 @@ export const SNAPSHOT_ENTRIES = 10_000;
 export const SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024;
 /** The number of entries kept before a snapshot, so that a slightly lagging member can catch up from the log. */
 export const TAIL_ENTRIES = 500;
-export const SNAPSHOT_PIECE_BYTES = 512 * 1024;
+export const SNAPSHOT_CHUNK_BYTES = 512 * 1024;
 /** While a snapshot is being sent to a member, the compaction thresholds are multiplied by this factor. */
 const GROWTH_WHILE_STREAMING = 4;
 /** The input queue's capacity. When it is full, peer messages are dropped and requests are rejected as busy. */
@@ -68,11 +68,11 @@ export type StatePort = {
   takeSnapshot(): void;
 };
 
-export type HostPorts = {
+export type HostDeps = {
   storage: LogStorage;
   send(to: NodeId, frame: Uint8Array): void;
   state: StatePort;
-  answer(answer: RaftAnswer): void;
+  answer(answer: RaftResponse): void;
   statusChanged(status: RaftStatus): void;
   removed(): void;
   /** Reports a rejected message, at most once per sender and turn. */
@@ -97,15 +97,15 @@ type Leadership = { isLeader: boolean; term: number; leaderId: NodeId | undefine
 
 export type Host = {
   raft: Raft;
-  ports: HostPorts;
+  ports: HostDeps;
   options: Required<HostOptions>;
   inputs: HostInput[];
   /** A snapshot has been requested and is not stored yet. Only one can be in progress. */
   isSnapshotWanted: boolean;
   staged: StagedSnapshot | undefined;
-  told: Leadership;
+  reportedLeadership: Leadership;
   /** The last turn stopped at TURN_READIES_MAX, so more Ready batches may be pending. */
-  hasMoreDuties: boolean;
+  hasMoreReadies: boolean;
   /** The number of frames or messages that could not be decoded. */
   damagedCount: number;
   /** The number of inputs dropped because the queue was full. */
@@ -119,7 +119,7 @@ export type Host = {
 export function createHost(
   options: HostOptions,
   stored: StoredRaft,
-  ports: HostPorts,
+  ports: HostDeps,
   appliedIndex: RaftIndex,
 ): Host {
   let applied = appliedIndex;
@@ -134,7 +134,7 @@ export function createHost(
     snapshotEntries: SNAPSHOT_ENTRIES,
     snapshotLogBytes: SNAPSHOT_LOG_BYTES,
     tailEntries: TAIL_ENTRIES,
-    snapshotPieceBytes: SNAPSHOT_PIECE_BYTES,
+    snapshotPieceBytes: SNAPSHOT_CHUNK_BYTES,
     proposalBytesMax: PROPOSAL_BYTES_MAX,
     uncommittedBytesMax: UNCOMMITTED_BYTES_MAX,
     appendBytesMax: APPEND_BYTES_MAX,
@@ -149,8 +149,8 @@ export function createHost(
     inputs: [],
     isSnapshotWanted: false,
     staged: undefined,
-    told: { isLeader: false, term: 0, leaderId: undefined },
-    hasMoreDuties: false,
+    reportedLeadership: { isLeader: false, term: 0, leaderId: undefined },
+    hasMoreReadies: false,
     damagedCount: 0,
     overflowCount: 0,
   };
@@ -192,7 +192,7 @@ export function pushInput(host: Host, input: HostInput): void {
 
 /** Reports whether another turn is needed. */
 export function hasWork(host: Host): boolean {
-  return host.inputs.length > 0 || host.staged !== undefined || host.hasMoreDuties;
+  return host.inputs.length > 0 || host.staged !== undefined || host.hasMoreReadies;
 }
 
 /** Runs one iteration of the loop. */
@@ -201,14 +201,14 @@ export function runTurn(host: Host): void {
   stageNextPiece(host);
   const inputs = host.inputs.splice(0, TURN_INPUTS_MAX);
   for (const input of inputs) stepInput(host, input);
-  host.hasMoreDuties = true;
-  for (let i = 0; i < TURN_READIES_MAX && host.hasMoreDuties; i++) {
+  host.hasMoreReadies = true;
+  for (let i = 0; i < TURN_READIES_MAX && host.hasMoreReadies; i++) {
     const ready = takeReady(raft);
-    if (ready) carryOut(host, ready);
-    else host.hasMoreDuties = false;
+    if (ready) processReady(host, ready);
+    else host.hasMoreReadies = false;
   }
-  tellLeadership(host);
-  wantSnapshot(host);
+  reportLeadership(host);
+  maybeRequestSnapshot(host);
 }
 
 function stepInput(host: Host, input: HostInput): void {
@@ -242,7 +242,7 @@ function stepInput(host: Host, input: HostInput): void {
 }
 
 /** Processes a Ready. Safety depends on the order of these steps (I1 and I4 in raft.ts). */
-function carryOut(host: Host, ready: Ready): void {
+function processReady(host: Host, ready: Ready): void {
   const { raft, ports } = host;
   sendAll(host, ready.messagesBefore);
   if (ready.persist) {
@@ -251,8 +251,11 @@ function carryOut(host: Host, ready: Ready): void {
   }
   sendAll(host, ready.messagesAfter);
   // The state machine must learn that it has lost leadership before it receives the next leader's entries.
-  if (host.told.isLeader && !(isLeaderReady(raft) && raft.term === host.told.term)) {
-    tellLeadership(host);
+  if (
+    host.reportedLeadership.isLeader &&
+    !(isLeaderReady(raft) && raft.term === host.reportedLeadership.term)
+  ) {
+    reportLeadership(host);
   }
   if (ready.restore) {
     const { meta, pieces } = ready.restore;
@@ -287,8 +290,8 @@ function fillPiece(
 }
 
 /** Reports a leadership change after the preceding entries, so that a new leader's planners see every commit. */
-function tellLeadership(host: Host): void {
-  const { raft, told } = host;
+function reportLeadership(host: Host): void {
+  const { raft, reportedLeadership: told } = host;
   const isLeader = isLeaderReady(raft);
   const leaderId = raft.role === "leader" && !isLeader ? undefined : raft.leaderId;
   const now = { isLeader, term: raft.term, leaderId };
@@ -299,13 +302,13 @@ function tellLeadership(host: Host): void {
     // Re-elected in a later term: stop the planners of the old term first.
     host.ports.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
   }
-  host.told = now;
+  host.reportedLeadership = now;
   host.ports.state.leadership(now);
 }
 
 // ---- snapshots ----------------------------------------------------------------------------------
 
-function wantSnapshot(host: Host): void {
+function maybeRequestSnapshot(host: Host): void {
   const { raft, options } = host;
   if (host.isSnapshotWanted) return;
   const { log } = raft;

@@ -8,9 +8,9 @@
  *   session are accepted too, until the log has committed the entry at which that list was valid.
  * - S3: Until this node has joined, only the session's list counts, because the log is replaying old configurations.
  * - S4: Responses from a removed member are accepted while the leader is still informing it of its removal.
- * - S5: A member may come back after every manager it knew has been replaced. After ALONE_ELECTIONS election timeouts
- *   without contact, it follows a leader that appears in none of its configurations. The leader's certificate proves
- *   that it is a manager.
+ * - S5: A member may come back after every manager it knew has been replaced. After ISOLATED_ELECTIONS election
+ *   timeouts without contact, it follows a leader that appears in none of its configurations. The leader's certificate
+ *   proves that it is a manager.
  *
  * Rejected senders get no response. Accepted messages are also checked for contents that no correct leader sends, so
  * that a faulty peer cannot crash this node.
@@ -22,7 +22,7 @@ import { configurationAt, lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 import type { Raft } from "./raft.ts";
 
-export const NOBODY_NAMED: NamedManagers = { nodeIds: [], asOf: 0 };
+export const NO_KNOWN_MANAGERS: NamedManagers = { nodeIds: [], asOf: 0 };
 
 /**
  * Reports whether the log contains the entry that added this node (I8). A node that starts with an empty log replays
@@ -33,7 +33,7 @@ export function hasJoined(raft: Raft): boolean {
 }
 
 /** Reports whether a message of this type from this sender is accepted (S1–S5). */
-export function isHeard(raft: Raft, from: NodeId, type: Message["type"]): boolean {
+export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]): boolean {
   const { log, named } = raft;
   const isJoined = hasJoined(raft);
   if (isJoined) {
@@ -41,28 +41,29 @@ export function isHeard(raft: Raft, from: NodeId, type: Message["type"]): boolea
     if (findMember(configurationAt(log, log.commitIndex).configuration, from)) return true;
   }
   if ((!isJoined || named.asOf > log.commitIndex) && named.nodeIds.includes(from)) return true;
-  if (isJoined && LEADERS_WORDS.has(type) && isAlone(raft) && !wasMember(raft, from)) return true;
-  if (ANSWERS.has(type) && raft.progress.get(from)?.leaving) return true;
+  if (isJoined && LEADER_MESSAGE_TYPES.has(type) && isAlone(raft) && !wasMember(raft, from))
+    return true;
+  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;
   // Accept the final handover from a leader whose own removal has just been committed.
   return type === "timeout-now" && raft.leaderId === from;
 }
 
 /** A member counts as isolated after this many election timeouts without a message from any other member. */
-const ALONE_ELECTIONS = 20;
+const ISOLATED_ELECTIONS = 20;
 const isAlone = (raft: Raft) =>
   raft.role !== "leader" &&
-  raft.tick - raft.heardTick >= ALONE_ELECTIONS * raft.options.electionTicks;
+  raft.tick - raft.heardTick >= ISOLATED_ELECTIONS * raft.options.electionTicks;
 
 /** Reports whether the node appears in any configuration that is still in the log. */
 const wasMember = ({ log }: Raft, nodeId: NodeId) =>
   log.configurations.some(({ configuration }) => findMember(configuration, nodeId));
 
-const LEADERS_WORDS: ReadonlySet<Message["type"]> = new Set([
+const LEADER_MESSAGE_TYPES: ReadonlySet<Message["type"]> = new Set([
   "append",
   "heartbeat",
   "snapshot-piece",
 ]);
-const ANSWERS: ReadonlySet<Message["type"]> = new Set([
+const RESPONSE_TYPES: ReadonlySet<Message["type"]> = new Set([
   "append-response",
   "append-reject",
   "heartbeat-response",

@@ -15,7 +15,7 @@ import type { RaftIndex } from "../ids.ts";
 export const INFLIGHT_APPENDS_MAX = 128;
 export const INFLIGHT_BYTES_MAX = 8 * 1024 * 1024;
 /** The maximum number of unacknowledged snapshot chunks per member. */
-export const INFLIGHT_PIECES_MAX = 4;
+export const INFLIGHT_CHUNKS_MAX = 4;
 
 export type SnapshotProgress = {
   index: RaftIndex;
@@ -25,7 +25,7 @@ export type SnapshotProgress = {
   /** The next chunk to send. */
   nextPiece: number;
   /** The tick at which the transfer last made progress. If it stalls, the window is sent again. */
-  newsTick: number;
+  progressTick: number;
 };
 
 export type Progress = {
@@ -113,7 +113,7 @@ export function becomeSnapshot(
 ): void {
   progress.state = "snapshot";
   clearInflights(progress);
-  progress.snapshot = { ...snapshot, ackedPieces: 0, nextPiece: 0, newsTick: tick };
+  progress.snapshot = { ...snapshot, ackedPieces: 0, nextPiece: 0, progressTick: tick };
 }
 
 function clearInflights(progress: Progress): void {

@@ -62,7 +62,7 @@ import {
   becomeSnapshot,
   canAppend,
   freeInflights,
-  INFLIGHT_PIECES_MAX,
+  INFLIGHT_CHUNKS_MAX,
   newProgress,
   type Progress,
   retreat,
@@ -81,7 +81,7 @@ import {
   takeDueForwards,
   takeForward,
 } from "./read-index.ts";
-import { faultOf, hasJoined, isHeard, NOBODY_NAMED } from "./peer-filter.ts";
+import { faultOf, hasJoined, isSenderAccepted, NO_KNOWN_MANAGERS } from "./peer-filter.ts";
 
 /** The limit on proposed but uncommitted bytes. Further proposals are rejected as busy. */
 export const UNCOMMITTED_BYTES_MAX = 32 * 1024 * 1024;
@@ -145,7 +145,7 @@ export type RaftInput =
   /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
   | { type: "commit-notice" };
 
-export type RaftAnswer =
+export type RaftResponse =
   | { type: "committed"; requestId: number; index: RaftIndex }
   | { type: "read-ready"; requestId: number; index: RaftIndex }
   | { type: "done"; requestId: number }
@@ -178,7 +178,7 @@ export type Ready = {
   restore: { meta: SnapshotMeta; pieces: Uint8Array[] } | undefined;
   /** Committed entries to apply, in order and without gaps. */
   committed: Entry[];
-  answers: RaftAnswer[];
+  answers: RaftResponse[];
   isStatusChanged: boolean;
   /** Rejected messages, at most one per sender. */
   rejections: Rejection[];
@@ -244,7 +244,7 @@ export type Raft = {
 
   // The following fields collect the output for the next Ready.
   outbox: OutgoingMessage[];
-  answers: RaftAnswer[];
+  answers: RaftResponse[];
   durable: HardState;
   newSnapshot: { meta: SnapshotMeta; pieces: Uint8Array[] | undefined } | undefined;
   isBaseChanged: boolean;
@@ -289,7 +289,7 @@ export function createRaft(
     configuration: stored.base.configuration,
     configurationIndex: 0,
     voters: [],
-    named: NOBODY_NAMED,
+    named: NO_KNOWN_MANAGERS,
     tick: 0,
     heardTick: 0,
     electionElapsed: 0,
@@ -551,10 +551,10 @@ function becomeLeader(raft: Raft): void {
   const { log } = raft;
   if (raft.configurationIndex > log.commitIndex) {
     const before = configurationAt(log, raft.configurationIndex - 1).configuration;
-    for (const member of before.members) keepLeaving(raft, member.nodeId);
+    for (const member of before.members) trackRemovedMember(raft, member.nodeId);
   }
   // Append a no-op, because entries from earlier terms commit only with one from this term (I3, paper §5.4.2, §8).
-  raft.noopIndex = appendOwn(raft, "normal", NO_BYTES);
+  raft.noopIndex = appendAsLeader(raft, "normal", NO_BYTES);
 }
 
 /** Activates the last configuration in the log (I5) and, on a leader, updates the replication state to match. */
@@ -572,7 +572,7 @@ function useConfiguration(raft: Raft): void {
     // The member is new, or was added again and may have an empty log, so discard any earlier progress.
     raft.progress.set(nodeId, newProgress(lastIndex(raft.log) + 1, raft.tick, addedAtIndex));
   }
-  for (const nodeId of raft.progress.keys()) keepLeaving(raft, nodeId);
+  for (const nodeId of raft.progress.keys()) trackRemovedMember(raft, nodeId);
   const target = raft.transfer?.to;
   if (target !== undefined && !isVoter(configuration, target))
     abortTransfer(raft, "the target manager was removed");
@@ -583,7 +583,7 @@ function useConfiguration(raft: Raft): void {
  * may already have deleted its log. With its old epoch it would then consider itself joined and act on old
  * configurations, such as one in which it is the only voter, so it is sent LEAVING_EPOCH instead.
  */
-function keepLeaving(raft: Raft, nodeId: NodeId): void {
+function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
   if (raft.progress.get(nodeId)?.leaving) return;
   const progress = newProgress(lastIndex(raft.log) + 1, raft.tick, LEAVING_EPOCH);
@@ -604,7 +604,7 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
     raft.droppedCount++;
     return;
   }
-  const isTaken = isHeard(raft, from, message.type);
+  const isTaken = isSenderAccepted(raft, from, message.type);
   const fault = isTaken ? faultOf(message) : undefined;
   if (!isTaken || fault !== undefined) {
     reject(raft, from, fault);
@@ -613,7 +613,7 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
   if (findMember(raft.configuration, from)) raft.heardTick = raft.tick;
   if (message.term > raft.term && !admitHigherTerm(raft, from, message)) return;
   if (message.term < raft.term) {
-    answerLowerTerm(raft, from, message);
+    respondToLowerTerm(raft, from, message);
     return;
   }
   switch (message.type) {
@@ -626,13 +626,13 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
       stepVoteResponse(raft, from, message);
       break;
     case "append":
-      if (hearLeader(raft, from, message.epoch)) stepAppend(raft, from, message);
+      if (recordLeaderContact(raft, from, message.epoch)) stepAppend(raft, from, message);
       break;
     case "heartbeat":
-      if (hearLeader(raft, from, message.epoch)) stepHeartbeat(raft, from, message);
+      if (recordLeaderContact(raft, from, message.epoch)) stepHeartbeat(raft, from, message);
       break;
     case "snapshot-piece":
-      if (hearLeader(raft, from, message.epoch)) stepSnapshotPiece(raft, from, message);
+      if (recordLeaderContact(raft, from, message.epoch)) stepSnapshotPiece(raft, from, message);
       break;
     case "append-response":
     case "append-reject":
@@ -674,7 +674,7 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
     case "vote":
       // Leader stickiness: a member in contact with a leader ignores vote requests (thesis §4.2.3, §6.2), so a removed
       // or returning node cannot disrupt the cluster.
-      if (!message.isForced && hearsLeader(raft)) return false;
+      if (!message.isForced && hasLeaderContact(raft)) return false;
       becomeFollower(raft, message.term, undefined);
       return true;
     case "append":
@@ -703,7 +703,7 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
   return true;
 }
 
-function hearsLeader(raft: Raft): boolean {
+function hasLeaderContact(raft: Raft): boolean {
   // A leader steps down through its own CheckQuorum, not because of vote requests.
   if (raft.role === "leader") return true;
   const { electionTicks, heartbeatTicks } = raft.options;
@@ -711,7 +711,7 @@ function hearsLeader(raft: Raft): boolean {
   return raft.leaderId !== undefined && raft.electionElapsed < silentTicksMax;
 }
 
-function answerLowerTerm(raft: Raft, from: NodeId, message: Message): void {
+function respondToLowerTerm(raft: Raft, from: NodeId, message: Message): void {
   const { type } = message;
   if (type === "append" || type === "heartbeat" || type === "snapshot-piece") {
     // Send the current term to the stale leader. Otherwise it would keep leading until CheckQuorum fails, and a member
@@ -734,7 +734,7 @@ function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote"
   const isGranted =
     isFree && // I1
     hasJoined(raft) && // I8
-    (isForced || !hearsLeader(raft)) &&
+    (isForced || !hasLeaderContact(raft)) &&
     isUpToDate(raft.log, message);
   if (isPreVote) {
     // A rejection carries this node's term, so that a candidate with a lower term can catch up.
@@ -766,7 +766,7 @@ function stepVoteResponse(
 }
 
 /** Records a message from the leader of the current term. Returns false if this node itself leads this term. */
-function hearLeader(raft: Raft, from: NodeId, epoch: number): boolean {
+function recordLeaderContact(raft: Raft, from: NodeId, epoch: number): boolean {
   if (raft.role === "leader") {
     raft.droppedCount++;
     return false;
@@ -916,7 +916,7 @@ function stepFollowerMessage(
     case "snapshot-ack": {
       const { snapshot } = progress;
       if (snapshot?.index !== message.snapshotIndex || !snapshot) return;
-      if (message.nextPiece !== snapshot.ackedPieces) snapshot.newsTick = raft.tick;
+      if (message.nextPiece !== snapshot.ackedPieces) snapshot.progressTick = raft.tick;
       // A receiver that has restarted starts again at chunk 0, so the position can also move backwards.
       if (message.nextPiece < snapshot.ackedPieces) snapshot.nextPiece = message.nextPiece;
       snapshot.ackedPieces = Math.min(message.nextPiece, snapshot.pieceCount);
@@ -974,9 +974,9 @@ function stepHeartbeatResponse(
     sendEmptyAppend(raft, from, progress);
   }
   const { snapshot } = progress;
-  if (snapshot && raft.tick - snapshot.newsTick > options.electionTicks / 2) {
+  if (snapshot && raft.tick - snapshot.progressTick > options.electionTicks / 2) {
     // Chunks, or the acknowledgement of the last chunk, may have been lost, so send them again.
-    snapshot.newsTick = raft.tick;
+    snapshot.progressTick = raft.tick;
     snapshot.nextPiece = Math.min(snapshot.ackedPieces, snapshot.pieceCount - 1);
   }
 }
@@ -1038,7 +1038,7 @@ function commitTo(raft: Raft, index: RaftIndex): void {
   if (doneCount > 0) raft.waiters.splice(0, doneCount);
 }
 
-function appendOwn(raft: Raft, type: Entry["type"], data: Uint8Array): RaftIndex {
+function appendAsLeader(raft: Raft, type: Entry["type"], data: Uint8Array): RaftIndex {
   const index = lastIndex(raft.log) + 1;
   const entry: Entry = { index, term: raft.term, type, data };
   appendEntries(raft.log, [entry]);
@@ -1070,7 +1070,7 @@ function lacksCommit(progress: Progress, commitIndex: RaftIndex): boolean {
 }
 
 /** Reports whether any member has yet to be told that its entries up to `index` are committed. */
-export function isCommitUntold(raft: Raft, index: RaftIndex): boolean {
+export function needsCommitNotice(raft: Raft, index: RaftIndex): boolean {
   if (raft.role !== "leader") return false;
   for (const progress of raft.progress.values()) if (lacksCommit(progress, index)) return true;
   return false;
@@ -1157,7 +1157,7 @@ function sendPieces(raft: Raft, to: NodeId, progress: Progress): void {
   assert(sending, "The snapshot progress is missing");
   while (
     sending.nextPiece < sending.pieceCount &&
-    sending.nextPiece - sending.ackedPieces < INFLIGHT_PIECES_MAX
+    sending.nextPiece - sending.ackedPieces < INFLIGHT_CHUNKS_MAX
   ) {
     const piece = sending.nextPiece++;
     send(raft, to, {
@@ -1225,7 +1225,7 @@ function stepProposal(raft: Raft, input: Extract<RaftInput, { type: "proposal" }
     refuse(raft, requestId, refusal);
     return;
   }
-  const index = appendOwn(raft, "normal", data);
+  const index = appendAsLeader(raft, "normal", data);
   if (requestId !== undefined) raft.waiters.push({ index, term: raft.term, requestId });
 }
 
@@ -1262,7 +1262,7 @@ function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: n
       raft.answers.push({ type: "committed", requestId, index: raft.configurationIndex });
       break;
     case "changed": {
-      const index = appendOwn(raft, "configuration", encodeConfiguration(plan.configuration));
+      const index = appendAsLeader(raft, "configuration", encodeConfiguration(plan.configuration));
       raft.waiters.push({ index, term: raft.term, requestId });
       useConfiguration(raft);
       break;

@@ -7,13 +7,13 @@
  * writeback delay (about 30 s) and detect less, but it is never ahead. An unreadable marker is ignored.
  */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
-import { isOutOfRoom } from "../sqlite-disk-full.ts";
+import { isOutOfSpace } from "../sqlite-disk-full.ts";
 import { crc32 } from "./checksum.ts";
 
 const MAGIC = 0x73686f77; // "show"
 const BYTES = 16;
 
-export type Witness = {
+export type DurabilityMarker = {
   /** The count read on opening, or undefined if the file was new or unreadable. */
   readonly batchCount: number | undefined;
   /** Records the count. Call it only after that many batches are on disk. */
@@ -22,7 +22,7 @@ export type Witness = {
 };
 
 /** Opens or creates the file. */
-export function openWitness(path: string): Witness {
+export function openDurabilityMarker(path: string): DurabilityMarker {
   const file = openExisting(path) ?? openSync(path, "w+", 0o600);
   const bytes = new Uint8Array(BYTES);
   const view = new DataView(bytes.buffer);
@@ -40,7 +40,7 @@ export function openWitness(path: string): Witness {
         writeSync(file, bytes, 0, BYTES, 0);
       } catch (error) {
         // A new marker file cannot grow on a full disk. The batch is durable without it.
-        if (!isOutOfRoom(error)) throw error;
+        if (!isOutOfSpace(error)) throw error;
       }
     },
     close: () => closeSync(file),

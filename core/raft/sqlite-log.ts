@@ -44,11 +44,11 @@ import { ClusterError } from "../errors.ts";
 import { SEAL_CONTEXTS } from "../frozen.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
 import { migrate, type MigrationStep, readUserVersion } from "../sqlite-migrate.ts";
-import { isOutOfRoom, type Room, writeWithRoom } from "../sqlite-disk-full.ts";
+import { isOutOfSpace, type DiskFullOptions, retryWhileDiskFull } from "../sqlite-disk-full.ts";
 import type { RowSealer } from "../sqlite-seal.ts";
 import { crc32 } from "./checksum.ts";
 import { configurationOf, decodeConfiguration, encodeConfiguration } from "./configuration.ts";
-import { type LogStorage, SNAPSHOT_PIECE_BYTES } from "./host.ts";
+import { type LogStorage, SNAPSHOT_CHUNK_BYTES } from "./host.ts";
 import {
   type Configuration,
   EMPTY_CONFIGURATION,
@@ -59,10 +59,10 @@ import {
 } from "./messages.ts";
 import type { PersistBatch, StoredRaft } from "./raft.ts";
 import { inspectWal } from "./sqlite-wal.ts";
-import { openWitness, type Witness } from "./sqlite-durability-marker.ts";
+import { openDurabilityMarker, type DurabilityMarker } from "./sqlite-durability-marker.ts";
 
 const FILE_NAME = "raft.db";
-const WITNESS_NAME = "witness";
+const DURABILITY_MARKER_NAME = "witness";
 /** The marker file that records why this log must no longer be used. */
 const MARK_NAME = "damaged";
 /** "shol" in ASCII. It identifies the database as a shoal Raft log. */
@@ -156,7 +156,7 @@ export type OpenOptions = {
    * forgetting votes and acknowledgements would break Raft's safety.
    */
   acceptLoss?: boolean;
-  room?: Room;
+  room?: DiskFullOptions;
   /** Encrypts entries and snapshots. Without it, they are stored in plaintext. */
   sealer?: RowSealer;
   /** The WAL's preallocated size. @default WAL_BYTES */
@@ -184,13 +184,13 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
     const mark = readMark(dir);
     if (mark !== undefined) loss.found(mark);
     const { db, hasTornTail } = openFile(dir, loss);
-    const witness = openWitness(join(dir, WITNESS_NAME));
+    const witness = openDurabilityMarker(join(dir, DURABILITY_MARKER_NAME));
     try {
       // Remove the frames of an interrupted batch, so that they cannot end up after newer frames.
       if (hasTornTail) db.run("PRAGMA wal_checkpoint(TRUNCATE)");
       const log = serve(db, witness, options, loss);
       rmSync(join(dir, MARK_NAME), { force: true });
-      lengthenWal(dir, options.walBytes ?? WAL_BYTES);
+      preallocateWal(dir, options.walBytes ?? WAL_BYTES);
       return log;
     } catch (error) {
       witness.close();
@@ -198,7 +198,7 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
       throw error;
     }
   } catch (error) {
-    if (isRot(error)) throw damaged(path, error.message);
+    if (isCorruption(error)) throw damaged(path, error.message);
     throw error;
   }
 }
@@ -212,7 +212,7 @@ function readMark(dir: string): string | undefined {
 }
 
 /** Preallocates the WAL with zeros, which SQLite does not mistake for frames. SQLite then keeps the file's size. */
-function lengthenWal(dir: string, sizeBytes: number): void {
+function preallocateWal(dir: string, sizeBytes: number): void {
   const { bavail, bsize } = statfsSync(dir);
   if (bavail * bsize < WAL_FROM_FREE_BYTES) return;
   const path = join(dir, `${FILE_NAME}-wal`);
@@ -227,7 +227,7 @@ function lengthenWal(dir: string, sizeBytes: number): void {
     if (size < sizeBytes) fdatasyncSync(file);
   } catch (error) {
     // Another process has filled the disk meanwhile. A shorter WAL still works.
-    if (!isOutOfRoom(error)) throw error;
+    if (!isOutOfSpace(error)) throw error;
   } finally {
     closeSync(file);
   }
@@ -247,7 +247,7 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
     const [tables] = selectOnce<{ n: number }>(db, "SELECT count(*) AS n FROM sqlite_schema");
     // Inspect the WAL now: the exclusive lock is held, and this process has not written to it yet.
     const wal = inspectWal(`${path}-wal`);
-    if (wal?.rot !== undefined) loss.found(wal.rot);
+    if (wal?.corruption !== undefined) loss.found(wal.corruption);
     if (readUserVersion(db) === 0 && tables?.n === 0) {
       db.run("BEGIN IMMEDIATE");
       db.run(SCHEMA);
@@ -255,7 +255,7 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
       db.run(`PRAGMA user_version = ${FORMAT_VERSION}`);
       db.run("COMMIT");
     } else {
-      refuseStranger(db, path);
+      checkApplicationId(db, path);
       migrate(db, { path, version: FORMAT_VERSION, steps: STEPS });
     }
     if (isNew) syncDirectory(dir);
@@ -283,7 +283,7 @@ function syncDirectory(dir: string): void {
   }
 }
 
-function refuseStranger(db: Database, path: string): void {
+function checkApplicationId(db: Database, path: string): void {
   const [row] = selectOnce<{ application_id: number }>(db, "PRAGMA application_id");
   if (row?.application_id === APPLICATION_ID) return;
   throw new ClusterError(
@@ -302,7 +302,12 @@ function selectOnce<Row>(db: Database, sql: string, ...values: number[]): Row[] 
   }
 }
 
-function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss): SqliteLog {
+function serve(
+  db: Database,
+  witness: DurabilityMarker,
+  options: OpenOptions,
+  loss: Loss,
+): SqliteLog {
   const { dir, nodeId, room = {}, sealer } = options;
   const path = join(dir, FILE_NAME);
   const [check] = selectOnce<{ integrity_check: string }>(db, "PRAGMA integrity_check(1)");
@@ -360,26 +365,26 @@ function serve(db: Database, witness: Witness, options: OpenOptions, loss: Loss)
     try {
       return work();
     } catch (error) {
-      if (!isRot(error) && !isDamaged(error)) throw error;
+      if (!isCorruption(error) && !isDamaged(error)) throw error;
       writeMark(dir, error.message);
-      throw isRot(error) ? damaged(path, error.message) : error;
+      throw isCorruption(error) ? damaged(path, error.message) : error;
     }
   };
   return {
     stored,
     lost: loss.text,
     persist: (batch) => {
-      kept = guard(() => writeWithRoom(dir, room, () => writeBatch(batch, kept)));
+      kept = guard(() => retryWhileDiskFull(dir, room, () => writeBatch(batch, kept)));
     },
     stageSnapshotPiece: (index, piece, data) => {
       const stage = () => insertPiece(statements, sealer, { index, piece, data });
-      guard(() => writeWithRoom(dir, room, stage));
+      guard(() => retryWhileDiskFull(dir, room, stage));
     },
     readSnapshotPiece: (index, piece) =>
       guard(() => {
         const found = statements.selectPiece.get(index, piece);
         if (!found) return undefined;
-        if (crc32(found.data) !== found.checksum) throw rottenPiece(path, index, piece);
+        if (crc32(found.data) !== found.checksum) throw corruptChunkError(path, index, piece);
         if (found.is_sealed === 0) return found.data;
         return sealerOf(sealer).open(SEAL_CONTEXTS.snapshotChunk(index, piece), found.data);
       }),
@@ -521,12 +526,12 @@ function isDamaged(error: unknown): error is ClusterError {
   return error instanceof ClusterError && error.details["isDamaged"] === true;
 }
 
-function rottenPiece(path: string, index: RaftIndex, piece: number): ClusterError {
+function corruptChunkError(path: string, index: RaftIndex, piece: number): ClusterError {
   return damaged(path, `piece ${piece} of snapshot ${index} does not match its checksum`);
 }
 
 /** Reports whether SQLite itself detected corruption, in structures that shoal's checksums do not cover. */
-function isRot(error: unknown): error is SQLiteError {
+function isCorruption(error: unknown): error is SQLiteError {
   return error instanceof SQLiteError && /^SQLITE_(CORRUPT|NOTADB)/.test(error.code ?? "");
 }
 
@@ -726,8 +731,8 @@ export function adoptedBatch(
 
 function piecesOf(snapshot: Uint8Array): Uint8Array[] {
   const pieces: Uint8Array[] = [];
-  for (let at = 0; at < snapshot.length; at += SNAPSHOT_PIECE_BYTES) {
-    pieces.push(snapshot.subarray(at, at + SNAPSHOT_PIECE_BYTES));
+  for (let at = 0; at < snapshot.length; at += SNAPSHOT_CHUNK_BYTES) {
+    pieces.push(snapshot.subarray(at, at + SNAPSHOT_CHUNK_BYTES));
   }
   return pieces;
 }

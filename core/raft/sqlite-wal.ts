@@ -21,7 +21,7 @@ export type WalFindings = {
   /** The number of readable transactions with the current salts. */
   commitCount: number;
   /** Describes the evidence that synced frames are corrupt, if there is any. */
-  rot?: string;
+  corruption?: string;
   /** Frames with the current salts follow the last readable frame, which indicates an interrupted transaction. */
   hasTornTail: boolean;
 };
@@ -59,7 +59,7 @@ function inspect(file: number, size: number): WalFindings | undefined {
     pageBytes <= PAGE_BYTES_MAX;
   // The header fits in one sector, so a bad header cannot be the result of a partial write.
   if (!isGood)
-    return { commitCount: 0, rot: "the header of its WAL is damaged", hasTornTail: false };
+    return { commitCount: 0, corruption: "the header of its WAL is damaged", hasTornTail: false };
 
   const [salt1, salt2] = [view.getUint32(16), view.getUint32(20)];
   const frameBytes = FRAME_HEADER_BYTES + pageBytes;
@@ -89,7 +89,7 @@ function inspect(file: number, size: number): WalFindings | undefined {
       }
       badAt = number;
     } else if (isOfThisGeneration && isCommitBehind) {
-      found.rot = `frame ${badAt} of its WAL is damaged, and later transactions follow`;
+      found.corruption = `frame ${badAt} of its WAL is damaged, and later transactions follow`;
       break;
     }
     if (isOfThisGeneration) {

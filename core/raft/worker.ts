@@ -16,15 +16,15 @@ import { assert, unreachable } from "../assert.ts";
 import { ClusterError, fromErrorBody, toErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   ConsensusToState,
-  PeerLines,
+  RaftTransport,
   StateToConsensus,
 } from "../threads/protocol.ts";
 import type { Random } from "../random.ts";
-import type { Room } from "../sqlite-disk-full.ts";
+import type { DiskFullOptions } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
 import { serveWorker, type WorkerServer } from "../threads/worker-server.ts";
 import { useNativeCrc32 } from "./checksum.ts";
@@ -37,7 +37,7 @@ import {
   pushInput,
   runTurn,
 } from "./host.ts";
-import { isCommitUntold, raftStatus, type RaftAnswer } from "./raft.ts";
+import { needsCommitNotice, raftStatus, type RaftResponse } from "./raft.ts";
 import {
   adoptedBatch,
   bootstrapBatch,
@@ -52,13 +52,13 @@ import {
  */
 const COMMIT_NOTICE_MS = 1;
 
-type Waiter = { resolve(answer: ConsensusAnswer): void; reject(error: Error): void };
+type Waiter = { resolve(answer: ConsensusResponse): void; reject(error: Error): void };
 type Init = Extract<ConsensusInput, { type: "init" }>;
 
-type MakeLines = (failed: (nodeId: NodeId) => void) => PeerLines;
+type CreateRaftTransport = (failed: (nodeId: NodeId) => void) => RaftTransport;
 
 type Worker = {
-  lines: PeerLines | undefined;
+  lines: RaftTransport | undefined;
   server: WorkerServer<ConsensusOutput>;
   state: MessagePort;
   log: SqliteLog;
@@ -72,18 +72,18 @@ type Worker = {
   tickTimer: NodeJS.Timeout | undefined;
 };
 
-type Outside = {
+type ConsensusWorkerDeps = {
   /** Creates direct connections from this thread to its peers. Without it, the main thread sends all messages. */
-  makeLines?: MakeLines;
+  makeLines?: CreateRaftTransport;
   /** Validates a received snapshot, and returns the problem if there is one. By default, all snapshots are valid. */
   snapshotFault?: (data: Uint8Array) => string | undefined;
 };
 
 /** Serves ConsensusInput in this worker thread. */
-export function startConsensusWorker(outside: Outside = {}): void {
+export function startConsensusWorker(outside: ConsensusWorkerDeps = {}): void {
   useNativeCrc32(nativeCrc32);
   let worker: Worker | undefined;
-  const begin = async (init: Init, port: MessagePort): Promise<ConsensusAnswer> => {
+  const begin = async (init: Init, port: MessagePort): Promise<ConsensusResponse> => {
     worker = await open(init, port, server, outside);
     const { lost } = worker.log;
     const status = raftStatus(worker.host.raft);
@@ -91,7 +91,7 @@ export function startConsensusWorker(outside: Outside = {}): void {
   };
   const server: WorkerServer<ConsensusOutput> = serveWorker<
     ConsensusInput,
-    ConsensusAnswer,
+    ConsensusResponse,
     ConsensusOutput
   >((input, port) => {
     if (input.type === "init") {
@@ -107,14 +107,14 @@ async function open(
   init: Init,
   state: MessagePort,
   server: WorkerServer<ConsensusOutput>,
-  { makeLines, snapshotFault }: Outside,
+  { makeLines, snapshotFault }: ConsensusWorkerDeps,
 ): Promise<Worker> {
   const line = await openedState(state);
   const { appliedIndex } = line;
   const holder: { worker?: Worker } = {};
-  const room: Room = {
+  const room: DiskFullOptions = {
     ...(init.ballastPath === undefined ? {} : { ballastPath: init.ballastPath }),
-    onFull: (isFull) => tellFull(server, holder.worker, isFull),
+    onFull: (isFull) => reportDiskFull(server, holder.worker, isFull),
   };
   let log = openLog(init, room);
   const last = log.stored.base.index + log.stored.entries.length;
@@ -183,14 +183,14 @@ async function open(
   return worker;
 }
 
-type StateLine = {
+type StateChannel = {
   appliedIndex: RaftIndex;
   /** Sets the handler for the messages after `opened`, and passes it any that are already queued. */
   serve(handler: (message: StateToConsensus) => void): void;
 };
 
 /** Waits for `opened`. It keeps a single listener, because a port can lose messages while listeners are swapped. */
-function openedState(state: MessagePort): Promise<StateLine> {
+function openedState(state: MessagePort): Promise<StateChannel> {
   return new Promise((resolve) => {
     const early: StateToConsensus[] = [];
     let handler: ((message: StateToConsensus) => void) | undefined;
@@ -216,7 +216,7 @@ function openedState(state: MessagePort): Promise<StateLine> {
 /**
  * Reports that the disk is full or has space again. The thread is about to block, so it also stops acting as leader.
  */
-function tellFull(
+function reportDiskFull(
   server: WorkerServer<ConsensusOutput>,
   worker: Worker | undefined,
   isFull: boolean,
@@ -231,10 +231,10 @@ function tellFull(
   }
   const { leaderId: _, ...rest } = status;
   server.notify({ type: "status-changed", status: { ...rest, isLeader: false } });
-  if (!host.told.isLeader) return;
+  if (!host.reportedLeadership.isLeader) return;
   // If this node is still the leader when the turn ends, its leadership is reported again.
-  host.told = { isLeader: false, term: status.term, leaderId: undefined };
-  host.ports.state.leadership(host.told);
+  host.reportedLeadership = { isLeader: false, term: status.term, leaderId: undefined };
+  host.ports.state.leadership(host.reportedLeadership);
 }
 
 /**
@@ -243,7 +243,7 @@ function tellFull(
  */
 async function adoptState(
   log: SqliteLog,
-  line: StateLine,
+  line: StateChannel,
   state: MessagePort,
   reopen: () => SqliteLog,
 ): Promise<SqliteLog> {
@@ -269,7 +269,7 @@ function mayLose({ acceptLoss, forceNewCluster }: Init): boolean {
   return acceptLoss === true || forceNewCluster !== undefined;
 }
 
-function openLog(init: Init, room: Room): SqliteLog {
+function openLog(init: Init, room: DiskFullOptions): SqliteLog {
   const { dir, nodeId, bootstrap, forceNewCluster } = init;
   return openSqliteLog({
     dir,
@@ -349,7 +349,7 @@ function handleState(worker: Worker, message: StateToConsensus): void {
 function handleEarly(
   server: WorkerServer<ConsensusOutput>,
   input: Exclude<ConsensusInput, Init>,
-): ConsensusAnswer | undefined {
+): ConsensusResponse | undefined {
   if (["peer-message", "peer-unreachable", "lines"].includes(input.type)) return undefined;
   if (input.type === "stop") {
     setImmediate(() => server.exit());
@@ -361,7 +361,7 @@ function handleEarly(
 function handle(
   worker: Worker,
   input: Exclude<ConsensusInput, Init>,
-): Promise<ConsensusAnswer> | ConsensusAnswer | undefined {
+): Promise<ConsensusResponse> | ConsensusResponse | undefined {
   switch (input.type) {
     case "propose":
       return request(worker, (requestId) => {
@@ -408,7 +408,7 @@ function handle(
   }
 }
 
-function request(worker: Worker, ask: (requestId: number) => void): Promise<ConsensusAnswer> {
+function request(worker: Worker, ask: (requestId: number) => void): Promise<ConsensusResponse> {
   return new Promise((resolve, reject) => {
     const requestId = worker.nextRequestId++;
     worker.waiters.set(requestId, { resolve, reject });
@@ -416,7 +416,7 @@ function request(worker: Worker, ask: (requestId: number) => void): Promise<Cons
   });
 }
 
-function settle(worker: Worker, answer: RaftAnswer): void {
+function settle(worker: Worker, answer: RaftResponse): void {
   const waiter = worker.waiters.get(answer.requestId);
   assert(waiter, `Request ${answer.requestId} already has a response`);
   worker.waiters.delete(answer.requestId);
@@ -468,10 +468,10 @@ function scheduleTurn(worker: Worker): void {
 function planCommitNotice(worker: Worker): void {
   const { raft } = worker.host;
   const { commitIndex } = raft.log;
-  if (worker.noticeTimer || !isCommitUntold(raft, commitIndex)) return;
+  if (worker.noticeTimer || !needsCommitNotice(raft, commitIndex)) return;
   worker.noticeTimer = setTimeout(() => {
     worker.noticeTimer = undefined;
-    if (isCommitUntold(raft, commitIndex)) push(worker, { type: "commit-notice" });
+    if (needsCommitNotice(raft, commitIndex)) push(worker, { type: "commit-notice" });
     else planCommitNotice(worker);
   }, COMMIT_NOTICE_MS);
 }

@@ -4,28 +4,28 @@
  */
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
-import { failedFilter, wishOf } from "../placement/filters.ts";
+import { failedFilter, requirementsOf } from "../placement/filters.ts";
 import { hostPortsOf, type NodeInfo, reservationsOf } from "../placement/node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
-import { observeRoom } from "./reserved-capacity.ts";
+import { observeCapacity } from "./reserved-capacity.ts";
 
 /** Caches the nodes' free capacity per plan, because computing it takes O(tasks). */
 const rooms = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
 
-function roomOf(plan: PlanInput): Map<NodeId, NodeInfo> {
-  const known = rooms.get(plan) ?? observeRoom(plan.view, plan.nowMs);
+function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
+  const known = rooms.get(plan) ?? observeCapacity(plan.view, plan.nowMs);
   rooms.set(plan, known);
   return known;
 }
 
 /** Reports whether `newcomer` could be scheduled if `old` stopped. Pass the same `plan` object throughout a round. */
-export function isInOwnWay(plan: PlanInput, newcomer: Task, old: Task): boolean {
+export function isBlockedByPredecessor(plan: PlanInput, newcomer: Task, old: Task): boolean {
   // Consider only tasks that the scheduler has already rejected.
   if (newcomer.status.state !== "pending" || newcomer.status.err === undefined) return false;
-  const infos = roomOf(plan);
+  const infos = capacityByNode(plan);
   const there = infos.get(old.nodeId ?? "");
   if (!there || (newcomer.nodeId ?? old.nodeId) !== old.nodeId) return false;
-  const wish = wishOf(newcomer, plan.view);
+  const wish = requirementsOf(newcomer, plan.view);
   const open = newcomer.nodeId === undefined ? [...infos.values()] : [there];
   if (open.some((info) => !failedFilter(wish, info))) return false;
   return failedFilter(wish, without(there, old)) === undefined;

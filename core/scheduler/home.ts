@@ -5,7 +5,7 @@ import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 
 /** Explains why the slot's task is pending, and what to do. `failed` is the filter that its pinned node fails. */
-export function explainHome(task: Task, home: NodeObject, failed: Filter): string {
+export function explainPinnedNode(task: Task, home: NodeObject, failed: Filter): string {
   const name = home.description?.Hostname || home.id;
   const { serviceName, slot } = task;
   const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;

@@ -14,21 +14,21 @@ import type { NodeId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { isWanted } from "../placement/slot.ts";
-import { homeOf, wantedSlots } from "../placement/stateful.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { pinnedNodeOf, desiredSlots } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
   type Amounts,
   capacityOf,
   hostPortsOf,
-  type KeptRoom,
+  type SlotReservation,
   type NodeInfo,
   observeNodes,
   reservationsOf,
 } from "../placement/node-info.ts";
 
 /** Like `observeNodes`, but also deducts the capacity reserved for stateful slots. */
-export function observeRoom(
+export function observeCapacity(
   view: ClusterView,
   nowMs: UnixMs,
   isCounted: (task: Task) => boolean = () => true,
@@ -62,11 +62,14 @@ export function observeRoom(
  * Releases the reservation for the task's own slot, so that the task can use it. Returns a function that restores the
  * reservation, for when the task is not placed after all.
  */
-export function openKeptRoom(info: NodeInfo, task: Pick<Task, "serviceId" | "slot">): () => void {
-  const key = roomKey(task.serviceId, task.slot);
-  const room = info.kept.get(key);
+export function releaseSlotReservation(
+  info: NodeInfo,
+  task: Pick<Task, "serviceId" | "slot">,
+): () => void {
+  const key = reservationKey(task.serviceId, task.slot);
+  const room = info.slotReservations.get(key);
   if (!room) return () => undefined;
-  info.kept.delete(key);
+  info.slotReservations.delete(key);
   for (const [kind, amount] of room.amounts) {
     info.free.set(kind, (info.free.get(kind) ?? 0) + amount);
   }
@@ -74,7 +77,7 @@ export function openKeptRoom(info: NodeInfo, task: Pick<Task, "serviceId" | "slo
   return () => keep(info, room);
 }
 
-type Claim = KeptRoom & { homeId: NodeId };
+type Claim = SlotReservation & { homeId: NodeId };
 
 /** Returns the capacity that each of the service's pinned slots needs to reserve on its node. */
 function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
@@ -87,15 +90,15 @@ function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
     if (others) others.push(task);
     else bySlot.set(task.slot, [task]);
   }
-  const wanted = wantedSlots(service, tasks);
+  const wanted = desiredSlots(service, tasks);
   return [...bySlot].flatMap(([slot, inSlot]) => {
-    const homeId = wanted.has(slot) ? homeOf(view, service, slot, nowMs) : undefined;
+    const homeId = wanted.has(slot) ? pinnedNodeOf(view, service, slot, nowMs) : undefined;
     if (homeId === undefined) return [];
     const there = inSlot.filter((task) => task.nodeId === homeId && occupies(task));
     // The slot's current or next task is already on the node.
-    if (there.some(isWanted)) return [];
+    if (there.some(shouldRun)) return [];
     const next = inSlot.findLast(
-      (task) => isWanted(task) && !taskStateAtLeast(task.status.state, "assigned"),
+      (task) => shouldRun(task) && !taskStateAtLeast(task.status.state, "assigned"),
     );
     const amounts = new Map(reservationsOf(next?.spec ?? service.spec.TaskTemplate));
     for (const [kind, amount] of there.flatMap((task) => [...reservationsOf(task.spec)])) {
@@ -120,14 +123,14 @@ function fits({ amounts }: Claim, free: Amounts): boolean {
   return [...amounts].every(([kind, amount]) => (free.get(kind) ?? 0) >= amount);
 }
 
-function keep(info: NodeInfo, room: KeptRoom): void {
-  info.kept.set(roomKey(room.serviceId, room.slot), room);
+function keep(info: NodeInfo, room: SlotReservation): void {
+  info.slotReservations.set(reservationKey(room.serviceId, room.slot), room);
   for (const [kind, amount] of room.amounts) {
     info.free.set(kind, (info.free.get(kind) ?? 0) - amount);
   }
   for (const port of room.hostPorts) info.hostPorts.add(port);
 }
 
-function roomKey(serviceId: string, slot: number): string {
+function reservationKey(serviceId: string, slot: number): string {
   return `${serviceId}/${slot}`;
 }

@@ -11,13 +11,19 @@
  */
 import type { Task } from "../objects/task.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
-import { compareTasks, isWanted } from "../placement/slot.ts";
+import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { waitOf } from "../placement/start-order.ts";
-import { homeOf } from "../placement/stateful.ts";
+import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { Planner } from "../store/plan.ts";
-import { explain, type Filter, failedFilter, type Wish, wishOf } from "../placement/filters.ts";
-import { explainHome } from "./home.ts";
-import { observeRoom, openKeptRoom } from "./reserved-capacity.ts";
+import {
+  explain,
+  type Filter,
+  failedFilter,
+  type TaskRequirements,
+  requirementsOf,
+} from "../placement/filters.ts";
+import { explainPinnedNode } from "./home.ts";
+import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, place } from "./spread.ts";
 
@@ -27,11 +33,11 @@ export const planSchedule: Planner = (input) => {
   const draft = openDraft(input);
   const pending = input.view
     .tasks()
-    .filter((task) => task.status.state === "pending" && isWanted(task))
+    .filter((task) => task.status.state === "pending" && shouldRun(task))
     .sort(compareTasks);
   if (pending.length === 0) return closeDraft(draft);
 
-  const infos = observeRoom(input.view, input.nowMs);
+  const infos = observeCapacity(input.view, input.nowMs);
   const groups = new Map<string, [Task, ...Task[]]>();
   const waits = new Map<string, string | undefined>();
   for (const task of pending) {
@@ -48,10 +54,10 @@ export const planSchedule: Planner = (input) => {
       confirmNode(draft, task, infos.get(task.nodeId));
       continue;
     }
-    const homeId = service && homeOf(input.view, service, task.slot, input.nowMs);
+    const homeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
     const home = homeId === undefined ? undefined : infos.get(homeId);
     if (home) {
-      placeAtHome(draft, task, home);
+      placeOnPinnedNode(draft, task, home);
       continue;
     }
     // With a per-node replica limit, the result depends on which task is being replaced, so group by that too.
@@ -73,7 +79,8 @@ export const planSchedule: Planner = (input) => {
 };
 
 function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): void {
-  const failed = info === undefined ? undefined : failedFilter(wishOf(task, draft.view), info);
+  const failed =
+    info === undefined ? undefined : failedFilter(requirementsOf(task, draft.view), info);
   if (info === undefined || failed !== undefined) {
     refuse(draft, task, explain(new Map(failed ? [[failed, 1]] : [])));
     return;
@@ -81,13 +88,13 @@ function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): 
   assign(draft, task, info, "scheduler confirmed task can run on preassigned node");
 }
 
-function placeAtHome(draft: PlanDraft, task: Task, home: NodeInfo): void {
-  const keepAgain = openKeptRoom(home, task);
-  const failed = failedFilter(wishOf(task, draft.view), home);
+function placeOnPinnedNode(draft: PlanDraft, task: Task, home: NodeInfo): void {
+  const keepAgain = releaseSlotReservation(home, task);
+  const failed = failedFilter(requirementsOf(task, draft.view), home);
   if (!failed)
     return assign(draft, task, home, "scheduler assigned task to the slot's pinned node");
   keepAgain();
-  refuse(draft, task, explainHome(task, home.node, failed));
+  refuse(draft, task, explainPinnedNode(task, home.node, failed));
 }
 
 /** Schedules a group of equivalent tasks, and returns the ones that no node can take. */
@@ -95,9 +102,9 @@ function placeGroup(
   draft: PlanDraft,
   group: readonly [Task, ...Task[]],
   infos: readonly NodeInfo[],
-): { wish: Wish; tasks: Task[] } {
+): { wish: TaskRequirements; tasks: Task[] } {
   const [first] = group;
-  const wish = wishOf(first, draft.view);
+  const wish = requirementsOf(first, draft.view);
   const key = failureKey(first.serviceId, first.specVersion);
   const descriptors = (first.spec.Placement?.Preferences ?? []).map(
     (preference) => preference.Spread.SpreadDescriptor,
@@ -122,7 +129,7 @@ function placeGroup(
   return { wish, tasks: refused };
 }
 
-function candidateOf(info: NodeInfo, wish: Wish, key: string): Candidate {
+function candidateOf(info: NodeInfo, wish: TaskRequirements, key: string): Candidate {
   return {
     info,
     failureCount: info.failures.get(key) ?? 0,
@@ -130,7 +137,7 @@ function candidateOf(info: NodeInfo, wish: Wish, key: string): Candidate {
   };
 }
 
-function countFailures(wish: Wish, infos: readonly NodeInfo[]): Map<Filter, number> {
+function countFailures(wish: TaskRequirements, infos: readonly NodeInfo[]): Map<Filter, number> {
   const counts = new Map<Filter, number>();
   for (const info of infos) {
     const filter = failedFilter(wish, info);

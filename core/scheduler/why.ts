@@ -5,19 +5,30 @@
  * A verdict reflects the current state, and a suggested fix may make space for this task only.
  */
 import { unreachable } from "../assert.ts";
-import { encryptionLack } from "../encryption/mesh-keys.ts";
+import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import type { NodeId, UnixMs } from "../ids.ts";
 import { describeOutage, engineOutageOf, outageRemedy } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskName } from "../objects/task.ts";
-import { homeOf } from "../placement/stateful.ts";
+import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { attributeOf, type Constraint, satisfiesAll } from "../placement/constraint.ts";
-import { countBeside, FILTERS, type Filter, type Wish, wishOf } from "../placement/filters.ts";
+import {
+  countOtherReplicas,
+  FILTERS,
+  type Filter,
+  type TaskRequirements,
+  requirementsOf,
+} from "../placement/filters.ts";
 import { moveCommand } from "./home.ts";
-import { observeRoom, openKeptRoom } from "./reserved-capacity.ts";
-import { capacityOf, hostPortsOf, type KeptRoom, type NodeInfo } from "../placement/node-info.ts";
+import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
+import {
+  capacityOf,
+  hostPortsOf,
+  type SlotReservation,
+  type NodeInfo,
+} from "../placement/node-info.ts";
 
 export type NodeReason = {
   filter: Filter["name"];
@@ -39,16 +50,16 @@ export type NodeVerdict = {
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
-  const homeId = service && homeOf(view, service, task.slot, nowMs);
+  const homeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
   const boundId = task.nodeId ?? homeId;
-  const infos = [...observeRoom(view, nowMs).values()];
+  const infos = [...observeCapacity(view, nowMs).values()];
   const verdicts = judge(
     view,
     task,
     boundId === undefined ? infos : infos.filter(({ node }) => node.id === boundId),
   );
   for (const { nodeId, reasons } of verdicts) {
-    if (reasons.length > 0 && nodeId === homeId) reasons.unshift(homeReason(task));
+    if (reasons.length > 0 && nodeId === homeId) reasons.unshift(pinnedNodeReason(task));
   }
   return nearestFirst(verdicts);
 }
@@ -61,12 +72,12 @@ export function moveVerdicts(
   nowMs: UnixMs,
 ): NodeVerdict[] {
   const isOther = (task: Task) => task.serviceId !== service.id || task.slot !== slot;
-  const infos = observeRoom(view, nowMs, isOther).values();
-  return nearestFirst(judge(view, imagineTask(view, service, slot, nowMs), [...infos]));
+  const infos = observeCapacity(view, nowMs, isOther).values();
+  return nearestFirst(judge(view, hypotheticalTask(view, service, slot, nowMs), [...infos]));
 }
 
 /** Builds a hypothetical next task for the slot, to test where it could be scheduled. */
-export function imagineTask(
+export function hypotheticalTask(
   view: ClusterView,
   service: Service,
   slot: number,
@@ -97,9 +108,9 @@ export function imagineTask(
 }
 
 function judge(view: ClusterView, task: Task, infos: readonly NodeInfo[]): NodeVerdict[] {
-  const wish = wishOf(task, view);
+  const wish = requirementsOf(task, view);
   return infos.map((info) => {
-    openKeptRoom(info, task);
+    releaseSlotReservation(info, task);
     const reasons = FILTERS.filter((filter) => !filter.check(wish, info)).flatMap((filter) =>
       reasonsOf(filter.name, { view, task, wish, info }),
     );
@@ -116,7 +127,7 @@ function nearestFirst(verdicts: NodeVerdict[]): NodeVerdict[] {
   );
 }
 
-function homeReason({ serviceName, slot }: Task): NodeReason {
+function pinnedNodeReason({ serviceName, slot }: Task): NodeReason {
   return {
     filter: "home",
     text: `slot ${slot} is pinned to this node`,
@@ -133,7 +144,7 @@ function costOf(verdict: NodeVerdict): number {
 /** The filters whose failures are hard for a user to fix. */
 const FAR: ReadonlySet<string> = new Set(["ready", "platform", "plugin", "encryption"]);
 
-type Situation = { view: ClusterView; task: Task; wish: Wish; info: NodeInfo };
+type Situation = { view: ClusterView; task: Task; wish: TaskRequirements; info: NodeInfo };
 
 function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
   const { wish, info } = situation;
@@ -166,7 +177,7 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       return [
         {
           filter,
-          text: `it cannot use encrypted networks: ${encryptionLack(node) ?? "it can now"}`,
+          text: `it cannot use encrypted networks: ${whyCannotEncrypt(node) ?? "it can now"}`,
           fix: `run modprobe esp4 on ${host} and load the module at boot (/etc/modules-load.d), or use a network without --opt encrypted`,
         },
       ];
@@ -203,7 +214,7 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       return [
         {
           filter,
-          text: `it has ${countBeside(wish, info)} of at most ${wish.maxReplicas} tasks of the service`,
+          text: `it has ${countOtherReplicas(wish, info)} of at most ${wish.maxReplicas} tasks of the service`,
           fix: `raise --replicas-max-per-node above ${wish.maxReplicas}, or add a node`,
         },
       ];
@@ -240,7 +251,7 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
   }
 }
 
-function lacking(wish: Wish, info: NodeInfo) {
+function lacking(wish: TaskRequirements, info: NodeInfo) {
   const all = capacityOf(info.node);
   return [...wish.reservations]
     .map(([kind, wanted]) => ({
@@ -282,7 +293,7 @@ function constraintReason(constraint: Constraint, node: NodeObject) {
 const KEPT_NAMES_MAX = 3;
 
 /** Describes the node's capacity that is reserved for stateful slots, for appending to a message. */
-function keptPart(kind: string, { kept }: NodeInfo): string {
+function keptPart(kind: string, { slotReservations: kept }: NodeInfo): string {
   const rooms = [...kept.values()].filter(({ amounts }) => (amounts.get(kind) ?? 0) > 0);
   if (rooms.length === 0) return "";
   let sum = 0;
@@ -292,12 +303,14 @@ function keptPart(kind: string, { kept }: NodeInfo): string {
   return `, ${amount(kind, sum)} reserved for ${names.join(", ")}`;
 }
 
-function slotName({ serviceName, slot }: KeptRoom): string {
+function slotName({ serviceName, slot }: SlotReservation): string {
   return `slot ${slot} of ${serviceName}`;
 }
 
 function holderOf({ view, info, task }: Situation, port: string): string {
-  const room = [...info.kept.values()].find(({ hostPorts }) => hostPorts.includes(port));
+  const room = [...info.slotReservations.values()].find(({ hostPorts }) =>
+    hostPorts.includes(port),
+  );
   if (room) return slotName(room);
   const holder = view
     .tasksByNode(info.node.id)

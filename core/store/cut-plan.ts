@@ -23,15 +23,19 @@ const BIG_LENGTH = 64 * 1024;
 const BIG_MAX = 8;
 const IMAGE_LENGTH_MAX = 1_024;
 
-export type CutPlan = {
+export type SplitPlan = {
   proposals: { id: string; data: Uint8Array }[];
   /** The actions that are too large for a log entry, each named as `<table> <id>`. */
   oversized: { what: string; bytes: number }[];
 };
 
 /** Splits one round's actions into proposals, following the rules at the top of this file. */
-export function cutPlan(actions: readonly StoreAction[], atMs: number, random: Random): CutPlan {
-  const cut: CutPlan = { proposals: [], oversized: [] };
+export function splitPlan(
+  actions: readonly StoreAction[],
+  atMs: number,
+  random: Random,
+): SplitPlan {
+  const cut: SplitPlan = { proposals: [], oversized: [] };
   const small: StoreAction[] = [];
   const big: StoreAction[] = [];
   for (const action of actions) {
@@ -44,7 +48,7 @@ export function cutPlan(actions: readonly StoreAction[], atMs: number, random: R
     return { id, data: encodeProposal({ id, atMs, mode: "each", actions: part }) };
   };
   let bytes = 0;
-  const take = (proposal: CutPlan["proposals"][number]) => {
+  const take = (proposal: SplitPlan["proposals"][number]) => {
     bytes += proposal.data.length;
     cut.proposals.push(proposal);
   };

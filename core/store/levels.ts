@@ -22,13 +22,13 @@ declare const SHOAL_LEVEL: number | undefined;
 /** The highest feature level that this binary supports. */
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
 /** From this level on, a node receives the shared table as incremental updates (core/dispatcher/shared-table.ts). */
-export const STEPS_LEVEL = 2;
+export const SHARED_UPDATES_LEVEL = 2;
 /** From this level on, a peer accepts large RPC messages in chunks. */
-export const PARTS_LEVEL = 2;
+export const CHUNKED_MESSAGES_LEVEL = 2;
 /** From this cluster level on, every leader supports preparing a replacement task while the old task keeps running. */
-export const CLUSTER_KNOWS_HELD_LEVEL = 2;
+export const PREPARED_UPDATES_LEVEL = 2;
 /** From this level on, a node can reach peers whose index is too high for a packet mark (`isMarked` in node.ts). */
-export const BEYOND_MARKS_LEVEL = 2;
+export const UNMARKED_PEERS_LEVEL = 2;
 /** From this level on, nodes update the names of their attachments. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
 /** The feature level of a cluster or node that does not record one. */

@@ -5,7 +5,7 @@ import type { TableName } from "./action.ts";
 
 type StoredRow = { id: string; version: number; body: string };
 
-export type RowForm = {
+export type RowEncoding = {
   seal(table: TableName, row: StoredRow): string;
   /** @throws {ClusterError} internal if the row cannot be decrypted. */
   open(table: TableName, row: StoredRow): string;
@@ -15,7 +15,7 @@ export type RowForm = {
   isOf(body: string): boolean;
 };
 
-export const CLEAR_ROWS: RowForm = {
+export const PLAINTEXT_ROWS: RowEncoding = {
   seal: (_, { body }) => body,
   open: (_, { body }) => body,
   nameOf: (name) => name,
@@ -29,7 +29,7 @@ const OPENED_LENGTH_MAX = 16 * 1024 * 1024;
  * Returns the encrypted row encoding, which authenticates each body with its table, ID and version. `isReader` enables
  * a cache of decrypted bodies, for a caller that reads the same rows repeatedly.
  */
-export function sealedRows(sealer: RowSealer, isReader = false): RowForm {
+export function sealedRows(sealer: RowSealer, isReader = false): RowEncoding {
   const contextOf = (table: TableName, { id, version }: StoredRow) =>
     SEAL_CONTEXTS.stateRow(table, id, version);
   const opened = new Map<string, { stored: string; body: string }>();

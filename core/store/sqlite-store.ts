@@ -17,15 +17,15 @@ import { dirname } from "node:path";
 import { assert, unreachable } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
 import type { RaftIndex } from "../ids.ts";
-import { otherFormat } from "../other-format.ts";
-import { type Room, writeWithRoom } from "../sqlite-disk-full.ts";
+import { unsupportedFormatError } from "../other-format.ts";
+import { type DiskFullOptions, retryWhileDiskFull } from "../sqlite-disk-full.ts";
 import { isSealedText } from "../sqlite-seal.ts";
 import type { Change, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";
 import { applyEntry } from "./apply.ts";
 import { createMemoryRows, type MemoryRows, type Row, TABLE_NAMES } from "./memory-rows.ts";
 import { decodeSnapshot, encodeSnapshot } from "./sqlite-snapshot.ts";
-import { CLEAR_ROWS, type RowForm } from "./sqlite-row-form.ts";
+import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import { createSqliteView } from "./sqlite-view.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -115,7 +115,11 @@ export type StateStore = {
  * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
  * @throws {UnusableStateError} if the file is corrupt or has an older format.
  */
-export function openStateStore(path: string, room?: Room, form = CLEAR_ROWS): StateStore {
+export function openStateStore(
+  path: string,
+  room?: DiskFullOptions,
+  form = PLAINTEXT_ROWS,
+): StateStore {
   const database = new Database(path, { create: true, readwrite: true, strict: true });
   try {
     return stateStore(database, path, room, form);
@@ -126,7 +130,7 @@ export function openStateStore(path: string, room?: Room, form = CLEAR_ROWS): St
 }
 
 /** Reports whether SQLite itself detected corruption. */
-function isRot(error: unknown): error is SQLiteError {
+function isCorruption(error: unknown): error is SQLiteError {
   return error instanceof SQLiteError && /^SQLITE_(CORRUPT|NOTADB)/.test(error.code ?? "");
 }
 
@@ -155,8 +159,8 @@ function isDamage(error: unknown): error is Error {
  */
 export function openOrRebuildStateStore(
   path: string,
-  room?: Room,
-  form = CLEAR_ROWS,
+  room?: DiskFullOptions,
+  form = PLAINTEXT_ROWS,
 ): {
   store: StateStore;
   rebuiltBecause?: string;
@@ -185,11 +189,11 @@ export function openOrRebuildStateStore(
 function stateStore(
   database: Database,
   path: string,
-  room: Room | undefined,
-  form: RowForm,
+  room: DiskFullOptions | undefined,
+  form: RowEncoding,
 ): StateStore {
   database.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
-  refuseDamage(database, path);
+  checkIntegrity(database, path);
   database.run("PRAGMA journal_mode = WAL");
   database.run("PRAGMA synchronous = NORMAL");
   database.run(`PRAGMA journal_size_limit = ${WAL_BYTES_MAX}`);
@@ -222,7 +226,7 @@ function stateStore(
     setMeta.run(last.index, last.term, checksumOf([last.index, last.term]));
   });
   const withRoom = (write: () => void) => {
-    if (room) writeWithRoom(dirname(path), room, write);
+    if (room) retryWhileDiskFull(dirname(path), room, write);
     else write();
   };
   const persist = () => {
@@ -327,7 +331,7 @@ export type StateReader = {
 export function openStateReader(
   path: string,
   onDamage?: (error: Error) => void,
-  form = CLEAR_ROWS,
+  form = PLAINTEXT_ROWS,
 ): StateReader {
   const database = new Database(path, { readonly: true, strict: true });
   try {
@@ -347,7 +351,7 @@ export function openStateReader(
       try {
         return read(view.at(readAppliedIndex(database)));
       } catch (error) {
-        if (isRot(error)) onDamage?.(error);
+        if (isCorruption(error)) onDamage?.(error);
         throw error;
       } finally {
         commit.run();
@@ -362,8 +366,8 @@ export function openStateReader(
  * checksums are verified separately, when the rows are loaded.
  * @throws {UnusableStateError}
  */
-function refuseDamage(database: Database, path: string): void {
-  if (hasHeaderOfOther(path)) throw new UnusableStateError("it is not a SQLite file");
+function checkIntegrity(database: Database, path: string): void {
+  if (hasInvalidHeader(path)) throw new UnusableStateError("it is not a SQLite file");
   const check = database.query<{ integrity_check: string }, []>("PRAGMA integrity_check(1)").get();
   if (check && check.integrity_check !== "ok") throw new UnusableStateError(check.integrity_check);
   const meta = database
@@ -381,7 +385,7 @@ function refuseDamage(database: Database, path: string): void {
 }
 
 /** Reports whether a non-empty file lacks the SQLite header. SQLite could mistake such a file for a new database. */
-function hasHeaderOfOther(path: string): boolean {
+function hasInvalidHeader(path: string): boolean {
   const file = openSync(path, "r");
   try {
     const head = Buffer.alloc(16);
@@ -397,7 +401,7 @@ function checkFormat(database: Database, path: string): void {
     .query<{ format_version: number }, []>("SELECT format_version FROM meta WHERE id = 1")
     .get();
   if (meta?.format_version === FORMAT_VERSION) return;
-  throw otherFormat(
+  throw unsupportedFormatError(
     `Cannot open "${path}": its format is ${meta?.format_version ?? "unknown"}, but this version of shoal reads ${FORMAT_VERSION}; start the version that wrote it`,
   );
 }
@@ -427,7 +431,7 @@ function refuseDamagedIndex(database: Database): void {
  */
 function* storedBodies(
   database: Database,
-  form: RowForm,
+  form: RowEncoding,
 ): Generator<{ table: TableName; body: string }> {
   for (const table of TABLE_NAMES) {
     const columns = [...COLUMNS[table], "body", "checksum"];
@@ -456,7 +460,7 @@ function otherForm(isSealed: boolean): UnusableStateError {
   return error;
 }
 
-function* allRows(database: Database, form: RowForm): Generator<Row> {
+function* allRows(database: Database, form: RowEncoding): Generator<Row> {
   for (const { table, body } of storedBodies(database, form)) {
     // The body was written by rowWriter from an object of this table.
     yield { table, object: JSON.parse(body) };
@@ -477,7 +481,7 @@ const COLUMNS: { [T in TableName]: readonly string[] } = {
 };
 
 /** A row's values in the order of COLUMNS. */
-function columnsOf(row: Row, form: RowForm): (string | number | null)[] {
+function columnsOf(row: Row, form: RowEncoding): (string | number | null)[] {
   const { id, version } = row.object;
   switch (row.table) {
     case "cluster":
@@ -502,7 +506,7 @@ function checksumOf(values: readonly (string | number | null)[]): number {
   return Bun.hash.crc32(values.join("\0"));
 }
 
-function rowWriter(database: Database, form: RowForm) {
+function rowWriter(database: Database, form: RowEncoding) {
   const insert = (table: TableName) => {
     const columns = [...COLUMNS[table], "body", "checksum"];
     return database.query(

@@ -2,7 +2,7 @@
 import type { Database } from "bun:sqlite";
 import type { RaftIndex } from "../ids.ts";
 import type { TableName, Tables } from "./action.ts";
-import { CLEAR_ROWS, type RowForm } from "./sqlite-row-form.ts";
+import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
@@ -11,7 +11,7 @@ import type { ClusterView } from "./view.ts";
  */
 export function createSqliteView(
   database: Database,
-  form: RowForm = CLEAR_ROWS,
+  form: RowEncoding = PLAINTEXT_ROWS,
 ): { at(index: RaftIndex): ClusterView } {
   type Body = { id: string; version: number; body: string };
   const parse = <T extends TableName>(table: T, row: Body) =>

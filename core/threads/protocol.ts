@@ -6,12 +6,12 @@
  * A request is `{ id, input }`, and its response is `{ id, answer }` or `{ id, error }`. A notification has no ID. The
  * consensus and state workers communicate directly, over a MessagePort that both receive in `init`.
  */
-import type { NodePlace } from "../allocator/node-index.ts";
-import type { Farewell } from "../dispatcher/absence.ts";
-import type { AssignmentsMessage, Held } from "../dispatcher/assignment.ts";
+import type { NodeMeshIdentity } from "../allocator/node-index.ts";
+import type { ShutdownReason } from "../dispatcher/absence.ts";
+import type { AssignmentsMessage, CachedAssignments } from "../dispatcher/assignment.ts";
 import type { ErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
-import type { NodeDescription, ShownCertificate } from "../objects/node.ts";
+import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskStatus } from "../objects/task.ts";
 import type { Change, Outcome } from "../store/action.ts";
 
@@ -94,7 +94,7 @@ export type ConsensusInput =
    */
   | { type: "set-compaction"; snapshotEntries: number; tailEntries: number }
   /** Notification: the peers to which this thread connects directly from now on, and the certificate to use. */
-  | { type: "lines"; settings: LineSettings }
+  | { type: "lines"; settings: RaftTransportSettings }
   /**
    * Notification, before the first `peer-message` and on every change: the managers according to the node's session.
    * Their messages are accepted while this node's log is behind (raft/peer-filter.ts).
@@ -105,7 +105,7 @@ export type ConsensusInput =
   /** Response: `{ type: "done" }`. The worker then exits with code 0. */
   | { type: "stop" };
 
-export type ConsensusAnswer =
+export type ConsensusResponse =
   /** `lost` describes any data loss that was accepted when opening the log. */
   | { type: "ready"; status: RaftStatus; lost?: string }
   | { type: "committed"; index: RaftIndex }
@@ -128,7 +128,7 @@ export type ConsensusOutput =
   | DiskFull;
 
 /** The peers' addresses (`host:port`) and this node's TLS credentials (PEM), for direct Raft connections. */
-export type LineSettings = {
+export type RaftTransportSettings = {
   tls: {
     certificatePem: string;
     keyPem: string;
@@ -140,8 +140,8 @@ export type LineSettings = {
   level: number;
 };
 /** The consensus thread's direct connections to its peers. The implementation is outside core/. */
-export type PeerLines = {
-  configure(settings: LineSettings): void;
+export type RaftTransport = {
+  configure(settings: RaftTransportSettings): void;
   /** Returns false if the peer is not in the settings. */
   send(to: NodeId, data: Uint8Array): boolean;
   close(): void;
@@ -198,9 +198,9 @@ export type StateInput =
       dataPathAddr: string;
       /** The feature level of the node's binary (store/levels.ts). */
       level: number;
-      held?: Held;
+      held?: CachedAssignments;
       /** Absent in the simulator. */
-      certificate?: ShownCertificate;
+      certificate?: PresentedCertificate;
       /** How far the node's clock is ahead, if the node reports it. */
       clockAheadMs?: number;
       nowMs: UnixMs;
@@ -213,7 +213,7 @@ export type StateInput =
   /** Chooses node indexes and mesh addresses for `count` new nodes. Response: `{ type: "places" }`. */
   | { type: "choose-places"; count: number }
   /** Leader only: the node's agent is shutting down deliberately. Response: `{ type: "done" }`. */
-  | { type: "farewell"; nodeId: NodeId; farewell: Farewell }
+  | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
   /** Notification to a leader every PULSE_MS: the main thread is alive, and so can receive heartbeats. */
   | { type: "pulse" }
   /** Notification: how far this host's clock is ahead of the cluster's time. */
@@ -240,11 +240,11 @@ export type StateInput =
   | { type: "snapshot" }
   | { type: "stop" };
 
-export type StateAnswer =
+export type StateResponse =
   /** `rebuiltBecause` is set if state.db was unusable and has been replaced by an empty file, which Raft refills. */
   | { type: "ready"; appliedIndex: RaftIndex; rebuiltBecause?: string }
   | { type: "session"; heartbeatPeriodMs: number }
-  | { type: "places"; places: NodePlace[] }
+  | { type: "places"; places: NodeMeshIdentity[] }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array }
   | { type: "done" };
 

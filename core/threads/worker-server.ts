@@ -11,7 +11,7 @@ import { assert } from "../assert.ts";
 import { type ErrorBody, toErrorBody } from "../errors.ts";
 
 export type RequestEnvelope<I> = { id?: number; input: I; port?: MessagePort };
-export type AnswerEnvelope<A, O> =
+export type ResponseEnvelope<A, O> =
   | { id: number; answer: A }
   | { id: number; error: ErrorBody }
   | { output: O };
@@ -43,7 +43,7 @@ export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<
       throw error;
     });
   };
-  let outgoing: AnswerEnvelope<A | undefined, O>[] = [];
+  let outgoing: ResponseEnvelope<A | undefined, O>[] = [];
   const flush = (transfer?: ArrayBuffer[]) => {
     if (outgoing.length === 0) return;
     const batch = outgoing;
@@ -52,7 +52,7 @@ export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<
     if (transfer) parent.postMessage(message, transfer);
     else parent.postMessage(message);
   };
-  const post = (envelope: AnswerEnvelope<A | undefined, O>) => {
+  const post = (envelope: ResponseEnvelope<A | undefined, O>) => {
     outgoing.push(envelope);
     if (outgoing.length === 1) queueMicrotask(flush);
   };

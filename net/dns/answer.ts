@@ -50,7 +50,7 @@ export function answerQuestion(
   table: NameTable,
   asker: string,
   random: () => number,
-  networks = networksOfAsker(table, asker),
+  networks = networksOfClient(table, asker),
 ): DnsAnswer {
   const name = question.name.toLowerCase().replace(/\.$/, "");
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
@@ -89,7 +89,7 @@ export function answerQuestion(
  * Returns the networks of the task with this address. For any other client, returns the network whose subnet contains
  * the address.
  */
-export function networksOfAsker(table: NameTable, asker: string): NetworkNames[] {
+export function networksOfClient(table: NameTable, asker: string): NetworkNames[] {
   const known = networksOfTask(table, asker);
   if (known) return known;
   return table.ordered.filter((network) => isOn(network, asker));
@@ -106,7 +106,7 @@ function isOn({ block, subnet6 }: NetworkNames, address: string): boolean {
 }
 
 /** Parses a reverse-lookup name into an address. Returns undefined for other names. */
-function pointedAddress(name: string): string | undefined {
+function reverseLookupAddress(name: string): string | undefined {
   const [kind, labels] = name.endsWith(".in-addr.arpa")
     ? ["v4", name.slice(0, -".in-addr.arpa".length).split(".").reverse()]
     : name.endsWith(".ip6.arpa")
@@ -143,7 +143,7 @@ function answerPointer(
   table: NameTable,
   networks: NetworkNames[],
 ): DnsAnswer {
-  const address = pointedAddress(name);
+  const address = reverseLookupAddress(name);
   if (address === undefined || !table.ordered.some((network) => isOn(network, address))) {
     return { type: "forward" };
   }

@@ -19,7 +19,7 @@ export type ContainerQuery = {
   transport: "udp" | "tcp";
 };
 /** Resolves to undefined if the container is not running or its server does not answer. */
-export type AskInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
+export type QueryInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
 
 /** Returns the path of a container's network namespace, or undefined if it is unknown. Never rejects. */
 export type FindNamespace = (
@@ -31,7 +31,7 @@ export type FindNamespace = (
 export function createContainerResolver(
   engineSocket: () => string | undefined,
   findNamespace?: FindNamespace,
-): AskInContainer {
+): QueryInContainer {
   const namespaces = new Map<string, Promise<string | undefined>>();
   const lookUp = (container: string) => {
     if (namespaces.size >= NAMESPACES_MAX) namespaces.clear();

@@ -6,14 +6,14 @@ import {
   type NetworkNames,
   ownerOn,
 } from "../endpoints/name-table.ts";
-import { type DnsAnswer, networksOfAsker } from "./answer.ts";
+import { type DnsAnswer, networksOfClient } from "./answer.ts";
 import type { PlainContainer } from "./plain-containers.ts";
 import { ENGINE_RESOLVER } from "./resolv-conf-redirect.ts";
 import type { Resolver } from "./upstream.ts";
 
 const DNS_PORT = 53;
 
-export type Asker = {
+export type DnsClient = {
   address: string;
   /** The client's overlay networks, in lookup order. */
   networks: NetworkNames[];
@@ -23,16 +23,16 @@ export type Asker = {
 };
 
 /** Describes the sender of a query that arrived at `gateway`. */
-export function askerAt(
+export function dnsClientAt(
   names: NameTable,
   address: string,
   gateway: string,
   container: PlainContainer | undefined,
-): Asker {
+): DnsClient {
   if (!container) {
-    return { address, networks: networksOfAsker(names, address), container, redirect: undefined };
+    return { address, networks: networksOfClient(names, address), container, redirect: undefined };
   }
-  const own = new Set(container.addresses.flatMap((one) => networksOfAsker(names, one)));
+  const own = new Set(container.addresses.flatMap((one) => networksOfClient(names, one)));
   const networks = names.ordered.filter((network) => own.has(network));
   // At any other gateway the sender is the engine's resolver. Passing the query back to it would loop.
   const redirect = container.redirect?.gateway === gateway ? container.redirect : undefined;
@@ -43,7 +43,7 @@ export function askerAt(
  * Reports whether a redirected container's query belongs to its engine resolver: the name of a container on a network
  * of this host, or any name that the cluster does not know. The engine applies the container's own DNS settings.
  */
-export function isForEngine({ redirect }: Asker, name: string, answer: DnsAnswer): boolean {
+export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAnswer): boolean {
   if (!redirect) return false;
   if (redirect.localNames.includes(name.toLowerCase().replace(/\.$/, ""))) return true;
   if (redirect.isEngineUpstreamGone) return false;
@@ -51,7 +51,7 @@ export function isForEngine({ redirect }: Asker, name: string, answer: DnsAnswer
 }
 
 /** The engine's resolver inside the asker's container. */
-export function engineResolver({ container }: Asker): Resolver[] {
+export function engineResolver({ container }: DnsClient): Resolver[] {
   return container ? [{ address: ENGINE_RESOLVER, port: DNS_PORT, container: container.id }] : [];
 }
 
@@ -60,7 +60,10 @@ export function engineResolver({ container }: Asker): Resolver[] {
  * networks gets `none` unless it can reach the configured servers itself, because forwarded queries would bypass its
  * isolation.
  */
-export function allowedResolvers(names: NameTable, asker: Asker): Resolver[] | "none" | undefined {
+export function allowedResolvers(
+  names: NameTable,
+  asker: DnsClient,
+): Resolver[] | "none" | undefined {
   const { address, networks, container } = asker;
   const isInternal =
     networks.length > 0 &&

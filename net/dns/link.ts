@@ -7,10 +7,10 @@ import type { NameChange } from "../endpoints/name-table.ts";
 import type { DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 
 /** Items per message. The DNS thread needs about 0.2 ms for a batch. */
-const PIECE_ITEMS_MAX = 50;
+const BATCH_ITEMS_MAX = 50;
 
 /** The mesh's interface to the DNS server. */
-export type NameService = {
+export type DnsLink = {
   change(change: NameChange): void;
   /** Sets the addresses to listen on and closes all other listeners. */
   listen(addresses: string[]): void;
@@ -20,7 +20,7 @@ export type NameService = {
 };
 
 /** Creates the client. The DNS thread holds the other end of `port`. */
-export function linkNameService(port: MessagePort): NameService {
+export function createDnsLink(port: MessagePort): DnsLink {
   const waiting = new Map<number, () => void>();
   let syncs = 0;
   let addresses: string[] = [];
@@ -32,12 +32,12 @@ export function linkNameService(port: MessagePort): NameService {
   });
   return {
     change: ({ put, removed }) => {
-      for (let from = 0; from < put.length; from += PIECE_ITEMS_MAX) {
-        const piece: NameChange = { put: put.slice(from, from + PIECE_ITEMS_MAX), removed: [] };
+      for (let from = 0; from < put.length; from += BATCH_ITEMS_MAX) {
+        const piece: NameChange = { put: put.slice(from, from + BATCH_ITEMS_MAX), removed: [] };
         post({ type: "names", text: JSON.stringify(piece) });
       }
-      for (let from = 0; from < removed.length; from += PIECE_ITEMS_MAX) {
-        const piece: NameChange = { put: [], removed: removed.slice(from, from + PIECE_ITEMS_MAX) };
+      for (let from = 0; from < removed.length; from += BATCH_ITEMS_MAX) {
+        const piece: NameChange = { put: [], removed: removed.slice(from, from + BATCH_ITEMS_MAX) };
         post({ type: "names", text: JSON.stringify(piece) });
       }
     },

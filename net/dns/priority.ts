@@ -8,7 +8,7 @@ const CALLER = 0;
 /**
  * Sets the nice value of the calling thread. Does nothing if the process lacks the privilege or glibc is unavailable.
  */
-export function preferThisThread(nice: number): void {
+export function setThreadNice(nice: number): void {
   try {
     const libc = dlopen("libc.so.6", {
       setpriority: { args: [FFIType.i32, FFIType.u32, FFIType.i32], returns: FFIType.i32 },

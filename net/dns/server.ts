@@ -10,20 +10,20 @@ import type { NameTable } from "../endpoints/name-table.ts";
 import { answerQuestion } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
 import { createContainerResolver, type FindNamespace } from "./container-resolver.ts";
-import { allowedResolvers, askerAt, engineResolver, isForEngine } from "./forwarding.ts";
+import { allowedResolvers, dnsClientAt, engineResolver, isForEngine } from "./forwarding.ts";
 import type { PlainContainers } from "./plain-containers.ts";
 import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
 
 const BIND_RETRY_MS = 1_000;
 const TCP_CONNECTIONS_MAX = 256;
 /** Per-client limit, so that one container cannot use up all connections. */
-const TCP_CONNECTIONS_OF_ASKER_MAX = 32;
+const TCP_CONNECTIONS_PER_CLIENT_MAX = 32;
 const TCP_IDLE_MS = 10_000;
 /** A connection is closed if it has more queries than this waiting for upstream servers. */
 const TCP_PENDING_MAX = 16;
 
 /** Timeout for forwarded queries of single-label names. */
-const BARE_TIMEOUT_MS = 1_500;
+const SINGLE_LABEL_TIMEOUT_MS = 1_500;
 
 export type DnsCounts = { asked: number; forwarded: number; malformed: number; failed: number };
 
@@ -98,9 +98,9 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
     new Promise<Server>((resolve, reject) => {
       const countOf = new Map<string, number>();
       const server = createServer((socket) => {
-        const asker = askerOf(socket);
+        const asker = clientAddressOf(socket);
         const count = countOf.get(asker) ?? 0;
-        if (count >= TCP_CONNECTIONS_OF_ASKER_MAX) {
+        if (count >= TCP_CONNECTIONS_PER_CLIENT_MAX) {
           socket.destroy();
           return;
         }
@@ -203,7 +203,7 @@ function createResponder(
       return undefined;
     }
     counts.asked += 1;
-    const asker = askerAt(names, source, gateway, containers?.at(source));
+    const asker = dnsClientAt(names, source, gateway, containers?.at(source));
     const answer = answerQuestion(query.question, names, source, Math.random, asker.networks);
     const ask = (chosen: Resolver[] | "none" | undefined) =>
       chosen === "none"
@@ -225,7 +225,7 @@ function createResponder(
     const asked = ask(allowedResolvers(names, asker));
     if (!answer.isBare) return orFailure(query, transport, asked);
     // The name is usually a service that does not exist yet, so do not make the client wait for every upstream timeout.
-    const late = Bun.sleep(BARE_TIMEOUT_MS).then(() => undefined);
+    const late = Bun.sleep(SINGLE_LABEL_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
     return Promise.race([asked, late]).then((found) =>
       isSuccess(found)
@@ -266,7 +266,7 @@ function isSuccess(answer: Uint8Array | undefined): answer is Uint8Array {
   return answer !== undefined && ((answer[3] ?? 0) & 0xf) === 0;
 }
 
-function askerOf({ remoteAddress = "" }: Socket): string {
+function clientAddressOf({ remoteAddress = "" }: Socket): string {
   return remoteAddress.replace(/^::ffff:/, "");
 }
 

@@ -8,11 +8,11 @@
 import { randomInt } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { connect } from "node:net";
-import { type AskInContainer, createContainerResolver } from "./container-resolver.ts";
+import { type QueryInContainer, createContainerResolver } from "./container-resolver.ts";
 
 const IN_FLIGHT_MAX = 4_096;
 /** Per-client limit, because each query to an unresponsive server holds a slot for seconds. */
-const IN_FLIGHT_OF_ASKER_MAX = 256;
+const IN_FLIGHT_PER_CLIENT_MAX = 256;
 const TRY_TIMEOUT_MS = 2_000;
 const RESOLVERS_MAX = 3;
 /**
@@ -23,7 +23,7 @@ const RESOLV_CONF_AGE_MS = 1_000;
 const TCP_MESSAGE_BYTES_MAX = 65_535;
 
 /** The response codes SERVFAIL and REFUSED (RFC 1035 §4.1.1). As in libnetwork, the next server is tried after them. */
-const REFUSALS = new Set([2, 5]);
+const RETRY_RCODES = new Set([2, 5]);
 
 export type Upstream = {
   /**
@@ -105,7 +105,7 @@ async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
  */
 export function startUpstream(
   resolvers: () => Promise<Resolver[]>,
-  askInContainer: AskInContainer = createContainerResolver(() => undefined),
+  askInContainer: QueryInContainer = createContainerResolver(() => undefined),
 ): Upstream {
   const sockets = new Map<string, { socket: Promise<Socket>; waiting: Map<number, Waiter> }>();
   let inFlight = 0;
@@ -187,7 +187,8 @@ export function startUpstream(
   return {
     ask: async ({ query, transport, asker, chosen }) => {
       const own = inFlightOf.get(asker) ?? 0;
-      if (isStopped || inFlight >= IN_FLIGHT_MAX || own >= IN_FLIGHT_OF_ASKER_MAX) return undefined;
+      if (isStopped || inFlight >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_CLIENT_MAX)
+        return undefined;
       inFlight += 1;
       inFlightOf.set(asker, own + 1);
       let refusal: Uint8Array | undefined;
@@ -195,12 +196,12 @@ export function startUpstream(
         for (const resolver of chosen?.slice(0, RESOLVERS_MAX) ?? (await resolvers())) {
           const { address: server, port, container } = resolver;
           const answer = await (container === undefined
-            ? (transport === "udp" ? askUdp : askTcp)(resolver, query)
+            ? (transport === "udp" ? askUdp : queryTcp)(resolver, query)
             : askInContainer({ container, server, port, query, transport }));
           if (!answer) continue;
           const returned = Buffer.from(answer);
           Buffer.from(query).copy(returned, 0, 0, 2);
-          if (!REFUSALS.has((returned[3] ?? 0) & 0xf)) return returned;
+          if (!RETRY_RCODES.has((returned[3] ?? 0) & 0xf)) return returned;
           refusal ??= returned;
         }
         return refusal;
@@ -243,7 +244,7 @@ function endOfQuestion(bytes: Uint8Array): number | undefined {
   return undefined;
 }
 
-function askTcp(resolver: Resolver, query: Uint8Array): Promise<Uint8Array | undefined> {
+function queryTcp(resolver: Resolver, query: Uint8Array): Promise<Uint8Array | undefined> {
   return new Promise((resolve) => {
     const socket = connect({ host: resolver.address, port: resolver.port });
     let received = Buffer.alloc(0);

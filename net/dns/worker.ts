@@ -14,18 +14,18 @@ import { changeNames, createNameTable, type NameChange } from "../endpoints/name
 import { nameItems } from "../endpoints/name-change.ts";
 import type { FindNamespace } from "./container-resolver.ts";
 import { openPlainContainers, type PlainContainers } from "./plain-containers.ts";
-import { preferThisThread } from "./priority.ts";
+import { setThreadNice } from "./priority.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 import { startDnsServer } from "./server.ts";
 
 /** The longest time spent applying changes before yielding to queries. */
-const TURN_MS = 1;
+const TIME_SLICE_MS = 1;
 /** High priority: a query takes microseconds, but waiting for a CPU on a busy host takes tens of milliseconds. */
 const NICE = -15;
 
 /** Runs the DNS worker in the current thread. Call once, from the worker's entry file. */
 export function startDnsWorker(findNamespace: FindNamespace): void {
-  preferThisThread(NICE);
+  setThreadNice(NICE);
   const names = createNameTable();
   let server: ReturnType<typeof startDnsServer> | undefined;
   let containers: PlainContainers | undefined;
@@ -41,7 +41,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   };
   const takeTurn = () => {
     isTurnDue = false;
-    const endMs = performance.now() + TURN_MS;
+    const endMs = performance.now() + TIME_SLICE_MS;
     let taken = 0;
     while (taken < waiting.length && performance.now() < endMs) {
       const message = waiting[taken];
@@ -75,7 +75,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
     changeNames(names, { put: nameItems(table), removed: [] });
     containers = openPlainContainers(dir);
     server = startDnsServer({ port, names, containers, findNamespace });
-    server.setAddresses(gatewaysHere(table));
+    server.setAddresses(localGateways(table));
     if (waiting.length > 0) soon();
     return { type: "ready", nameCount: names.services.size + names.endpoints.size };
   };
@@ -118,7 +118,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
 }
 
 /** Returns the gateways whose bridges survive from the previous run. The mesh sends the full list later. */
-function gatewaysHere(table: MeshTable): string[] {
+function localGateways(table: MeshTable): string[] {
   const here = new Set(
     Object.values(networkInterfaces()).flatMap((device) => device?.map((one) => one.address) ?? []),
   );

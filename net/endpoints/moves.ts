@@ -6,19 +6,19 @@ import type { AssignmentItem, Peer } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
 
-export type Move = { nodeId: NodeId; dataPathAddr: string };
+export type AddressChange = { nodeId: NodeId; dataPathAddr: string };
 
-export type Moves = {
+export type AddressOverrides = {
   /** Records a reported address and returns the resulting table updates, if any. */
-  take(table: MeshTable, move: Move): AssignmentItem[];
+  record(table: MeshTable, move: AddressChange): AssignmentItem[];
   /** Replaces outdated peer addresses in a change from the managers with the reported addresses. */
   correct<T extends AssignmentsChange>(change: T): T;
   /** Drops all overrides except this node's own, and returns the updates that restore the managers' addresses. */
-  end(table: MeshTable, selfId: NodeId | undefined): AssignmentItem[];
+  clear(table: MeshTable, selfId: NodeId | undefined): AssignmentItem[];
 };
 
 /** Creates a tracker without overrides. */
-export function createMoves(): Moves {
+export function createAddressOverrides(): AddressOverrides {
   /** For each node, the managers' address at the time of the move, and the reported address. */
   const moved = new Map<NodeId, { before: string; now: string }>();
   const correctItem = (item: AssignmentItem): AssignmentItem => {
@@ -30,7 +30,7 @@ export function createMoves(): Moves {
     return item;
   };
   return {
-    take: (table, { nodeId, dataPathAddr: now }) => {
+    record: (table, { nodeId, dataPathAddr: now }) => {
       const peer = table.peers.get(`peer/${nodeId}`);
       if (!peer || peer.dataPathAddr === now) return [];
       const before = moved.get(nodeId)?.before ?? peer.dataPathAddr;
@@ -40,7 +40,7 @@ export function createMoves(): Moves {
     },
     correct: (change) =>
       moved.size === 0 ? change : { ...change, put: change.put.map(correctItem) },
-    end: (table, selfId) =>
+    clear: (table, selfId) =>
       [...moved].flatMap(([nodeId, { before }]) => {
         if (nodeId === selfId) return [];
         moved.delete(nodeId);

@@ -8,8 +8,8 @@ import { unreachable } from "../../core/assert.ts";
 import type { NetworkId } from "../../core/ids.ts";
 import {
   type Addresses,
-  type Leg,
-  legsOf,
+  type NetworkAddress,
+  addressesOf,
   type NetworkNames,
   ownersOf,
   type ServiceRecord,
@@ -98,7 +98,7 @@ function resolveOwners(network: NetworkNames, name: string, owners: readonly Own
 function resolveOwner(owner: Owner, id: NetworkId): FoundName {
   switch (owner.kind) {
     case "endpoint":
-      return { ...addressesOn(legsOf(owner), id), isList: false };
+      return { ...addressesOn(addressesOf(owner), id), isList: false };
     case "tasks":
       return { ...listedTasks(owner, id), isList: true };
     case "slot": {
@@ -106,7 +106,7 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
       const tasks = [...owner.group.tasks].filter(
         (task) => !task.isOutOfSlot && task.name.startsWith(prefix),
       );
-      return { ...addressesOn(tasks.flatMap(legsOf), id), isList: true };
+      return { ...addressesOn(tasks.flatMap(addressesOf), id), isList: true };
     }
     case "service": {
       const { mode, virtualIps } = owner.body;
@@ -121,7 +121,7 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
   }
 }
 
-function addressesOn(legs: readonly Leg[], id: NetworkId): Addresses {
+function addressesOn(legs: readonly NetworkAddress[], id: NetworkId): Addresses {
   const found: Addresses = { v4: [], v6: [] };
   for (const leg of legs) {
     if (leg.networkId !== id) continue;
@@ -134,7 +134,10 @@ function addressesOn(legs: readonly Leg[], id: NetworkId): Addresses {
 function listedTasks(group: TaskGroup, id: NetworkId): Addresses {
   const known = group.listed?.get(id);
   if (known) return known;
-  const found = addressesOn([...group.tasks].filter((task) => task.isListed).flatMap(legsOf), id);
+  const found = addressesOn(
+    [...group.tasks].filter((task) => task.isListed).flatMap(addressesOf),
+    id,
+  );
   group.listed ??= new Map();
   group.listed.set(id, found);
   return found;

@@ -45,7 +45,7 @@ export type NameKind = keyof NameBodies;
 export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodies[K] } }[NameKind];
 export type NameChange = { put: NameItem[]; removed: string[] };
 
-export type Leg = { networkId: NetworkId; address: string; address6?: string };
+export type NetworkAddress = { networkId: NetworkId; address: string; address6?: string };
 /** A task's record. There are many, so each uses few objects to keep garbage collection fast. */
 export type EndpointRecord = {
   kind: "endpoint";
@@ -53,7 +53,7 @@ export type EndpointRecord = {
   name: string;
   group: TaskGroup;
   /** The task's network attachments. A single attachment, the usual case, is stored without an array. */
-  legs: Leg | Leg[];
+  legs: NetworkAddress | NetworkAddress[];
   aliases: string[] | undefined;
   hostnames: string[] | undefined;
   isListed: boolean;
@@ -65,7 +65,7 @@ export type ServiceRecord = {
   body: NameBodies["service"];
   group: TaskGroup;
   /** The networks that have the service's names: those where it has a virtual IP, an alias or a task. */
-  places: NetworkId[];
+  networkIds: NetworkId[];
 };
 /** The tasks of one service: `tasks.<service>`. */
 export type TaskGroup = {
@@ -73,7 +73,7 @@ export type TaskGroup = {
   serviceId: ServiceId;
   tasks: Set<EndpointRecord>;
   /** The number of tasks on each network. */
-  legCounts: Map<NetworkId, number>;
+  taskCounts: Map<NetworkId, number>;
   /** A cache of the listed tasks' addresses by network, cleared on every change. */
   listed: Map<NetworkId, Addresses> | undefined;
   /** The records with this service ID. There is normally one, and briefly more during an update. */
@@ -246,7 +246,7 @@ function groupOf(table: NameTable, serviceId: ServiceId): TaskGroup {
     kind: "tasks",
     serviceId,
     tasks: new Set(),
-    legCounts: new Map(),
+    taskCounts: new Map(),
     listed: undefined,
     services: [],
   };
@@ -258,14 +258,14 @@ function forgetEmptyGroup(table: NameTable, group: TaskGroup): void {
   if (group.tasks.size === 0 && group.services.length === 0) table.groups.delete(group.serviceId);
 }
 
-function forAddresses(legs: readonly Leg[], visit: (address: string) => void): void {
+function forAddresses(legs: readonly NetworkAddress[], visit: (address: string) => void): void {
   for (const { address, address6 } of legs) {
     visit(address);
     if (address6 !== undefined) visit(address6);
   }
 }
 
-export function legsOf({ legs }: EndpointRecord): readonly Leg[] {
+export function addressesOf({ legs }: EndpointRecord): readonly NetworkAddress[] {
   return Array.isArray(legs) ? legs : [legs];
 }
 
@@ -278,7 +278,7 @@ function forEndpointNames(
   const all = record.aliases
     ? new Set([own, ...record.aliases.map((alias) => alias.toLowerCase())])
     : [own];
-  for (const { networkId } of legsOf(record)) for (const name of all) visit(networkId, name);
+  for (const { networkId } of addressesOf(record)) for (const name of all) visit(networkId, name);
 }
 
 function forHostnames(
@@ -287,7 +287,7 @@ function forHostnames(
   visit: typeof addOwner<EndpointRecord>,
 ): void {
   if (!record.isListed || !record.hostnames) return;
-  for (const { networkId } of legsOf(record)) {
+  for (const { networkId } of addressesOf(record)) {
     const { hosts } = networkOf(table, networkId);
     for (const name of record.hostnames) visit(hosts, name.toLowerCase(), record);
   }
@@ -319,21 +319,21 @@ function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]
   forAddresses(legs, (address) => addOwner(table.byAddress, address, record));
   group.tasks.add(record);
   group.listed = undefined;
-  countLegs(table, group, legs, 1);
+  countAddresses(table, group, legs, 1);
 }
 
 function removeEndpoint(table: NameTable, key: string): void {
   const record = table.endpoints.get(key);
   if (!record) return;
   const { group } = record;
-  const legs = legsOf(record);
+  const legs = addressesOf(record);
   table.endpoints.delete(key);
   forHostnames(table, record, removeOwner);
   forEndpointNames(record, (id, name) => removeSource(table, id, name, record));
   forAddresses(legs, (address) => removeOwner(table.byAddress, address, record));
   group.tasks.delete(record);
   group.listed = undefined;
-  countLegs(table, group, legs, -1);
+  countAddresses(table, group, legs, -1);
   forgetEmptyGroup(table, group);
 }
 
@@ -348,35 +348,40 @@ function removeSource(table: NameTable, id: NetworkId, name: string, source: Sou
  * Updates the task count per network. A service's names are added to a network with its first task there, and removed
  * with the last.
  */
-function countLegs(table: NameTable, group: TaskGroup, legs: readonly Leg[], step: 1 | -1): void {
+function countAddresses(
+  table: NameTable,
+  group: TaskGroup,
+  legs: readonly NetworkAddress[],
+  step: 1 | -1,
+): void {
   let isPlaced = true;
   for (const { networkId } of legs) {
-    const count = (group.legCounts.get(networkId) ?? 0) + step;
-    if (count === 0) group.legCounts.delete(networkId);
-    else group.legCounts.set(networkId, count);
+    const count = (group.taskCounts.get(networkId) ?? 0) + step;
+    if (count === 0) group.taskCounts.delete(networkId);
+    else group.taskCounts.set(networkId, count);
     if (count === 0 || (step === 1 && count === 1)) isPlaced = false;
   }
   if (isPlaced) return;
   for (const service of group.services) {
-    unplaceService(table, service);
-    placeService(table, service);
+    removeServiceNames(table, service);
+    addServiceNames(table, service);
   }
 }
 
 function addService(table: NameTable, key: string, body: NameBodies["service"]): void {
   const group = groupOf(table, body.serviceId);
-  const record: ServiceRecord = { kind: "service", key, body, group, places: [] };
+  const record: ServiceRecord = { kind: "service", key, body, group, networkIds: [] };
   group.services.push(record);
   table.services.set(key, record);
   forAddresses(body.virtualIps, (address) => addOwner(table.byAddress, address, record));
-  placeService(table, record);
+  addServiceNames(table, record);
 }
 
 function removeService(table: NameTable, key: string): void {
   const record = table.services.get(key);
   if (!record) return;
   table.services.delete(key);
-  unplaceService(table, record);
+  removeServiceNames(table, record);
   forAddresses(record.body.virtualIps, (address) => removeOwner(table.byAddress, address, record));
   record.group.services = record.group.services.filter((other) => other !== record);
   forgetEmptyGroup(table, record.group);
@@ -388,11 +393,11 @@ function ownNames({ body }: ServiceRecord, id: NetworkId): Set<string> {
   return new Set(all.map((name) => name.toLowerCase()));
 }
 
-function placeService(table: NameTable, record: ServiceRecord): void {
+function addServiceNames(table: NameTable, record: ServiceRecord): void {
   const { body, group } = record;
   const ids = [...body.virtualIps, ...body.aliases].map((leg) => leg.networkId);
-  record.places = [...new Set([...ids, ...group.legCounts.keys()])];
-  for (const id of record.places) {
+  record.networkIds = [...new Set([...ids, ...group.taskCounts.keys()])];
+  for (const id of record.networkIds) {
     const { sources } = networkOf(table, id);
     for (const name of ownNames(record, id)) {
       addOwner<Source>(sources, name, record);
@@ -401,14 +406,14 @@ function placeService(table: NameTable, record: ServiceRecord): void {
   }
 }
 
-function unplaceService(table: NameTable, record: ServiceRecord): void {
-  for (const id of record.places) {
+function removeServiceNames(table: NameTable, record: ServiceRecord): void {
+  for (const id of record.networkIds) {
     for (const name of ownNames(record, id)) {
       removeSource(table, id, name, record);
       removeSource(table, id, `tasks.${name}`, record.group);
     }
   }
-  record.places = [];
+  record.networkIds = [];
 }
 
 function removeResolver(table: NameTable, key: string): void {
@@ -455,11 +460,11 @@ export function ownerOn(
   network: NetworkNames,
   address: string,
 ): string | undefined {
-  const isHere = (leg: Leg) =>
+  const isHere = (leg: NetworkAddress) =>
     leg.networkId === network.id && (leg.address === address || leg.address6 === address);
   let owner: EndpointRecord | ServiceRecord | undefined;
   for (const one of ownersOf(table.byAddress, address)) {
-    const legs = one.kind === "endpoint" ? legsOf(one) : one.body.virtualIps;
+    const legs = one.kind === "endpoint" ? addressesOf(one) : one.body.virtualIps;
     if (legs.some(isHere) && (!owner || one.key > owner.key)) owner = one;
   }
   if (!owner) return undefined;

@@ -7,24 +7,24 @@ import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
 
 /** A node's report. `taskIds` lists its ready tasks, or is `silent` if the node is unreachable. */
-export type ServingWord = {
+export type ReadinessReport = {
   nodeId: NodeId;
   taskIds: readonly string[] | "silent";
   /** Tasks that have started but do not listen yet. DNS lists them so that they can find each other. */
   awaitingIds?: readonly string[];
 };
 
-export type ServingWords = {
+export type ReadinessOverrides = {
   /** Records a report and returns the resulting table updates. */
-  take(table: MeshTable, word: ServingWord): AssignmentItem[];
+  record(table: MeshTable, word: ReadinessReport): AssignmentItem[];
   /** Discards the overrides that a change from the managers supersedes. */
-  managersTold(change: AssignmentsChange): void;
+  onAssignments(change: AssignmentsChange): void;
   /** Drops all overrides and returns the updates that restore the managers' state. */
-  end(): AssignmentItem[];
+  clear(): AssignmentItem[];
 };
 
 /** Creates a tracker without reports. */
-export function createServingWords(): ServingWords {
+export function createReadinessOverrides(): ReadinessOverrides {
   /** The managers' version of each overridden endpoint, by key. */
   const managers = new Map<string, EndpointEntry>();
   /** Each node's last report and whether it is reachable. Cleared when the managers update one of its tasks. */
@@ -33,7 +33,7 @@ export function createServingWords(): ServingWords {
     { serving?: ReadonlySet<string>; awaiting?: ReadonlySet<string>; isSilent: boolean }
   >();
   return {
-    take: (table, { nodeId, taskIds, awaitingIds }) => {
+    record: (table, { nodeId, taskIds, awaitingIds }) => {
       if (taskIds === "silent") words.set(nodeId, { ...words.get(nodeId), isSilent: true });
       else
         words.set(nodeId, {
@@ -71,7 +71,7 @@ export function createServingWords(): ServingWords {
       }
       return put;
     },
-    managersTold: ({ isComplete, put, removed }) => {
+    onAssignments: ({ isComplete, put, removed }) => {
       if (isComplete) {
         managers.clear();
         words.clear();
@@ -82,7 +82,7 @@ export function createServingWords(): ServingWords {
       }
       for (const key of removed) managers.delete(key);
     },
-    end: () => {
+    clear: () => {
       const put = [...managers].map(([key, body]) => ({ key, kind: "endpoint" as const, body }));
       managers.clear();
       words.clear();

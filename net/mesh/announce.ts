@@ -40,7 +40,7 @@ const ANNOUNCEMENTS_MAX = 1_024;
 /**
  * Announcements are repeated after this delay, because the kernel ignores an ARP update within a second of the last.
  */
-const AGAIN_MS = 1_200;
+const REPEAT_DELAY_MS = 1_200;
 
 type Bridge<T> = { first: T; last: T; deviceIndex: number; mac: string };
 
@@ -190,7 +190,7 @@ export function startAnnouncer(namespacePath?: string): Announcer {
       const timer = setTimeout(() => {
         timers.delete(timer);
         send(some);
-      }, AGAIN_MS);
+      }, REPEAT_DELAY_MS);
       timers.add(timer);
     },
     stop: () => {

@@ -2,10 +2,10 @@
  * Publishes name changes to the DNS thread. A service is held back until this node load-balances its virtual IP. Tasks
  * are published at once, because their routes exist before they become ready.
  */
-import type { NameService } from "../dns/link.ts";
+import type { DnsLink } from "../dns/link.ts";
 import type { NameChange, NameItem } from "../endpoints/name-table.ts";
 
-export type NameTeller = {
+export type DnsPublisher = {
   /** Publishes a change, except for services, which are held back. */
   change(change: NameChange): void;
   /** Returns the services that are held back. Call this before a round and pass the result to `balanced` afterwards. */
@@ -14,7 +14,7 @@ export type NameTeller = {
 };
 
 /** Creates the publisher. It does nothing if `dns` is undefined. */
-export function tellNames(dns: NameService | undefined): NameTeller {
+export function createDnsPublisher(dns: DnsLink | undefined): DnsPublisher {
   const unbalanced = new Map<string, NameItem>();
   return {
     change: ({ put, removed }) => {

@@ -52,7 +52,7 @@ const ENOENT = 2;
 
 const FLOWS_MAX = 65_536;
 /** Up to this many addresses are queried individually. For more, the whole table is dumped. */
-const QUESTIONS_MAX = 8;
+const FILTERED_DUMPS_MAX = 8;
 /** The number of deletions per netlink datagram. The code yields to the event loop after each datagram. */
 const DELETIONS_AT_ONCE = 64;
 /** A dump yields to the event loop after this many datagrams of up to 32 KiB. */
@@ -66,16 +66,16 @@ export type Flows = {
    */
   find(addresses: ReadonlySet<string>): Promise<Flow[]>;
   /** Returns the flows with the given original destinations. Scans all flows of the address family. */
-  findAsked(wanted: Asked): Promise<Flow[]>;
+  findByDestination(wanted: FlowQuery): Promise<Flow[]>;
   /** Deletes the flows that still exist and returns how many it deleted. */
-  forget(found: readonly Flow[]): Promise<number>;
+  delete(found: readonly Flow[]): Promise<number>;
   /** Returns the reply source addresses of all IPv4 flows with DNAT. Scans the whole table. */
   translatedSources(): Promise<Set<string>>;
   /** Waits for pending requests and closes the socket. */
   close(): Promise<void>;
 };
 
-export type Asked = {
+export type FlowQuery = {
   family: Family;
   /** Destination addresses, formatted by `addressDigits`. */
   addresses: ReadonlySet<string>;
@@ -179,7 +179,7 @@ export function kernelFlows(namespacePath?: string): Flows {
         if (answer.sequence !== sequence) continue;
         if (answer.type === NLMSG_DONE) return;
         if (answer.type === NLMSG_ERROR)
-          throw refused("list conntrack entries", errorNumber(answer));
+          throw netlinkError("list conntrack entries", errorNumber(answer));
         const flow = parseFlow(family, answer.payload.subarray(4));
         if (flow) see(flow);
       }
@@ -206,7 +206,7 @@ export function kernelFlows(namespacePath?: string): Flows {
           const error = errorNumber(answer);
           if (error === 0) count += 1;
           // ENOENT means that the flow has expired or was replaced.
-          else if (error !== ENOENT) throw refused("delete a conntrack entry", error);
+          else if (error !== ENOENT) throw netlinkError("delete a conntrack entry", error);
         }
       }
       await new Promise((go) => setImmediate(go));
@@ -224,7 +224,7 @@ export function kernelFlows(namespacePath?: string): Flows {
               .filter((address) => isIpv6(address) === (family === "ipv6"))
               .map((address) => addressDigits(family, address)),
           );
-          for (const question of questionsFor(family, wanted)) {
+          for (const question of dumpFilters(family, wanted)) {
             await list(from, family, question, (flow) => {
               if (wanted.has(flow.replySource) && found.length < FLOWS_MAX) found.push(flow);
             });
@@ -232,7 +232,7 @@ export function kernelFlows(namespacePath?: string): Flows {
         }
         return found;
       }),
-    findAsked: ({ family, addresses, ports, services, isTranslated }) =>
+    findByDestination: ({ family, addresses, ports, services, isTranslated }) =>
       inTurn(async (from) => {
         const found: Flow[] = [];
         await list(from, family, Buffer.alloc(0), (flow) => {
@@ -245,7 +245,7 @@ export function kernelFlows(namespacePath?: string): Flows {
         });
         return found;
       }),
-    forget: (found) => inTurn((from) => deleteAll(from, found)),
+    delete: (found) => inTurn((from) => deleteAll(from, found)),
     translatedSources: () =>
       inTurn(async (from) => {
         const digits = new Set<string>();
@@ -265,9 +265,9 @@ export function kernelFlows(namespacePath?: string): Flows {
  * Returns the dump filters for these addresses. Linux 5.8 and later can filter in the kernel, at a tenth of the cost of
  * a full dump. IPv6 uses no filter, because kernels up to at least 6.18 omit exactly the matching flows.
  */
-function questionsFor(family: Family, wanted: ReadonlySet<string>): Buffer[] {
+function dumpFilters(family: Family, wanted: ReadonlySet<string>): Buffer[] {
   if (wanted.size === 0) return [];
-  if (family !== "ipv4" || wanted.size > QUESTIONS_MAX) return [Buffer.alloc(0)];
+  if (family !== "ipv4" || wanted.size > FILTERED_DUMPS_MAX) return [Buffer.alloc(0)];
   return [...wanted].map((digits) => {
     const source = attribute(SOURCE_ATTRIBUTE[family], Buffer.from(digits, "hex"));
     return Buffer.concat([
@@ -282,7 +282,7 @@ export function flowSource({ family, replySource }: Flow): string {
   return formatDigits(family, replySource);
 }
 
-function refused(what: string, error: number): ClusterError {
+function netlinkError(what: string, error: number): ClusterError {
   return new ClusterError("unavailable", `Failed to ${what} over netlink: errno ${error}`);
 }
 

@@ -8,36 +8,36 @@
 import type { RunningBackend } from "./backends/running.ts";
 import type { Encryption } from "./encryption/encryption.ts";
 import { changedRouting } from "./kernel/diff.ts";
-import { addCounts, type Counts } from "./kernel/drift.ts";
-import { encryptionInputRules, passageRule, WHEREABOUTS_RULE } from "./kernel/firewall.ts";
+import { addCounts, type DriftCounts } from "./kernel/drift.ts";
+import { encryptionInputRules, natTunnelRule, PEER_DISCOVERY_RULE } from "./kernel/firewall.ts";
 import type { Interface } from "./kernel/observe.ts";
 import type { MeshPlan } from "./plan/plan.ts";
 import type { Routing } from "./routing.ts";
 
-export type KernelKeeper = {
+export type KernelReconciler = {
   applied(): MeshPlan | undefined;
   /** Applies the plan. Takes the interfaces that it was planned for and returns the interfaces after the update. */
   apply(plan: MeshPlan, interfaces: Interface[]): Promise<Interface[]>;
   /** Repairs drift from the applied plan and returns the number of repairs by kind. */
-  mend(plan: MeshPlan, interfaces: Interface[]): Promise<Counts>;
+  repair(plan: MeshPlan, interfaces: Interface[]): Promise<DriftCounts>;
   /** Marks the kernel's state as unknown, for example after a backend switch or a wipe. */
   forget(): void;
 };
 
-type Parts = {
+type KernelReconcilerDeps = {
   routing: Routing;
   backend: RunningBackend;
   encryption: Encryption;
   /** Docker may still be adding the rules for a new bridge. */
   isEngineBusy(): boolean;
   /** No manager is reachable. */
-  isAlone(): boolean;
+  isOffline(): boolean;
 };
 
 /** Creates the reconciler. The kernel's state is initially unknown. */
-export function keepKernel(parts: Parts): KernelKeeper {
+export function createKernelReconciler(parts: KernelReconcilerDeps): KernelReconciler {
   const { routing, backend, encryption } = parts;
-  const firewall = keepFirewall(parts);
+  const firewall = createFirewallReconciler(parts);
   let applied: MeshPlan | undefined;
   let settledDevices = "";
 
@@ -66,16 +66,16 @@ export function keepKernel(parts: Parts): KernelKeeper {
       const interfaces = isLinkNew ? await routing.interfaces() : before;
       const devices = deviceKey(plan, interfaces);
       if (devices !== settledDevices) {
-        await routing.mendSysctls(plan, interfaces);
-        await routing.mendPorts();
+        await routing.repairSysctls(plan, interfaces);
+        await routing.repairPorts();
         settledDevices = devices;
       }
       await encryption.end(plan.encryption);
       applied = plan;
       return interfaces;
     },
-    mend: async (plan, before) => {
-      const counts: Counts = {};
+    repair: async (plan, before) => {
+      const counts: DriftCounts = {};
       const encrypted = await encryption.begin(plan.encryption, before, true);
       const found = await routing.observe(plan.ipv6 !== undefined);
       applied = undefined;
@@ -87,8 +87,8 @@ export function keepKernel(parts: Parts): KernelKeeper {
       counts.iptables = await firewall.mend(plan, before);
       const isLinkNew = mended.link || encrypted.isLinkNew;
       const interfaces = isLinkNew ? await routing.interfaces() : before;
-      counts.sysctl = await routing.mendSysctls(plan, interfaces);
-      counts.hairpin = await routing.mendPorts();
+      counts.sysctl = await routing.repairSysctls(plan, interfaces);
+      counts.hairpin = await routing.repairPorts();
       settledDevices = deviceKey(plan, interfaces);
       await encryption.end(plan.encryption);
       applied = plan;
@@ -106,7 +106,12 @@ export function keepKernel(parts: Parts): KernelKeeper {
 const ENGINE_RULES_MS = 10_000;
 
 /** Maintains shoal's accept rules, and their position, in the iptables chains shared with Docker and other software. */
-function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
+function createFirewallReconciler({
+  routing,
+  backend,
+  isEngineBusy,
+  isOffline: isAlone,
+}: KernelReconcilerDeps) {
   /** The conditions for which the rules were last written. */
   let made:
     | { hasIpv6: boolean; hasEncryption: boolean; isAlone: boolean; isHeard: boolean }
@@ -115,10 +120,10 @@ function keepFirewall({ routing, backend, isEngineBusy, isAlone }: Parts) {
   let knownBridges = new Set<number>();
   let bridgeSeenMs = Number.NEGATIVE_INFINITY;
   const mend = ({ filter, ipv6, passage }: MeshPlan) =>
-    routing.mendFirewall(filter.dataPathPort, backend.current().inputRules, ipv6 !== undefined, [
+    routing.repairFirewall(filter.dataPathPort, backend.current().inputRules, ipv6 !== undefined, [
       ...encryptionInputRules(filter.encryptedPort),
-      ...(isAlone() ? [WHEREABOUTS_RULE] : []),
-      ...(passage?.isHeard ? [passageRule(filter.dataPathPort)] : []),
+      ...(isAlone() ? [PEER_DISCOVERY_RULE] : []),
+      ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
     ]);
   return {
     /** Updates the rules if the new plan needs different ones. */

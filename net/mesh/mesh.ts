@@ -8,10 +8,10 @@
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
-import type { NameService } from "../dns/link.ts";
+import type { DnsLink } from "../dns/link.ts";
 import { changeTable } from "../endpoints/name-change.ts";
-import type { Move } from "../endpoints/moves.ts";
-import type { ServingWord } from "../endpoints/serving.ts";
+import type { AddressChange } from "../endpoints/moves.ts";
+import type { ReadinessReport } from "../endpoints/serving.ts";
 import { type AssignmentsChange, loadTable, removeTable } from "../endpoints/table.ts";
 import {
   type BackendName,
@@ -25,16 +25,16 @@ import { startBackend } from "./backends/running.ts";
 import { type Encryption, startEncryption } from "./encryption/encryption.ts";
 import { kernelFlows } from "./flows.ts";
 import { watchHost } from "./host-watch.ts";
-import { keepKernel } from "./kernel-reconciler.ts";
-import { tellNames } from "./dns-publisher.ts";
+import { createKernelReconciler } from "./kernel-reconciler.ts";
+import { createDnsPublisher } from "./dns-publisher.ts";
 import { createOfflineUpdates } from "./offline-updates.ts";
 import type { MeshOutput } from "./protocol.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
 import { createRounds } from "./rounds.ts";
 import { kernelRouting } from "./routing.ts";
-import { forgetStaleFlows } from "./stale-flows.ts";
-import { keepTableFile } from "./table-file.ts";
+import { createStaleFlowCleaner } from "./stale-flows.ts";
+import { createTableSaver } from "./table-file.ts";
 
 export type MeshOptions = {
   /** The directory where the endpoint table is saved. */
@@ -48,7 +48,7 @@ export type MeshOptions = {
   namespacePath?: string;
   balance?: "random" | "increment";
   /** The DNS server, which receives names and listen addresses. If absent, DNS is not served. */
-  dns?: NameService;
+  dns?: DnsLink;
   /** Called at startup and on each change with the encryption state to report to the managers. */
   onEncryption?(encryption: NodeEncryption): void;
   checkPeriodMs?: number;
@@ -80,11 +80,11 @@ export type Mesh = {
    */
   serving(
     nodeId: string | undefined,
-    taskIds: ServingWord["taskIds"],
+    taskIds: ReadinessReport["taskIds"],
     awaitingIds?: readonly string[],
   ): void;
   /** Records a new address that a node reports for itself. */
-  moved(move: Move): void;
+  moved(move: AddressChange): void;
   /** Signals that the managers are reachable again, so their assignments override the peers' reports. */
   managersBack(): void;
   networksPresent(networkIds: string[]): void;
@@ -126,17 +126,21 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
   // The DNS thread starts from the same file and then receives only differences, so wait for it before overwriting the
   // file.
-  const file = keepTableFile(options.dir, table, () => dns?.settled(), report.fail);
-  const kernel = keepKernel({
+  const file = createTableSaver(options.dir, table, () => dns?.settled(), report.fail);
+  const kernel = createKernelReconciler({
     routing,
     backend,
     encryption,
     isEngineBusy: () => watch.isRecheckDue(),
-    isAlone: () => offline.isOffline(),
+    isOffline: () => offline.isOffline(),
   });
-  const encryptionTeller = tellEncryption(encryption, options.onEncryption, rounds.change);
-  const names = tellNames(dns);
-  const staleFlows = forgetStaleFlows(flows, (message) =>
+  const encryptionTeller = createEncryptionReporter(
+    encryption,
+    options.onEncryption,
+    rounds.change,
+  );
+  const names = createDnsPublisher(dns);
+  const staleFlows = createStaleFlowCleaner(flows, (message) =>
     notify({ type: "apply-failed", message }),
   );
   const reconciler = createReconciler({
@@ -165,7 +169,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     onDevice: rounds.change,
     onPorts: () =>
       void rounds.add("ports", async () => {
-        if (kernel.applied()) await routing.mendPorts();
+        if (kernel.applied()) await routing.repairPorts();
       }),
     check: () => void check(),
   });
@@ -271,7 +275,7 @@ function meshStatus(backend: MeshBackend, report: Report): MeshStatus {
 }
 
 /** Reports changes of the encryption state, and schedules a round when encryption has delayed work. */
-function tellEncryption(
+function createEncryptionReporter(
   encryption: Encryption,
   onChange: MeshOptions["onEncryption"],
   startRound: () => void,
@@ -280,12 +284,12 @@ function tellEncryption(
   let timer: Timer | undefined;
   return {
     tell: () => {
-      const now = encryption.told();
+      const now = encryption.reportedState();
       const text = JSON.stringify(now);
       if (text !== told) onChange?.(now);
       told = text;
       // Encryption may be waiting for a backoff to end, or for peers to receive a new generation.
-      const waitMs = encryption.againInMs();
+      const waitMs = encryption.nextRoundInMs();
       clearTimeout(timer);
       if (waitMs !== undefined) timer = setTimeout(startRound, waitMs);
     },

@@ -3,8 +3,8 @@
  * each other directly. The managers' assignments take precedence again after the node reconnects.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
-import { createMoves, type Move } from "../endpoints/moves.ts";
-import { createServingWords, type ServingWord } from "../endpoints/serving.ts";
+import { createAddressOverrides, type AddressChange } from "../endpoints/moves.ts";
+import { createReadinessOverrides, type ReadinessReport } from "../endpoints/serving.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
 
 /** How long after reconnecting to keep the addresses that peers reported, so that the managers can learn them too. */
@@ -16,8 +16,8 @@ export function createOfflineUpdates(
   updateTable: (change: AssignmentsChange) => boolean,
   scheduleRound: () => void,
 ) {
-  const readyTasks = createServingWords();
-  const moves = createMoves();
+  const readyTasks = createReadinessOverrides();
+  const moves = createAddressOverrides();
   let movesTimer: Timer | undefined;
   let isOffline = false;
 
@@ -37,26 +37,26 @@ export function createOfflineUpdates(
     /** Records assignments from the managers and returns them with the peer addresses that are known to be newer. */
     fromManagers: <Change extends AssignmentsChange>(given: Change): Change => {
       const change = moves.correct(given);
-      readyTasks.managersTold(change);
+      readyTasks.onAssignments(change);
       return change;
     },
     serving: (
       nodeId: string | undefined,
-      taskIds: ServingWord["taskIds"],
+      taskIds: ReadinessReport["taskIds"],
       awaitingIds: readonly string[] = [],
     ) => {
       // This node reports its own tasks only while no manager is reachable.
       if (nodeId === undefined) setOffline(true);
       const reporterId = nodeId ?? table.settings?.nodeId;
       if (reporterId === undefined) return;
-      putItems(readyTasks.take(table, { nodeId: reporterId, taskIds, awaitingIds }));
+      putItems(readyTasks.record(table, { nodeId: reporterId, taskIds, awaitingIds }));
     },
-    moved: (move: Move) => putItems(moves.take(table, move)),
+    moved: (move: AddressChange) => putItems(moves.record(table, move)),
     managersBack: () => {
       setOffline(false);
-      putItems(readyTasks.end());
+      putItems(readyTasks.clear());
       movesTimer = setTimeout(
-        () => putItems(moves.end(table, table.settings?.nodeId)),
+        () => putItems(moves.clear(table, table.settings?.nodeId)),
         MOVES_GRACE_MS,
       );
     },

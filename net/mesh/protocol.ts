@@ -1,10 +1,10 @@
 /** Messages between the main thread and the mesh worker, which programs this node's kernel and DNS. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
-import type { Move } from "../endpoints/moves.ts";
-import type { ServingWord } from "../endpoints/serving.ts";
+import type { AddressChange } from "../endpoints/moves.ts";
+import type { ReadinessReport } from "../endpoints/serving.ts";
 import type { BackendName } from "./backends/backend.ts";
-import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
+import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
 import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
 
 export type MeshInput =
@@ -30,9 +30,9 @@ export type MeshInput =
    * Notification with the ready tasks that a node reports while no manager is reachable. `nodeId` defaults to this
    * node.
    */
-  | ({ type: "serving"; nodeId?: string } & Omit<ServingWord, "nodeId">)
+  | ({ type: "serving"; nodeId?: string } & Omit<ReadinessReport, "nodeId">)
   /** Notification that a node reports a different underlay address than the managers have. */
-  | ({ type: "moved" } & Move)
+  | ({ type: "moved" } & AddressChange)
   /** Notification that the managers are reachable again and have sent their changes, which override peers' reports. */
   | { type: "managers-back" }
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
@@ -50,7 +50,7 @@ export type MeshInput =
   /** Stops the worker and replies `done`. The kernel state remains. */
   | { type: "stop" };
 
-export type MeshAnswer =
+export type MeshResponse =
   | ({ type: "ready" } & Pick<MeshStatus, "backend" | "notes">)
   | ({ type: "status" } & MeshStatus)
   | { type: "connections"; counts: NamedConnectionCount[] }
@@ -64,5 +64,5 @@ export type MeshOutput =
   /** The encryption state to report to the managers, sent at startup and on each change. */
   | { type: "encryption"; encryption: NodeEncryption }
   /** The NAT tunnel's plan has changed. `plan` is absent if no peer needs the tunnel. */
-  | { type: "passage"; plan?: PassagePlan }
+  | { type: "passage"; plan?: NatTunnelPlan }
   | { type: "apply-failed"; message: string };

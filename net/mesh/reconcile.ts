@@ -2,19 +2,19 @@
  * The two kinds of reconciliation round. `apply` plans from the endpoint table and programs the kernel and DNS; `check`
  * compares the kernel with the applied plan and repairs drift. The caller runs one round at a time (`rounds.ts`).
  */
-import type { NameService } from "../dns/link.ts";
+import type { DnsLink } from "../dns/link.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import { announcementsOf, startAnnouncer } from "./announce.ts";
 import type { MeshBackend } from "./backends/backend.ts";
 import type { HostFeatures } from "./backends/probe.ts";
 import type { startBackend } from "./backends/running.ts";
-import type { NameTeller } from "./dns-publisher.ts";
+import type { DnsPublisher } from "./dns-publisher.ts";
 import type { Encryption } from "./encryption/encryption.ts";
-import type { keepKernel } from "./kernel-reconciler.ts";
+import type { createKernelReconciler } from "./kernel-reconciler.ts";
 import type { Interface } from "./kernel/observe.ts";
 import { differenceOf } from "./plan/lists.ts";
 import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
-import type { PassagePlan } from "./plan/nat-tunnel-plan.ts";
+import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
 import { createPlanMemory, type MeshPlan, planMesh } from "./plan/plan.ts";
 import type { MeshOutput } from "./protocol.ts";
 import type { Report } from "./report.ts";
@@ -30,16 +30,16 @@ export type ReconcilerDeps = {
   features: HostFeatures;
   options: {
     notify(output: MeshOutput): void;
-    dns?: NameService;
+    dns?: DnsLink;
     namespacePath?: string;
     balance?: "random" | "increment";
   };
   routing: Routing;
   backend: Awaited<ReturnType<typeof startBackend>>;
   encryption: Encryption;
-  kernel: ReturnType<typeof keepKernel>;
+  kernel: ReturnType<typeof createKernelReconciler>;
   report: Report;
-  names: NameTeller;
+  names: DnsPublisher;
   staleFlows: StaleFlows;
   reportEncryption: () => void;
 };
@@ -80,7 +80,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     const [gone, come] = differenceOf(knownLegs, plan.legs);
     // Local containers may still have the old MAC addresses of these tasks in their neighbour caches.
     announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
-    staleFlows.legsGone(gone);
+    staleFlows.attachmentsRemoved(gone);
     knownLegs = plan.legs;
   };
   /** Stale conntrack entries are swept once, after the first full set of assignments. */
@@ -116,7 +116,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       tellPassage(plan);
       interfaces = await kernel.apply(plan, interfaces);
       staleFlows.served(plan, interfaces);
-      report.wentThrough(backend.current().problem(), plan.conflicts);
+      report.roundCompleted(backend.current().problem(), plan.conflicts);
       if (isSweepDue) await sweepFlows(plan);
     } finally {
       if (plan) noteLegs(plan, interfaces);
@@ -127,7 +127,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     reportApplied(mark);
   };
 
-  let toldPassage: PassagePlan | undefined;
+  let toldPassage: NatTunnelPlan | undefined;
   const tellPassage = ({ passage }: MeshPlan) => {
     if (Bun.deepEquals(passage, toldPassage)) return;
     toldPassage = passage;
@@ -157,11 +157,12 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       await applyRound();
       return;
     }
-    const counts = await kernel.mend(plan, interfaces);
+    const counts = await kernel.repair(plan, interfaces);
     deps.reportEncryption();
-    if (TRANSLATING.some((kind) => (counts[kind] ?? 0) > 0)) staleFlows.mended(plan, interfaces);
+    if (TRANSLATING.some((kind) => (counts[kind] ?? 0) > 0))
+      staleFlows.rulesRepaired(plan, interfaces);
     report.repaired(counts);
-    report.wentThrough(backend.current().problem(), plan.conflicts);
+    report.roundCompleted(backend.current().problem(), plan.conflicts);
   };
 
   return {

@@ -1,14 +1,14 @@
 /** Tracks the mesh's status: the current error, which is notified once, and the repair counts. */
 import { reasonOf } from "../../core/errors.ts";
-import type { Counts } from "./kernel/drift.ts";
+import type { DriftCounts } from "./kernel/drift.ts";
 import type { MeshStatus } from "./mesh.ts";
 import type { MeshOutput } from "./protocol.ts";
 
 export type Report = {
   fail(error: unknown): void;
   /** Records a completed round, with its IPv6 error and skipped entries, if any. */
-  wentThrough(problem: string | undefined, conflicts: readonly string[]): void;
-  repaired(counts: Counts): void;
+  roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
+  repaired(counts: DriftCounts): void;
   status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts">;
 };
 
@@ -25,7 +25,7 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
   };
   return {
     fail,
-    wentThrough: (problem, conflicts) => {
+    roundCompleted: (problem, conflicts) => {
       if (problem !== undefined) fail(new Error(problem));
       else {
         hasConflicts = conflicts.length > 0;

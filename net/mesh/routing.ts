@@ -4,16 +4,16 @@
  * which bridges and ports it has configured, to distinguish new ones from drift.
  */
 import { ClusterError } from "../../core/errors.ts";
-import { commandReaders, complaint, complaintsOf, type RunCommand } from "./backends/backend.ts";
-import { foundDevice } from "./kernel/device.ts";
+import { commandReaders, errorSummary, errorLinesOf, type RunCommand } from "./backends/backend.ts";
+import { observedDevice } from "./kernel/device.ts";
 import {
   diffRouting,
   diffSysctls,
-  foundAddresses6,
+  observedAddresses6,
   type RoutingState,
   type RoutingState6,
 } from "./kernel/diff.ts";
-import type { Counts } from "./kernel/drift.ts";
+import type { DriftCounts } from "./kernel/drift.ts";
 import {
   planFirewall,
   planFirewall6,
@@ -22,7 +22,7 @@ import {
   planRaw,
   planRawRemoval,
 } from "./kernel/firewall.ts";
-import { isBridgeName, MESH_DEVICE, PASSAGE_DEVICE, ROUTE_PROTOCOL } from "./plan/names.ts";
+import { isBridgeName, MESH_DEVICE, NAT_TUNNEL_DEVICE, ROUTE_PROTOCOL } from "./plan/names.ts";
 import {
   type Interface,
   parseForwarding,
@@ -50,12 +50,12 @@ export type Routing = {
    * Applies the plan: adds objects, calls `filter` to update the filter rules, then removes obsolete objects.
    * @throws {ClusterError} unavailable with the first error, after attempting all commands.
    */
-  apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<Counts>;
+  apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<DriftCounts>;
   /** Sets sysctls and bridge flags that differ from the plan. Returns how many had drifted after being set earlier. */
-  mendSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
+  repairSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
   /** Enables hairpin mode on the ports of shoal's bridges. Returns how many had drifted after being set earlier. */
-  mendPorts(): Promise<number>;
-  mendFirewall(
+  repairPorts(): Promise<number>;
+  repairFirewall(
     dataPathPort: number,
     backendRules: readonly string[],
     hasIpv6: boolean,
@@ -104,7 +104,7 @@ export function kernelRouting(run: RunCommand): Routing {
     // These commands return nothing on a kernel without IPv6.
     const rules = parseRules(await readOfDevice(["ip", "-j", "-6", "rule", "show"]));
     const proxies = parseProxies(await readOfDevice(["ip", "-j", "-6", "neigh", "show", "proxy"]));
-    const addresses = foundAddresses6(await interfaces());
+    const addresses = observedAddresses6(await interfaces());
     const lines = [...rules.keys()].map((line) => `rule del ${line}`);
     lines.push(...[...addresses.keys()].map((line) => `addr del ${line}`));
     lines.push(...[...proxies.keys()].map((line) => `neigh del proxy ${line}`));
@@ -143,7 +143,7 @@ export function kernelRouting(run: RunCommand): Routing {
       if (errors.length > 0) throw errors[0];
       return steps.counts;
     },
-    mendSysctls: async (plan, found) => {
+    repairSysctls: async (plan, found) => {
       const indexes = new Map(found.map((device) => [device.name, device.index]));
       const wanted = plan.sysctls.filter(
         (sysctl) => sysctl.device === undefined || indexes.has(sysctl.device),
@@ -154,7 +154,7 @@ export function kernelRouting(run: RunCommand): Routing {
         const lines = changes.map((change) => change.line);
         const result = await run(["sysctl", "-e", "-q", "-w", ...lines]);
         if (result.code !== 0) {
-          throw new ClusterError("unavailable", `Failed to set sysctls: ${complaint(result)}`);
+          throw new ClusterError("unavailable", `Failed to set sysctls: ${errorSummary(result)}`);
         }
       }
       const unfiltered = plan.filter.hasBrNetfilter
@@ -178,7 +178,7 @@ export function kernelRouting(run: RunCommand): Routing {
       }
       return drifted.length;
     },
-    mendPorts: async () => {
+    repairPorts: async () => {
       const found = await interfaces();
       const ports = portsWithoutHairpin(found);
       await batch(
@@ -193,7 +193,7 @@ export function kernelRouting(run: RunCommand): Routing {
       ]);
       return drifted.length;
     },
-    mendFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
+    repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
       const accepts = [...backendRules, ...rules4];
       const repairs4 = await mendFilter((listing) => planFirewall(listing, dataPathPort, accepts));
       const repairs = repairs4 + (await mendFirewall6(backendRules, hasIpv6));
@@ -205,7 +205,7 @@ export function kernelRouting(run: RunCommand): Routing {
       const lines = [...rules.keys()].map((line) => `rule del ${line}`);
       // Deleting a device also deletes its addresses, neighbours and routes.
       lines.push(`link del ${MESH_DEVICE}`);
-      lines.push(`link del ${PASSAGE_DEVICE}`);
+      lines.push(`link del ${NAT_TUNNEL_DEVICE}`);
       await batch("ip", lines, true);
       await wipe6();
       await mendFilter((listing) => planFirewallRemoval(listing, dataPathPort));
@@ -224,7 +224,7 @@ function createCommands(run: RunCommand) {
     const result = await run(argv, `${lines.join("\n")}\n`);
     // IPv6 commands may name a bridge that was just deleted. Its link event will trigger another round.
     const isGone = (line: string) => tool === "ip -6" && line.includes("Cannot find device");
-    const serious = complaintsOf(result).filter(
+    const serious = errorLinesOf(result).filter(
       (line) =>
         !(HARMLESS.test(line) && (isRemoval || line.includes("File exists") || isGone(line))),
     );
@@ -234,7 +234,7 @@ function createCommands(run: RunCommand) {
     if (rest.length > 0 || result.code === 127) {
       throw new ClusterError(
         "unavailable",
-        `Failed to configure overlay routing with ${tool}: ${complaint({ ...result, stderr: rest.join("\n") })}`,
+        `Failed to configure overlay routing with ${tool}: ${errorSummary({ ...result, stderr: rest.join("\n") })}`,
       );
     }
   };
@@ -249,7 +249,7 @@ function createCommands(run: RunCommand) {
       read(["ip", "-j", "-6", "neigh", "show", "proxy"]),
     ]);
     return {
-      addresses: foundAddresses6(found),
+      addresses: observedAddresses6(found),
       neighbours: parseNeighbours6(neighbours),
       routes: parseRoutes6(routes),
       rules: parseRules(rules),
@@ -265,12 +265,12 @@ function createCommands(run: RunCommand) {
       read(["ip", "-j", "-4", "rule", "show"]),
     ]);
     return {
-      ...foundDevice(found, MESH_DEVICE),
+      ...observedDevice(found, MESH_DEVICE),
       neighbours: parseNeighbours(neighbours),
       forwarding: parseForwarding(forwarding),
       routes: parseRoutes(routes),
       rules: parseRules(rules),
-      ...(hasIpv6 || foundAddresses6(found).size > 0 ? { six: await observe6(found) } : {}),
+      ...(hasIpv6 || observedAddresses6(found).size > 0 ? { six: await observe6(found) } : {}),
     };
   };
   return { read, readOfDevice, batch, interfaces, observe };

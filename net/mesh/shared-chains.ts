@@ -6,7 +6,7 @@
  * insert by number can misplace only the inserted rule, and the listing that follows each transaction finds that.
  */
 import { ClusterError } from "../../core/errors.ts";
-import { complaint, type RunCommand } from "./backends/backend.ts";
+import { errorSummary, type RunCommand } from "./backends/backend.ts";
 
 /** Transactions per edit. If another program keeps changing the chains, the next periodic check continues. */
 const ATTEMPTS_MAX = 3;
@@ -36,14 +36,14 @@ export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit):
       if (edit.isOptional) return count;
       throw new ClusterError(
         "unavailable",
-        `Failed to run "${list.join(" ")}": ${complaint(listed)}`,
+        `Failed to run "${list.join(" ")}": ${errorSummary(listed)}`,
       );
     }
     const lines = edit.plan(listed.stdout).map((command) => command.join(" "));
     if (lines.length === 0) return count;
     const text = [`*${table}`, ...lines, "COMMIT", ""].join("\n");
     const result = await run([`${tool}-restore`, "-w", "--noflush"], text);
-    failure = result.code === 0 ? undefined : complaint(result);
+    failure = result.code === 0 ? undefined : errorSummary(result);
     if (failure === undefined) count += lines.length;
   }
   if (failure === undefined) return count;

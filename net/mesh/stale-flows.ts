@@ -4,7 +4,7 @@
  */
 import { reasonOf } from "../../core/errors.ts";
 import {
-  type Asked,
+  type FlowQuery,
   type Flow,
   type Flows,
   flowSource,
@@ -18,15 +18,15 @@ import { PROTOCOL_NUMBERS } from "./plan/names.ts";
 import type { Family, FilterPlan, MeshPlan } from "./plan/plan.ts";
 
 /** The maximum number of addresses queued for cleanup. Entries of further addresses are left to expire. */
-const FORGET_MAX = 4_096;
+const PENDING_ADDRESSES_MAX = 4_096;
 
 export type StaleFlows = {
   /** Deletes the flows to task attachments that were removed from the plan. */
-  legsGone(legs: readonly string[]): void;
+  attachmentsRemoved(legs: readonly string[]): void;
   /** Call after each round, to clean up after tasks that are no longer ready and ports that have changed. */
   served(plan: MeshPlan, interfaces: readonly Interface[]): void;
   /** Call after repairing NAT rules, to delete the UDP flows that started while the rules were missing. */
-  mended(plan: MeshPlan, interfaces: readonly Interface[]): void;
+  rulesRepaired(plan: MeshPlan, interfaces: readonly Interface[]): void;
   /** Deletes flows to overlay addresses that no task has. An earlier run may have exited before deleting them. */
   sweep(plan: MeshPlan): Promise<void>;
   isBusy(): boolean;
@@ -34,17 +34,17 @@ export type StaleFlows = {
 };
 
 /** Creates the cleaner. `fail` is called once for each new error. */
-export function forgetStaleFlows(flows: Flows, fail: (message: string) => void): StaleFlows {
+export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => void): StaleFlows {
   const toForget = new Map<string, "all" | "over">();
   /**
    * Queries for UDP flows that started before their published port had tasks. NAT is decided on a flow's first packet,
    * so a client that keeps sending from one port would never reach a task.
    */
-  const reopened: Asked[] = [];
+  const reopened: FlowQuery[] = [];
   /** Queries for UDP flows that started while the NAT rules were missing. Each repair replaces the previous queries. */
-  let afterMend: Asked[] = [];
+  let afterMend: FlowQuery[] = [];
   /** Queries for flows through ports that were unpublished or moved to another service. */
-  const closed: { asked: Asked; wayTo(address: string): "task" | "lost" | "others" }[] = [];
+  const closed: { asked: FlowQuery; wayTo(address: string): "task" | "lost" | "others" }[] = [];
   let knownLegs: MeshPlan["legs"] = [];
   /** The addresses of this node's ready tasks after the last round. */
   let ownReady: MeshPlan["ready"] = [];
@@ -55,7 +55,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
   let isStopped = false;
 
   const note = (address: string, which: "all" | "over") => {
-    if (toForget.size < FORGET_MAX) toForget.set(address, which);
+    if (toForget.size < PENDING_ADDRESSES_MAX) toForget.set(address, which);
   };
   const forget = async () => {
     const now = new Map(toForget);
@@ -64,17 +64,17 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
     afterMend = [];
     const found = await flows.find(new Set(now.keys()));
     const isDue = (flow: Flow) => flow.isOver || now.get(flowSource(flow)) === "all";
-    await flows.forget(found.filter(isDue));
-    for (const asked of wanted) await flows.forget(await flows.findAsked(asked));
+    await flows.delete(found.filter(isDue));
+    for (const asked of wanted) await flows.delete(await flows.findByDestination(asked));
     for (const { asked, wayTo } of closed.splice(0)) {
-      const left = await flows.findAsked(asked);
+      const left = await flows.findByDestination(asked);
       // Keep TCP connections while their task is reachable; they end with it. UDP flows would never end, so delete
       // them.
       const isDone = (flow: Flow) => {
         const way = wayTo(flowSource(flow));
         return way === "lost" || (way === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
       };
-      await flows.forget(left.filter(isDone));
+      await flows.delete(left.filter(isDone));
     }
   };
   const forgetSoon = async () => {
@@ -122,7 +122,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
       }
       if (gone.length === 0) continue;
       const asked = { family, addresses, ports: new Set(gone), isTranslated: true };
-      const ways = waysOf(family, plan);
+      const ways = reachableAddresses(family, plan);
       // A standalone container may publish the same port. Its connections must be left alone.
       const tasks = new Set([...knownLegs, ...plan.legs].map((leg) => leg.split("@")[0]));
       const wayTo = (address: string) => {
@@ -136,7 +136,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
   };
 
   return {
-    legsGone: (legs) => {
+    attachmentsRemoved: (legs) => {
       for (const leg of legs) {
         const address = leg.split("@")[0];
         if (address !== undefined) note(address, "all");
@@ -148,7 +148,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
       notePorts(plan, interfaces);
       void forgetSoon();
     },
-    mended: ({ filter, filter6 }, interfaces) => {
+    rulesRepaired: ({ filter, filter6 }, interfaces) => {
       // Flows that started while the rules were missing have no NAT and never reach a task.
       afterMend = (filter6 ? [filter, filter6] : [filter]).flatMap(({ family, virtualIps }) => {
         const { servedUdp: ports } = known[family];
@@ -161,7 +161,7 @@ export function forgetStaleFlows(flows: Flows, fail: (message: string) => void):
     },
     sweep: async (plan) => {
       const stray = strayFlowSources(plan, await flows.translatedSources());
-      for (const address of stray.slice(0, FORGET_MAX)) toForget.set(address, "all");
+      for (const address of stray.slice(0, PENDING_ADDRESSES_MAX)) toForget.set(address, "all");
       void forgetSoon();
     },
     isBusy: () => isForgetting,
@@ -199,7 +199,7 @@ function ownAddresses(family: Family, interfaces: readonly Interface[]): Set<str
 }
 
 /** Returns the task addresses that this node can reach, locally or by a route. */
-function waysOf(family: Family, plan: MeshPlan): Set<string> {
+function reachableAddresses(family: Family, plan: MeshPlan): Set<string> {
   const routes = family === "ipv4" ? plan.routes : (plan.ipv6?.routes ?? []);
   const local = family === "ipv4" ? plan.filter.localAddresses : plan.filter6?.localAddresses;
   return new Set([

@@ -13,7 +13,7 @@ export type TableFile = {
 };
 
 /** Creates the saver. `ready` is awaited before each save, and `fail` receives save errors. */
-export function keepTableFile(
+export function createTableSaver(
   dir: string,
   table: MeshTable,
   ready: () => Promise<void> | undefined,

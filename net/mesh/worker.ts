@@ -1,9 +1,9 @@
 /** The mesh worker thread. It dispatches the messages of `protocol.ts` to a `Mesh`. */
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
-import { linkNameService } from "../dns/link.ts";
+import { createDnsLink } from "../dns/link.ts";
 import { type Mesh, startMesh } from "./mesh.ts";
-import type { MeshAnswer, MeshInput, MeshOutput } from "./protocol.ts";
+import type { MeshResponse, MeshInput, MeshOutput } from "./protocol.ts";
 
 /** Runs the mesh worker in the current thread. Call once, from the worker's entry file. */
 export function startMeshWorker(): void {
@@ -19,7 +19,7 @@ export function startMeshWorker(): void {
     if (mesh) act(mesh);
     return undefined;
   };
-  const server = serveWorker<MeshInput, MeshAnswer, MeshOutput>(async (input, port) => {
+  const server = serveWorker<MeshInput, MeshResponse, MeshOutput>(async (input, port) => {
     switch (input.type) {
       case "init": {
         assert(starting === undefined, "The mesh worker is already initialized");
@@ -28,7 +28,7 @@ export function startMeshWorker(): void {
           backend: input.backend,
           notify: (output) => server.notify(output),
           onEncryption: (encryption) => server.notify({ type: "encryption", encryption }),
-          ...(port ? { dns: linkNameService(port) } : {}),
+          ...(port ? { dns: createDnsLink(port) } : {}),
         });
         return ready(await starting);
       }
@@ -73,7 +73,7 @@ export function startMeshWorker(): void {
   });
 }
 
-function ready(mesh: Mesh): MeshAnswer {
+function ready(mesh: Mesh): MeshResponse {
   const { backend, notes } = mesh.status();
   return { type: "ready", backend, ...(notes === undefined ? {} : { notes }) };
 }

@@ -12,17 +12,17 @@
  */
 import { randomBytes } from "node:crypto";
 import { z } from "zod";
-import { backOffMs, scatterMs } from "../../core/back-off.ts";
+import { backOffMs, withJitterMs } from "../../core/back-off.ts";
 import { SIGNATURE_LABELS } from "../../core/frozen.ts";
-import { createProofs, PROOF_LENGTH } from "../pki/proof.ts";
+import { createCookies, COOKIE_LENGTH } from "../pki/proof.ts";
 import {
   readJson,
-  readWord,
-  type SignedWord,
-  signedWord,
-  signWord,
+  verifySignedMessage,
+  type SignedMessage,
+  signedMessageSchema,
+  signMessage,
 } from "../pki/signed-message.ts";
-import { NUMBER_MAX, NUMBER_MIN } from "./numbers.ts";
+import { SESSION_NUMBER_MAX, SESSION_NUMBER_MIN } from "./numbers.ts";
 import { makeKeyPair } from "./seal.ts";
 import {
   activateSession,
@@ -30,7 +30,7 @@ import {
   isAlive,
   KEEPALIVE,
   type PeerState,
-  type Place,
+  type UdpEndpoint,
   REKEY_MS,
   sendPacket,
   type TunnelState,
@@ -45,17 +45,17 @@ const HELLO = SIGNATURE_LABELS.natTunnelHello;
 const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
 const MESSAGE_BYTES_MAX = 8_192;
 /** Pads an `ask` to the length of its reply, so that the listener cannot be used for amplification. */
-const NO_PROOF = "0".repeat(PROOF_LENGTH);
+const NO_PROOF = "0".repeat(COOKIE_LENGTH);
 
 const shortText = z.string().max(256);
-const number = z.int().min(NUMBER_MIN).max(NUMBER_MAX);
+const number = z.int().min(SESSION_NUMBER_MIN).max(SESSION_NUMBER_MAX);
 const hex = z.string().regex(/^[0-9a-f]{32}$/);
 const messages = z.union([
   z.discriminatedUnion("type", [
     z.object({ type: z.literal("ask"), salt: hex, proof: hex }),
     z.object({ type: z.literal("may"), salt: hex, proof: hex }),
-    z.object({ type: z.literal("hello"), ...signedWord.shape }),
-    z.object({ type: z.literal("welcome"), ...signedWord.shape }),
+    z.object({ type: z.literal("hello"), ...signedMessageSchema.shape }),
+    z.object({ type: z.literal("welcome"), ...signedMessageSchema.shape }),
   ]),
   // Reports an unknown session number. It has no type, to stay shorter than any packet that triggers it.
   z.object({ type: z.undefined().optional(), lost: number }),
@@ -79,9 +79,9 @@ export type Handshakes = {
   /** Starts a handshake with a listening peer. */
   start(peer: PeerState): void;
   /** Handles a datagram that is not an encrypted packet. */
-  receive(data: Buffer, from: Place): void;
+  receive(data: Buffer, from: UdpEndpoint): void;
   /** Notifies the sender of a packet that its session number is unknown here. */
-  reportLost(sessionNumber: number, to: Place): void;
+  reportLost(sessionNumber: number, to: UdpEndpoint): void;
   /** Resets the total rate limit. Call once per second. */
   resetLimit(): void;
   /** Resets the peer's rate limit, and starts or retries its handshake if one is due. Call once per second. */
@@ -91,17 +91,18 @@ export type Handshakes = {
 /** Creates the dialer and listener sides of the handshake. */
 export function createHandshakes(state: TunnelState): Handshakes {
   const { deps, sessions } = state;
-  const proofs = createProofs(deps.nowMs);
+  const proofs = createCookies(deps.nowMs);
   let hellosLeft = HELLOS_PER_SECOND;
 
-  const send = (message: Message, to: Place) => deps.send(Buffer.from(JSON.stringify(message)), to);
+  const send = (message: Message, to: UdpEndpoint) =>
+    deps.send(Buffer.from(JSON.stringify(message)), to);
   const peerOf = (id: string) => [...state.peers.values()].find((peer) => peer.nodeId === id);
 
   const start = (peer: PeerState) => {
     if (!peer.place) return;
     const salt = randomBytes(16).toString("hex");
     const fullMs = backOffMs(peer.failures, RETRY_MS_MIN, RETRY_MS_MAX);
-    const waitMs = scatterMs(fullMs, deps.randomInt(0, 1_000) / 1_000);
+    const waitMs = withJitterMs(fullMs, deps.randomInt(0, 1_000) / 1_000);
     peer.handshake = { salt, sentMs: deps.nowMs(), waitMs };
     send({ type: "ask", salt, proof: NO_PROOF }, peer.place);
   };
@@ -119,9 +120,9 @@ export function createHandshakes(state: TunnelState): Handshakes {
       salt,
       proof,
     };
-    send({ type: "hello", ...signWord(HELLO, offer, tls) }, peer.place);
+    send({ type: "hello", ...signMessage(HELLO, offer, tls) }, peer.place);
   };
-  const onHello = (message: SignedWord, from: Place) => {
+  const onHello = (message: SignedMessage, from: UdpEndpoint) => {
     const { nodeId, tls } = state;
     const offer = readJson(offers, message.signed);
     const peer = offer && peerOf(offer.from);
@@ -131,7 +132,7 @@ export function createHandshakes(state: TunnelState): Handshakes {
     if (hellosLeft <= 0 || peer.hellos >= HELLOS_PER_PEER) return;
     hellosLeft -= 1;
     peer.hellos += 1;
-    if (readWord(HELLO, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
+    if (verifySignedMessage(HELLO, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
     peer.lastSalt = offer.salt;
     const local = { pair: makeKeyPair(), number: sessions.choose() };
     const session = createSession(state, peer, offer, { ...local, place: from, isDialer: false });
@@ -145,16 +146,17 @@ export function createHandshakes(state: TunnelState): Handshakes {
       key: local.pair.publicKey,
       number: local.number,
     };
-    send({ type: "welcome", ...signWord(WELCOME, reply, tls) }, from);
+    send({ type: "welcome", ...signMessage(WELCOME, reply, tls) }, from);
   };
-  const onWelcome = (message: SignedWord) => {
+  const onWelcome = (message: SignedMessage) => {
     const { nodeId, tls } = state;
     const offer = readJson(offers, message.signed);
     const peer = offer && peerOf(offer.from);
     if (!tls || !offer || !peer?.place || offer.to !== nodeId) return;
     const { handshake, place } = peer;
     if (!handshake?.local || handshake.salt !== offer.salt) return;
-    if (readWord(WELCOME, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
+    if (verifySignedMessage(WELCOME, message, { tls, shape: offers })?.nodeId !== peer.nodeId)
+      return;
     delete peer.handshake;
     const session = createSession(state, peer, offer, {
       ...handshake.local,
@@ -166,7 +168,7 @@ export function createHandshakes(state: TunnelState): Handshakes {
     sendPacket(state, session, KEEPALIVE);
   };
   // A `lost` message is unauthenticated, so it only starts a handshake and never drops the session.
-  const onLost = (remoteNumber: number, from: Place) => {
+  const onLost = (remoteNumber: number, from: UdpEndpoint) => {
     for (const peer of state.peers.values()) {
       const { session, handshake, place } = peer;
       if (session?.remoteNumber !== remoteNumber || handshake || !place?.equals(from)) continue;

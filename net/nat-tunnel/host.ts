@@ -10,8 +10,8 @@ import { dlopen, FFIType, ptr } from "bun:ffi";
 import { ClusterError } from "../../core/errors.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { commandRunner } from "../mesh/backends/backend.ts";
-import { PASSAGE_DEVICE, PASSAGE_SUBNETS, passageAddress } from "../mesh/plan/names.ts";
-import type { Place } from "./sessions.ts";
+import { NAT_TUNNEL_DEVICE, NAT_TUNNEL_SUBNETS, natTunnelAddress } from "../mesh/plan/names.ts";
+import type { UdpEndpoint } from "./sessions.ts";
 
 const AF_INET = 2;
 const SOCK_DGRAM_NONBLOCK_CLOEXEC = 0x80802;
@@ -32,31 +32,31 @@ const PACKET_BYTES_MAX = 65_536;
 /** The maximum number of packets read from the device or the socket before switching to the other. */
 const BATCH = 64;
 
-export type PassageHost = {
+export type TunnelHost = {
   /** Waits up to `timeoutMs` and passes the available packets to the callbacks. Returns false if there were none. */
   wait(timeoutMs: number): boolean;
-  send(data: Buffer, to: Place): void;
+  send(data: Buffer, to: UdpEndpoint): void;
   /** Injects a packet into the host. `write` fills the buffer and returns the packet's length. */
   deliver(write: (into: Buffer) => number): void;
   /** Returns false if the device was deleted, set down or lost its address. The caller must then reopen it. */
-  isWhole(): boolean;
+  isIntact(): boolean;
   close(): void;
 };
 
-export type PassageHostOptions = {
+export type TunnelHostOptions = {
   index: number;
   /** The UDP port to bind, or 0 for any. */
   port: number;
   mtu: number;
   fromHost(packet: Buffer): void;
-  fromNet(data: Buffer, from: Place): void;
+  fromNet(data: Buffer, from: UdpEndpoint): void;
 };
 
 /**
  * Sets up the tun device and binds the UDP socket.
  * @throws {ClusterError} unavailable if the kernel lacks tun or the port is in use.
  */
-export async function openPassage(options: PassageHostOptions): Promise<PassageHost> {
+export async function openTunnelHost(options: TunnelHostOptions): Promise<TunnelHost> {
   await prepareDevice(options);
   const c = loadLibc();
   const socket = openSocket(c, options.port);
@@ -78,7 +78,7 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
   const [from, to] = [Buffer.alloc(16), Buffer.alloc(16)];
   to.writeUInt16LE(AF_INET, 0);
   const length = Buffer.alloc(4);
-  const own = passageAddress(options.index);
+  const own = natTunnelAddress(options.index);
   let isGone = false;
   return {
     wait: (timeoutMs) => {
@@ -113,7 +113,7 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
       const count = write(written);
       if (count > 0) c.write(tun, ptr(written), BigInt(count));
     },
-    isWhole: () => !isGone && isDeviceUp(c, socket) && deviceAddress(c, socket) === own,
+    isIntact: () => !isGone && isDeviceUp(c, socket) && deviceAddress(c, socket) === own,
     close: () => {
       c.close(tun);
       c.close(socket);
@@ -122,37 +122,37 @@ export async function openPassage(options: PassageHostOptions): Promise<PassageH
 }
 
 /** Encodes a UDP endpoint as in sockaddr_in: the port, then the address. */
-export function placeOf(address: string, port: number): Place {
+export function udpEndpointOf(address: string, port: number): UdpEndpoint {
   const place = Buffer.alloc(6);
   place.writeUInt16BE(port, 0);
   place.writeUInt32BE(parseIpv4(address) ?? 0, 2);
   return place;
 }
 
-async function prepareDevice({ index, mtu }: PassageHostOptions): Promise<void> {
+async function prepareDevice({ index, mtu }: TunnelHostOptions): Promise<void> {
   const run = commandRunner([]);
   await run(["modprobe", "tun"]);
   // The result is ignored because the device may exist from an earlier run.
-  await run(["ip", "tuntap", "add", "dev", PASSAGE_DEVICE, "mode", "tun"]);
+  await run(["ip", "tuntap", "add", "dev", NAT_TUNNEL_DEVICE, "mode", "tun"]);
   const lines = [
-    `link set ${PASSAGE_DEVICE} mtu ${mtu} up`,
+    `link set ${NAT_TUNNEL_DEVICE} mtu ${mtu} up`,
     // Reverse-path filtering drops packets from a device that has no address.
-    `addr replace ${passageAddress(index)}/32 dev ${PASSAGE_DEVICE}`,
-    ...PASSAGE_SUBNETS.map((subnet) => `route replace ${subnet} dev ${PASSAGE_DEVICE}`),
+    `addr replace ${natTunnelAddress(index)}/32 dev ${NAT_TUNNEL_DEVICE}`,
+    ...NAT_TUNNEL_SUBNETS.map((subnet) => `route replace ${subnet} dev ${NAT_TUNNEL_DEVICE}`),
   ];
   for (const line of lines) {
     const result = await run(["ip", ...line.split(" ")]);
     if (result.code === 0) continue;
     throw new ClusterError(
       "unavailable",
-      `Failed to set up the NAT tunnel device ${PASSAGE_DEVICE}: ${result.stderr.trim()}`,
+      `Failed to set up the NAT tunnel device ${NAT_TUNNEL_DEVICE}: ${result.stderr.trim()}`,
     );
   }
 }
 
 /** Deletes the tun device. Call this only when no peer needs the tunnel any more. */
 export async function removeDevice(): Promise<void> {
-  await commandRunner([])(["ip", "link", "del", PASSAGE_DEVICE]);
+  await commandRunner([])(["ip", "link", "del", NAT_TUNNEL_DEVICE]);
 }
 
 type Libc = ReturnType<typeof loadLibc>;
@@ -167,13 +167,13 @@ function openTun(c: Libc): number {
     });
   }
   const request = Buffer.alloc(40);
-  request.write(PASSAGE_DEVICE, 0);
+  request.write(NAT_TUNNEL_DEVICE, 0);
   request.writeUInt16LE(IFF_TUN_NO_PI, 16);
   if (c.ioctl(file, BigInt(TUNSETIFF), ptr(request)) === 0) return file;
   c.close(file);
   throw new ClusterError(
     "unavailable",
-    `Failed to attach to the NAT tunnel device ${PASSAGE_DEVICE}: run as root`,
+    `Failed to attach to the NAT tunnel device ${NAT_TUNNEL_DEVICE}: run as root`,
   );
 }
 
@@ -181,20 +181,20 @@ function openTun(c: Libc): number {
  * Queries the tun device with an ioctl. `os.networkInterfaces` omits a device until the kernel notices its carrier, up
  * to a second after it is opened.
  */
-function askDevice(c: Libc, socket: number, question: number): Buffer | undefined {
+function queryDevice(c: Libc, socket: number, question: number): Buffer | undefined {
   const request = Buffer.alloc(40);
-  request.write(PASSAGE_DEVICE, 0);
+  request.write(NAT_TUNNEL_DEVICE, 0);
   if (c.ioctl(socket, BigInt(question), ptr(request)) !== 0) return undefined;
   // In struct ifreq, the flags or the sockaddr_in follow the 16-byte name.
   return request.subarray(16);
 }
 
 function isDeviceUp(c: Libc, socket: number): boolean {
-  return ((askDevice(c, socket, SIOCGIFFLAGS)?.readUInt16LE(0) ?? 0) & IFF_UP) !== 0;
+  return ((queryDevice(c, socket, SIOCGIFFLAGS)?.readUInt16LE(0) ?? 0) & IFF_UP) !== 0;
 }
 
 function deviceAddress(c: Libc, socket: number): string | undefined {
-  const answer = askDevice(c, socket, SIOCGIFADDR);
+  const answer = queryDevice(c, socket, SIOCGIFADDR);
   return answer === undefined ? undefined : formatIpv4(answer.readUInt32BE(4));
 }
 

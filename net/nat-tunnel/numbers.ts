@@ -4,12 +4,12 @@
  */
 
 /** Session numbers have the top bit set, which distinguishes packets from JSON handshake messages. */
-export const NUMBER_MIN = 0x8000;
-export const NUMBER_MAX = 0xffff;
+export const SESSION_NUMBER_MIN = 0x8000;
+export const SESSION_NUMBER_MAX = 0xffff;
 /** With half of the numbers free, 20 random attempts fail about once in a million. */
 const TRIES = 20;
 
-export type Numbers<Held> = {
+export type SessionRegistry<Held> = {
   /** Returns a random number, unused if possible. */
   choose(): number;
   add(one: Held): void;
@@ -20,15 +20,15 @@ export type Numbers<Held> = {
 };
 
 /** Creates an empty registry. `randomInt` returns an integer in [min, end). */
-export function createNumbers<Held extends { number: number; place: Buffer }>(
+export function createSessionRegistry<Held extends { number: number; place: Buffer }>(
   randomInt: (min: number, end: number) => number,
-): Numbers<Held> {
+): SessionRegistry<Held> {
   const held = new Map<number, Held[]>();
   return {
     choose: () => {
-      let chosen = NUMBER_MIN;
+      let chosen = SESSION_NUMBER_MIN;
       for (let n = 0; n < TRIES; n++) {
-        chosen = randomInt(NUMBER_MIN, NUMBER_MAX + 1);
+        chosen = randomInt(SESSION_NUMBER_MIN, SESSION_NUMBER_MAX + 1);
         if (!held.has(chosen)) break;
       }
       return chosen;

@@ -5,7 +5,7 @@
  * Layout: IPv4 (20) │ UDP (8) │ VXLAN (8) │ Ethernet (14) │ inner packet
  */
 import { parseIpv4 } from "../../core/ipv4.ts";
-import { MESH_VNI, meshMac, passageAddress, passageIndex } from "../mesh/plan/names.ts";
+import { MESH_VNI, meshMac, natTunnelAddress, natTunnelIndex } from "../mesh/plan/names.ts";
 
 /** The total size of the outer headers. */
 const HEAD_BYTES = 50;
@@ -30,7 +30,7 @@ export function innerPacket(
   if (outer.readUInt16BE(IP_HEAD_BYTES + 2) !== port) return undefined;
   if (outer.readUInt32BE(12) !== parseIpv4(address)) return undefined;
   if (outer.readUInt32BE(32) !== MESH_VNI << 8) return undefined;
-  const index = passageIndex(outer.readUInt32BE(16));
+  const index = natTunnelIndex(outer.readUInt32BE(16));
   return index === undefined ? undefined : { index, packet: outer.subarray(HEAD_BYTES) };
 }
 
@@ -40,7 +40,7 @@ export function innerPacket(
  */
 export function outerWriter(host: { from: number; address: string; port: number }) {
   const head = Buffer.alloc(HEAD_BYTES);
-  const source = passageAddress(host.from);
+  const source = natTunnelAddress(host.from);
   head.writeUInt16BE(0x4500, 0);
   head[8] = 64;
   head[9] = UDP;

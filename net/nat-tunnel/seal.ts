@@ -43,7 +43,7 @@ export function makeKeyPair(): KeyPair {
  * Derives the keys for both directions. `salt` must be unique to the handshake. Returns undefined if the peer's public
  * key is invalid.
  */
-export function agree(
+export function deriveSessionKeys(
   { privateKey }: KeyPair,
   theirs: string,
   salt: string,
@@ -63,7 +63,7 @@ export function agree(
 }
 
 /** Returns the session number of an encrypted packet, or undefined if the data is too short. */
-export function numberOf(data: Buffer): number | undefined {
+export function sessionNumberOf(data: Buffer): number | undefined {
   return data.length < HEAD_BYTES + TAG_BYTES ? undefined : data.readUInt16BE(0);
 }
 

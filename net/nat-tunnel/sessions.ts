@@ -4,8 +4,8 @@
  */
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
-import type { Numbers } from "./numbers.ts";
-import { agree, createOpener, createSealer, type KeyPair } from "./seal.ts";
+import type { SessionRegistry } from "./numbers.ts";
+import { deriveSessionKeys, createOpener, createSealer, type KeyPair } from "./seal.ts";
 
 /** A session is considered down after this long without a packet, which is two unanswered keepalives. */
 const IDLE_TIMEOUT_MS = 45_000;
@@ -19,19 +19,19 @@ const REPLACED_GRACE_MS = 30_000;
 export const KEEPALIVE = Buffer.alloc(0);
 
 /** An IPv4 address and UDP port, as 6 bytes. */
-export type Place = Buffer;
+export type UdpEndpoint = Buffer;
 
-export type PassagePeer = {
+export type TunnelPeer = {
   nodeId: NodeId;
   index: number;
   /** The address that the peer listens on. Absent if the peer is behind NAT. */
-  place?: Place;
+  place?: UdpEndpoint;
   /** Both this node and the peer are behind NAT, so a third node relays their packets. */
   isFar?: boolean;
 };
 
-export type PassagePorts = {
-  send(data: Buffer, to: Place): void;
+export type TunnelDeps = {
+  send(data: Buffer, to: UdpEndpoint): void;
   /** Passes a decrypted packet from the peer with this index to the host's network stack. */
   deliver(index: number, packet: Buffer): void;
   nowMs(): number;
@@ -47,7 +47,7 @@ export type Session = {
   remoteNumber: number;
   seal: ReturnType<typeof createSealer>;
   open: ReturnType<typeof createOpener>;
-  place: Place;
+  place: UdpEndpoint;
   createdMs: number;
   receivedMs: number;
   sentMs: number;
@@ -57,7 +57,7 @@ export type Session = {
 /** This node's contribution to a handshake. */
 export type LocalKeys = { pair: KeyPair; number: number };
 
-export type PeerState = PassagePeer & {
+export type PeerState = TunnelPeer & {
   session?: Session;
   /** The replaced session, kept for packets in flight. */
   previous?: Session;
@@ -79,8 +79,8 @@ export type PeerState = PassagePeer & {
 export type Relay = { listener: PeerState; waitingSinceMs?: number };
 
 export type TunnelState = {
-  readonly deps: PassagePorts;
-  readonly sessions: Numbers<Session>;
+  readonly deps: TunnelDeps;
+  readonly sessions: SessionRegistry<Session>;
   nodeId: NodeId;
   tls?: TlsIdentity;
   /** Keyed by node index. */
@@ -92,11 +92,11 @@ export function createSession(
   state: TunnelState,
   peer: PeerState,
   remote: { key: string; salt: string; number: number },
-  local: LocalKeys & { place: Place; isDialer: boolean },
+  local: LocalKeys & { place: UdpEndpoint; isDialer: boolean },
 ): Session | undefined {
   // Both node IDs go into the key derivation, so no third node can present the keys as its own.
   const names = local.isDialer ? [state.nodeId, peer.nodeId] : [peer.nodeId, state.nodeId];
-  const keys = agree(local.pair, remote.key, [remote.salt, ...names].join(" "));
+  const keys = deriveSessionKeys(local.pair, remote.key, [remote.salt, ...names].join(" "));
   if (!keys) return undefined;
   const [sendKey, receiveKey] = local.isDialer
     ? [keys.ofDialer, keys.ofListener]

@@ -11,16 +11,16 @@
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
 import { createHandshakes, type Handshakes } from "./handshake.ts";
-import { createNumbers, NUMBER_MIN } from "./numbers.ts";
+import { createSessionRegistry, SESSION_NUMBER_MIN } from "./numbers.ts";
 import { routePacket, sendThroughRelay } from "./relay.ts";
-import { numberOf } from "./seal.ts";
+import { sessionNumberOf } from "./seal.ts";
 import {
   activateSession,
   isAlive,
   KEEPALIVE,
-  type PassagePeer,
-  type PassagePorts,
-  type Place,
+  type TunnelPeer,
+  type TunnelDeps,
+  type UdpEndpoint,
   type Session,
   sendPacket,
   type TunnelState,
@@ -29,13 +29,13 @@ import {
 /** Shorter than 30 s, the earliest that routers drop an idle UDP mapping. */
 const KEEPALIVE_MS = 20_000;
 
-export type Passage = {
+export type NatTunnel = {
   /** Replaces the list of peers. Unchanged peers keep their sessions. Every listener is contacted at once. */
-  follow(plan: { nodeId: NodeId; peers: readonly PassagePeer[] }, tls: TlsIdentity): void;
+  setPeers(plan: { nodeId: NodeId; peers: readonly TunnelPeer[] }, tls: TlsIdentity): void;
   /** Sends a packet to the node with this index, or drops it if there is no session. */
   fromHost(index: number, packet: Buffer): void;
   /** Handles a datagram from the UDP socket. */
-  fromNet(data: Buffer, from: Place): void;
+  fromNet(data: Buffer, from: UdpEndpoint): void;
   /** Runs the timers. Call once per second. */
   tick(): void;
   /** Returns the indexes of the nodes that have a live session. */
@@ -43,13 +43,13 @@ export type Passage = {
 };
 
 /** Creates a tunnel endpoint without peers. */
-export function createPassage(deps: PassagePorts): Passage {
-  const sessions = createNumbers<Session>(deps.randomInt);
+export function createNatTunnel(deps: TunnelDeps): NatTunnel {
+  const sessions = createSessionRegistry<Session>(deps.randomInt);
   const state: TunnelState = { deps, sessions, nodeId: "", peers: new Map() };
   const handshakes = createHandshakes(state);
 
   return {
-    follow: (plan, identity) => {
+    setPeers: (plan, identity) => {
       state.nodeId = plan.nodeId;
       state.tls = identity;
       replacePeers(state, handshakes, plan.peers);
@@ -86,7 +86,7 @@ export function createPassage(deps: PassagePorts): Passage {
 function replacePeers(
   state: TunnelState,
   handshakes: Handshakes,
-  peers: readonly PassagePeer[],
+  peers: readonly TunnelPeer[],
 ): void {
   const before = state.peers;
   state.peers = new Map(
@@ -112,9 +112,14 @@ function replacePeers(
   }
 }
 
-function receive(state: TunnelState, handshakes: Handshakes, data: Buffer, from: Place): void {
-  const number = numberOf(data);
-  if (number === undefined || number < NUMBER_MIN) {
+function receive(
+  state: TunnelState,
+  handshakes: Handshakes,
+  data: Buffer,
+  from: UdpEndpoint,
+): void {
+  const number = sessionNumberOf(data);
+  if (number === undefined || number < SESSION_NUMBER_MIN) {
     handshakes.receive(data, from);
     return;
   }

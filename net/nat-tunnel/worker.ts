@@ -2,20 +2,20 @@
 import { randomInt } from "node:crypto";
 import { assert } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
-import { passagePort } from "../mesh/plan/names.ts";
-import type { PassagePlan } from "../mesh/plan/nat-tunnel-plan.ts";
+import { natTunnelPort } from "../mesh/plan/names.ts";
+import type { NatTunnelPlan } from "../mesh/plan/nat-tunnel-plan.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
-import { openPassage, placeOf, removeDevice } from "./host.ts";
+import { openTunnelHost, udpEndpointOf, removeDevice } from "./host.ts";
 import { innerPacket, outerWriter } from "./packets.ts";
-import { createPassage } from "./tunnel.ts";
+import { createNatTunnel } from "./tunnel.ts";
 
-export type PassageInput =
+export type NatTunnelInput =
   /** Notification with the current plan. Only `peers` may change; any other change needs a new thread. */
-  | { type: "follow"; plan: PassagePlan; tls: TlsIdentity }
+  | { type: "follow"; plan: NatTunnelPlan; tls: TlsIdentity }
   /** Stops the thread and replies `done`. `isOver` also deletes the tun device; otherwise the next thread reuses it. */
   | { type: "stop"; isOver: boolean };
-export type PassageAnswer = { type: "done" };
-export type PassageOutput =
+export type NatTunnelResponse = { type: "done" };
+export type NatTunnelOutput =
   | { type: "failed"; message: string }
   /** The tun device was missing or misconfigured and has been restored. */
   | { type: "mended" }
@@ -24,18 +24,18 @@ export type PassageOutput =
 
 const TICK_MS = 1_000;
 /** The interval for checking and repairing the tun device. */
-const LOOK_MS = 5_000;
+const DEVICE_CHECK_MS = 5_000;
 /** The poll timeout. It bounds the delay of messages to this thread and sets the idle wake-up rate. */
 const WAIT_MS = 200;
 /** Under load, the thread yields to handle messages at this interval. */
-const TURN_MS = 20;
+const TIME_SLICE_MS = 20;
 
 /** Runs the NAT tunnel worker in the current thread. Call once, from the worker's entry file. */
-export function startPassageWorker(): void {
+export function startNatTunnelWorker(): void {
   let isStopped = false;
-  let running: { passage: ReturnType<typeof createPassage>; done: Promise<void> } | undefined;
+  let running: { passage: ReturnType<typeof createNatTunnel>; done: Promise<void> } | undefined;
 
-  const start = (plan: PassagePlan) => {
+  const start = (plan: NatTunnelPlan) => {
     const { address, dataPathPort: port } = plan;
     const writers = new Map<number, ReturnType<typeof outerWriter>>();
     const writerOf = (from: number) => {
@@ -43,17 +43,17 @@ export function startPassageWorker(): void {
       writers.set(from, writer);
       return writer;
     };
-    let host: Awaited<ReturnType<typeof openPassage>> | undefined;
-    const passage = createPassage({
+    let host: Awaited<ReturnType<typeof openTunnelHost>> | undefined;
+    const passage = createNatTunnel({
       send: (data, to) => host?.send(data, to),
       deliver: (index, packet) => host?.deliver((into) => writerOf(index)(packet, into)),
       nowMs: () => performance.now(),
       randomInt,
     });
     const open = () =>
-      openPassage({
+      openTunnelHost({
         index: plan.index,
-        port: plan.isHeard ? passagePort(port) : 0,
+        port: plan.isHeard ? natTunnelPort(port) : 0,
         mtu: plan.mtu,
         fromHost: (outer) => {
           const inner = innerPacket(outer, { address, port });
@@ -66,9 +66,9 @@ export function startPassageWorker(): void {
       let [tickedMs, lookedMs, told] = [-Infinity, performance.now(), ""];
       while (!isStopped) {
         const turnMs = performance.now();
-        if (turnMs - lookedMs >= LOOK_MS) {
+        if (turnMs - lookedMs >= DEVICE_CHECK_MS) {
           lookedMs = turnMs;
-          if (!host.isWhole()) {
+          if (!host.isIntact()) {
             host.close();
             // Do not use the closed descriptors while reopening: their numbers may be reused.
             host = undefined;
@@ -84,7 +84,7 @@ export function startPassageWorker(): void {
           told = indexes.join();
         }
         let isBusy = host.wait(WAIT_MS);
-        while (isBusy && performance.now() - turnMs < TURN_MS) isBusy = host.wait(0);
+        while (isBusy && performance.now() - turnMs < TIME_SLICE_MS) isBusy = host.wait(0);
         await new Promise(setImmediate);
       }
     };
@@ -100,16 +100,16 @@ export function startPassageWorker(): void {
     return { passage, done };
   };
 
-  const server = serveWorker<PassageInput, PassageAnswer, PassageOutput>(async (input) => {
+  const server = serveWorker<NatTunnelInput, NatTunnelResponse, NatTunnelOutput>(async (input) => {
     if (input.type === "follow") {
       const { plan, tls } = input;
       running ??= start(plan);
-      const port = passagePort(plan.dataPathPort);
+      const port = natTunnelPort(plan.dataPathPort);
       const peers = plan.peers.map(({ address, ...peer }) => ({
         ...peer,
-        ...(address === undefined ? {} : { place: placeOf(address, port) }),
+        ...(address === undefined ? {} : { place: udpEndpointOf(address, port) }),
       }));
-      running.passage.follow({ nodeId: plan.nodeId, peers }, tls);
+      running.passage.setPeers({ nodeId: plan.nodeId, peers }, tls);
       return undefined;
     }
     assert(!isStopped, "The NAT tunnel is already stopped");

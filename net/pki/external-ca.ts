@@ -24,9 +24,9 @@ const ATTEMPT_TIMEOUT_MS = 5_000;
 /** The timeout for all URLs together, since the requesting node is waiting. */
 const CALL_TIMEOUT_MS = 12_000;
 /** The response size limit. Source: SwarmKit ca/external.go, CertificateMaxSize. */
-const ANSWER_BYTES_MAX = 100 << 10;
+const RESPONSE_BYTES_MAX = 100 << 10;
 /** The maximum length of the CA's text quoted in an error. */
-const WORDS_LENGTH_MAX = 200;
+const QUOTE_LENGTH_MAX = 200;
 const REASONS_MAX = 4;
 /** The required extended key usages: serverAuth and clientAuth (RFC 5280 §4.2.1.12). */
 const USAGES = ["1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2"] as const;
@@ -69,9 +69,9 @@ export async function signExternally(options: ExternalCaOptions): Promise<string
     }
     try {
       const certificate = await ask(url, options, timeoutMs);
-      return checked(certificate, key, options);
+      return verifyIssued(certificate, key, options);
     } catch (error) {
-      reasons.push(`${url}: ${wordsOf(error, timeoutMs)}`);
+      reasons.push(`${url}: ${describeError(error, timeoutMs)}`);
     }
   }
   throw new ClusterError(
@@ -81,7 +81,7 @@ export async function signExternally(options: ExternalCaOptions): Promise<string
   );
 }
 
-const answerSchema = z.object({
+const responseSchema = z.object({
   success: z.boolean(),
   result: z.object({ certificate: z.string() }).nullish(),
   errors: z.array(z.object({ message: z.string() })).nullish(),
@@ -116,10 +116,10 @@ async function ask(url: string, options: ExternalCaOptions, timeoutMs: number): 
   const text = await readBounded(response);
   if (response.status !== 200) {
     // CFSSL uses the same JSON format for error responses.
-    const said = answerSchema.safeParse(parseJson(text)).data?.errors?.[0]?.message ?? text;
+    const said = responseSchema.safeParse(parseJson(text)).data?.errors?.[0]?.message ?? text;
     throw new Error(`HTTP status ${response.status}: ${shortened(said)}`);
   }
-  const answer = answerSchema.safeParse(parseJson(text));
+  const answer = responseSchema.safeParse(parseJson(text));
   if (!answer.success) throw new Error(`the response is not in CFSSL format: ${shortened(text)}`);
   const { success, result, errors } = answer.data;
   if (!success || !result) {
@@ -134,8 +134,8 @@ async function readBounded(response: Response): Promise<string> {
   let sizeBytes = 0;
   for await (const chunk of response.body ?? []) {
     sizeBytes += chunk.length;
-    if (sizeBytes > ANSWER_BYTES_MAX) {
-      throw new Error(`the response is larger than ${ANSWER_BYTES_MAX} bytes`);
+    if (sizeBytes > RESPONSE_BYTES_MAX) {
+      throw new Error(`the response is larger than ${RESPONSE_BYTES_MAX} bytes`);
     }
     chunks.push(chunk);
   }
@@ -143,7 +143,7 @@ async function readBounded(response: Response): Promise<string> {
 }
 
 /** Verifies that the certificate matches the request and returns it in canonical PEM. Throws the reason otherwise. */
-function checked(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): string {
+function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): string {
   const { request, rootPem, nowMs } = options;
   const [der] = decodeCertificates(pem);
   const certificate = new X509Certificate(der ?? "");
@@ -178,7 +178,7 @@ function rootsOf(pem: string): X509Certificate[] {
   return decodeCertificates(pem).map((der) => new X509Certificate(der));
 }
 
-function wordsOf(error: unknown, timeoutMs: number): string {
+function describeError(error: unknown, timeoutMs: number): string {
   if (!(error instanceof Error)) return String(error);
   if (error.name === "TimeoutError") return `timed out after ${timeoutMs} ms`;
   return shortened(error.message);
@@ -186,5 +186,5 @@ function wordsOf(error: unknown, timeoutMs: number): string {
 
 function shortened(text: string): string {
   const line = text.replaceAll(/\s+/g, " ").trim();
-  return line.length > WORDS_LENGTH_MAX ? `${line.slice(0, WORDS_LENGTH_MAX)}…` : line;
+  return line.length > QUOTE_LENGTH_MAX ? `${line.slice(0, QUOTE_LENGTH_MAX)}…` : line;
 }

@@ -31,7 +31,7 @@ export function clusterTimeMs(clock: ClockError | undefined): UnixMs {
 }
 
 /** Returns the time against which the expiry of peers' certificates is checked. */
-export function judgingTimeMs({
+export function expiryCheckTimeMs({
   clock,
   heardAtMs = Infinity,
 }: Pick<TlsIdentity, "clock" | "heardAtMs">): UnixMs {

@@ -29,14 +29,14 @@ import { readOwnRequest } from "./read-request.ts";
 import { isSignedBy, parseCertificate, ROLE_UNITS } from "./read.ts";
 
 export const BACKDATE_MS = 3_600_000;
-const ROOT_LIFE_MS = 20 * 365 * 86_400_000;
+const ROOT_LIFETIME_MS = 20 * 365 * 86_400_000;
 /**
  * The minimum remaining validity of a user-supplied root. Source: SwarmKit manager/controlapi/ca_rotation.go,
  * minRootExpiration.
  */
-const OWN_ROOT_LIFE_MS_MIN = 365 * 86_400_000;
+const USER_ROOT_LIFETIME_MS_MIN = 365 * 86_400_000;
 /** The minimum lifetime of a node certificate. Source: SwarmKit ca/certificates.go, MinNodeCertExpiration. */
-export const CERTIFICATE_LIFE_MS_MIN = 3_600_000;
+export const CERTIFICATE_LIFETIME_MS_MIN = 3_600_000;
 const SERIAL_BYTES = 16;
 const CSR_LENGTH_MAX = 16_384;
 const SANS_MAX = 16;
@@ -66,7 +66,7 @@ export async function createRootCa(
     serialNumber: serialNumber(options.random),
     name: [{ CN: [name] }],
     notBefore: new Date(nowMs - BACKDATE_MS),
-    notAfter: new Date(nowMs + ROOT_LIFE_MS),
+    notAfter: new Date(nowMs + ROOT_LIFETIME_MS),
     signingAlgorithm: ALGORITHM,
     keys: { privateKey: await importKey(keyPem), publicKey: await importPublicKey(spki) },
     extensions: [
@@ -108,7 +108,7 @@ export function readRootCa(given: {
   if (!certificate.verify(certificate.publicKey)) {
     throw refuse("it is not self-signed; intermediate CAs are not supported");
   }
-  if (Date.parse(certificate.validTo) < given.nowMs + OWN_ROOT_LIFE_MS_MIN) {
+  if (Date.parse(certificate.validTo) < given.nowMs + USER_ROOT_LIFETIME_MS_MIN) {
     throw refuse(
       `it expires on ${certificate.validTo}, but must be valid for at least another year`,
     );
@@ -169,10 +169,10 @@ export async function issueCertificate(options: {
   const { ca, csrPem, nodeId, role, clusterId, lifetimeMs, nowMs, sans = [] } = options;
   assert(nodeId !== "" && clusterId !== "", "A certificate requires a node ID and a cluster ID");
   assert(sans.length <= SANS_MAX, `A certificate can have at most ${SANS_MAX} names`);
-  if (!(lifetimeMs >= CERTIFICATE_LIFE_MS_MIN)) {
+  if (!(lifetimeMs >= CERTIFICATE_LIFETIME_MS_MIN)) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot issue a certificate valid for ${lifetimeMs} ms: the minimum is ${CERTIFICATE_LIFE_MS_MIN} ms; raise it with docker swarm update --cert-expiry`,
+      `Cannot issue a certificate valid for ${lifetimeMs} ms: the minimum is ${CERTIFICATE_LIFETIME_MS_MIN} ms; raise it with docker swarm update --cert-expiry`,
     );
   }
   return oneAtATime(async () =>

@@ -6,7 +6,7 @@ import { sign, verify, X509Certificate } from "node:crypto";
 import { z } from "zod";
 import { SIGNATURE_LABELS } from "../../core/frozen.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
-import { judgingTimeMs, type TlsIdentity } from "./identity.ts";
+import { expiryCheckTimeMs, type TlsIdentity } from "./identity.ts";
 import { decodeCertificates } from "./pem.ts";
 import { identityOf, isChainOf } from "./read.ts";
 
@@ -15,15 +15,15 @@ const CERTIFICATES_MAX = 4;
 const text = z.string().max(TEXT_MAX);
 
 /** The JSON wire format of a signed message. */
-export const signedWord = z.object({
+export const signedMessageSchema = z.object({
   signed: text,
   signature: text,
   certificates: z.array(text).min(1).max(CERTIFICATES_MAX),
 });
-export type SignedWord = z.infer<typeof signedWord>;
+export type SignedMessage = z.infer<typeof signedMessageSchema>;
 
 /** Signs a message. `purpose` is part of the signed bytes, so the signature is invalid for any other purpose. */
-export function signWord(purpose: string, word: object, tls: TlsIdentity): SignedWord {
+export function signMessage(purpose: string, word: object, tls: TlsIdentity): SignedMessage {
   const signed = JSON.stringify(word);
   return {
     signed,
@@ -38,9 +38,9 @@ export function signWord(purpose: string, word: object, tls: TlsIdentity): Signe
  * Verifies a signed message and returns its content, the signer's node ID and the start of its certificate's validity.
  * Returns undefined if no node of this cluster signed it, or if it does not match `shape`.
  */
-export function readWord<T>(
+export function verifySignedMessage<T>(
   purpose: string,
-  { signed, signature, certificates }: SignedWord,
+  { signed, signature, certificates }: SignedMessage,
   { tls, shape }: { tls: TlsIdentity; shape: z.ZodType<T> },
 ): { nodeId: NodeId; beginMs: UnixMs; word: T } | undefined {
   const word = readJson(shape, signed);
@@ -53,7 +53,7 @@ export function readWord<T>(
     if (!own || !identity) return undefined;
     const { nodeId, notBeforeMs: beginMs } = identity;
     // Check only the expiry, not the start of validity, as the RPC layer does for TLS.
-    const atMs = Math.max(beginMs, judgingTimeMs(tls));
+    const atMs = Math.max(beginMs, expiryCheckTimeMs(tls));
     const isTrue =
       isChainOf(chain, roots, atMs) &&
       verify("sha256", bytesOf(purpose, signed), own.publicKey, Buffer.from(signature, "base64"));

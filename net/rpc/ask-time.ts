@@ -28,7 +28,7 @@ export async function askTime(options: {
 }): Promise<ProvenTime> {
   const { addr, tls, timeoutMs } = options;
   const { keyPem, csrPem } = await createKeyAndCsr();
-  const connection = await connectRpc({ addr, tls, timeoutMs, mayHaveEnded: true });
+  const connection = await connectRpc({ addr, tls, timeoutMs, allowExpired: true });
   try {
     const { certificatePem } = await connection.request(
       "renew-certificate",

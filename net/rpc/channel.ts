@@ -32,7 +32,7 @@ import { type Serving, type ServingOptions, createServing, encodeError } from ".
 import type { Writer } from "./writer.ts";
 
 /** `admit` is also called for the hello of a peer that has a certificate. */
-export type ExchangeOptions = Omit<ServingOptions, "answer"> & {
+export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
   peer: PeerIdentity;
   side: "client" | "server";
   writer: Writer;
@@ -51,7 +51,7 @@ export type ExchangeOptions = Omit<ServingOptions, "answer"> & {
 };
 
 /** Each function returns undefined if the time is not known reliably. */
-export type ConnectionClock = { toldMs(): number | undefined; nowMs(): number | undefined };
+export type ConnectionClock = { announcedMs(): number | undefined; nowMs(): number | undefined };
 
 export type PeerHello = { level: number; aheadMs?: number };
 
@@ -64,7 +64,7 @@ export type OwnedConnection = {
   refuse(error: ClusterError): void;
 };
 
-export type Exchange = OwnedConnection & {
+export type RpcChannel = OwnedConnection & {
   readonly isClosed: boolean;
   /** The contents of the peer's hello, with default values until it arrives. */
   readonly hello: PeerHello;
@@ -73,10 +73,10 @@ export type Exchange = OwnedConnection & {
   close(reason: string, code?: ErrorReason): void;
 };
 
-const HOST_CLOCK: ConnectionClock = { toldMs: () => Date.now(), nowMs: () => Date.now() };
+const HOST_CLOCK: ConnectionClock = { announcedMs: () => Date.now(), nowMs: () => Date.now() };
 
 /** Creates a channel. The client side sends its hello immediately. */
-export function createExchange(options: ExchangeOptions): Exchange {
+export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
   const { peer, side, writer, bytesMax, clock = HOST_CLOCK, known } = options;
   let isOpen = known !== undefined;
   /** No request is served before the peer's hello has set this. */
@@ -104,11 +104,11 @@ export function createExchange(options: ExchangeOptions): Exchange {
     request: (method, params, requestOptions) =>
       closedReason === undefined
         ? requests.send(method, params, requestOptions)
-        : Promise.reject(endedBy(closedReason)),
+        : Promise.reject(connectionClosedError(closedReason)),
     note: (note, body) => {
       if (closedReason !== undefined) return false;
       const payload = encodeNote(note, body);
-      if (payload.length > FRAME_BYTES_MAX || !writer.hasRoom(payload)) return false;
+      if (payload.length > FRAME_BYTES_MAX || !writer.hasCapacity(payload)) return false;
       writer.add(payload, isBulkNote(note));
       return true;
     },
@@ -129,7 +129,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
     },
   });
 
-  const close = (reason: string, failure = endedBy(reason)) => {
+  const close = (reason: string, failure = connectionClosedError(reason)) => {
     if (closedReason !== undefined) return;
     closedReason = reason;
     closeError = failure;
@@ -147,7 +147,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
   };
 
   const sendHello = () => {
-    const atMs = clock.toldMs();
+    const atMs = clock.announcedMs();
     send({
       kind: "hello",
       protocol: PROTOCOL,
@@ -195,7 +195,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
     connection,
     opened: opening.promise,
     refuse,
-    close: (reason, code) => close(reason, endedBy(reason, code)),
+    close: (reason, code) => close(reason, connectionClosedError(reason, code)),
     get isClosed() {
       return closedReason !== undefined;
     },
@@ -208,7 +208,7 @@ export function createExchange(options: ExchangeOptions): Exchange {
 
 /** Decodes the peer's messages, reassembles split notes, and dispatches each message by its kind. */
 function createReceiver(
-  options: Pick<ExchangeOptions, "writer" | "bytesMax"> & {
+  options: Pick<RpcChannelOptions, "writer" | "bytesMax"> & {
     requests: Requests;
     serving: Serving;
     isOpen(): boolean;
@@ -294,7 +294,7 @@ function createReceiver(
 }
 
 /** Creates the error for pending requests when the connection closes without an error from the peer. */
-function endedBy(reason: string, code?: ErrorReason): ClusterError {
+function connectionClosedError(reason: string, code?: ErrorReason): ClusterError {
   const details = code ? reasonDetails(code) : {};
   return new ClusterError("unavailable", `Connection closed: ${reason}`, { details });
 }
@@ -302,7 +302,7 @@ function endedBy(reason: string, code?: ErrorReason): ClusterError {
 /** Returns an error if the two ends share no protocol version. Its text makes sense on both nodes. */
 function protocolProblem(
   { oldest, newest }: ProtocolRange,
-  side: ExchangeOptions["side"],
+  side: RpcChannelOptions["side"],
 ): ClusterError | undefined {
   const isPeerOlder = newest < PROTOCOL.oldest;
   if (!isPeerOlder && oldest <= PROTOCOL.newest) return undefined;

@@ -11,7 +11,14 @@ import { createConnection, describe } from "./connection.ts";
 import type { RpcConnection } from "./peer.ts";
 import type { RpcHandlers, RpcNoteHandlers } from "./serving.ts";
 import { clusterTimeMs, type TlsIdentity } from "../pki/identity.ts";
-import { contextOptions, describeEnd, type Ended, judgePeer, trustOf, trustOfNode } from "./tls.ts";
+import {
+  contextOptions,
+  describeExpiry,
+  type CertificateExpiry,
+  inspectPeer,
+  trustOf,
+  trustOfNode,
+} from "./tls.ts";
 
 const DEFAULT_PORT = 2377;
 /** How many certificates of a presented chain are examined. */
@@ -28,7 +35,7 @@ export type ConnectOptions = {
    * verified independently (ask-time.ts).
    * @default false
    */
-  mayHaveEnded?: boolean;
+  allowExpired?: boolean;
   /** The total timeout for the TCP connection, the TLS handshake and the hello. */
   timeoutMs: number;
   /** Fail if a different node responds at this address. */
@@ -65,14 +72,14 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
   const socket = await openSocket(addr, timeoutMs, {
     ...(tls ? contextOptions(tls) : {}),
     ca: trust.authorities.map((authority) => authority.toString()),
-    // judgePeer() verifies the certificate instead, because the TLS library can only use the host's clock.
+    // inspectPeer() verifies the certificate instead, because the TLS library can only use the host's clock.
     rejectUnauthorized: false,
   });
   try {
-    const { peer, hasEnded } = judgePeer(socket, trust);
+    const { peer, hasEnded } = inspectPeer(socket, trust);
     const refuse = (why: string) =>
       new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${why}`);
-    if (hasEnded && !options.mayHaveEnded) throw expired(addr, hasEnded);
+    if (hasEnded && !options.allowExpired) throw expired(addr, hasEnded);
     if (peer.nodeId === undefined) throw refuse("it presented no certificate");
     if (expectRole !== "any" && peer.role !== expectRole)
       throw refuse(`it is a ${peer.role}, not a ${expectRole}`);
@@ -88,7 +95,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       socket,
       peer,
       side: "client",
-      clock: { toldMs: () => Date.now(), nowMs: () => clusterTimeMs(tls?.clock) },
+      clock: { announcedMs: () => Date.now(), nowMs: () => clusterTimeMs(tls?.clock) },
       ...(options.notes ? { notes: options.notes } : {}),
       ...(options.handlers ? { handlers: options.handlers } : {}),
       ...(options.onHandlerError ? { onHandlerError: options.onHandlerError } : {}),
@@ -108,7 +115,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
     try {
       await opened;
     } catch (error) {
-      throw isLate ? late(addr, timeoutMs) : error;
+      throw isLate ? connectTimeoutError(addr, timeoutMs) : error;
     } finally {
       clearTimeout(timer);
     }
@@ -169,7 +176,7 @@ export async function fetchRootCa(options: {
   const ended = { endMs: Date.parse(leaf.validTo), nowMs: Date.now() };
   if (ended.nowMs > ended.endMs) {
     throw refuse(
-      `expired (${describeEnd(ended)}). If this host's clock is wrong, correct it and join again`,
+      `expired (${describeExpiry(ended)}). If this host's clock is wrong, correct it and join again`,
     );
   }
   const identity = identityOf(leaf);
@@ -182,7 +189,10 @@ export async function fetchRootCa(options: {
  * already protects.
  * @throws {ClusterError} unavailable, deadline.
  */
-export async function fetchShownCa(options: { addr: string; timeoutMs: number }): Promise<string> {
+export async function fetchPresentedCa(options: {
+  addr: string;
+  timeoutMs: number;
+}): Promise<string> {
   const socket = await openSocket(options.addr, options.timeoutMs, { rejectUnauthorized: false });
   const ca = presentedChain(socket).find((certificate) => certificate.ca);
   socket.destroy();
@@ -201,7 +211,7 @@ export function splitAddress(addr: string): { host: string; port: number } {
   return { host, port };
 }
 
-function late(addr: string, timeoutMs: number): ClusterError {
+function connectTimeoutError(addr: string, timeoutMs: number): ClusterError {
   return new ClusterError("deadline", `${addr} did not respond within ${timeoutMs} ms`, {
     retry: "later",
   });
@@ -225,7 +235,7 @@ export function openSocket(
     });
     const timer = setTimeout(() => {
       socket.destroy();
-      reject(late(addr, timeoutMs));
+      reject(connectTimeoutError(addr, timeoutMs));
     }, timeoutMs);
     const onError = (cause: unknown) => {
       clearTimeout(timer);
@@ -251,10 +261,10 @@ export function openSocket(
  * The error is temporary: a manager that was powered off renews its certificate once it finds a leader or becomes one.
  * The other possible cause is a wrong clock on this host, which askTime() detects.
  */
-function expired(addr: string, ended: Ended): ClusterError {
+function expired(addr: string, ended: CertificateExpiry): ClusterError {
   return new ClusterError(
     "unavailable",
-    `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeEnd(ended)})`,
+    `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeExpiry(ended)})`,
     { retry: "later", details: { [EXPIRED]: true } },
   );
 }

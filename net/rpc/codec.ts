@@ -31,7 +31,10 @@ export type RpcMessage =
   | { kind: "ping" }
   /** The last message, which gives the reason for closing. */
   | { kind: "bye"; error: ErrorBody }
-  /** A fragment of a large message, for peers at PARTS_LEVEL or above. Other messages may arrive between fragments. */
+  /**
+   * A fragment of a large message, for peers at CHUNKED_MESSAGES_LEVEL or above. Other messages may arrive between
+   * fragments.
+   */
   | { kind: "part"; isLast: boolean; bytes: Uint8Array };
 
 /** A request whose parameters were too large to be parsed. */
@@ -109,7 +112,7 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
 }
 
 /** Returns whether the message concerns the connection itself (hello, ping, bye) and so must not be relayed. */
-export function isOfConnection(payload: Uint8Array): boolean {
+export function isConnectionControl(payload: Uint8Array): boolean {
   // Byte 0 is a fixarray header and byte 1 is the kind as a fixint. Source: MessagePack specification.
   const kind = KINDS[payload[1] ?? KINDS.length];
   return kind === "hello" || kind === "ping" || kind === "bye";
@@ -146,10 +149,10 @@ export function encodeNote(note: string, body: object): Uint8Array {
   const known = encodedNotes.get(body);
   if (known) return known;
   const payload = encodeMessage({ kind: "note", note, body });
-  if (note === NOTE_TO_MANY) encodedNotes.set(body, payload);
+  if (note === BROADCAST_NOTE) encodedNotes.set(body, payload);
   return payload;
 }
-const NOTE_TO_MANY = "shared";
+const BROADCAST_NOTE = "shared";
 
 /**
  * Decodes a message, or returns undefined if the bytes are invalid. Never throws. Parameters larger than

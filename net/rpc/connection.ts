@@ -10,12 +10,12 @@
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
-import { PARTS_LEVEL } from "../../core/store/levels.ts";
-import { encodeMessage, isOfConnection } from "./codec.ts";
-import { createExchange, type ExchangeOptions, type OwnedConnection } from "./channel.ts";
+import { CHUNKED_MESSAGES_LEVEL } from "../../core/store/levels.ts";
+import { encodeMessage, isConnectionControl } from "./codec.ts";
+import { createRpcChannel, type RpcChannelOptions, type OwnedConnection } from "./channel.ts";
 import { FRAME_BYTES_MAX, createFrameDecoder } from "./frame.ts";
 import type { HandOver, PeerIdentity } from "./peer.ts";
-import { watchSilence } from "./keepalive.ts";
+import { startKeepalive } from "./keepalive.ts";
 import { createWriter } from "./writer.ts";
 
 /** The frame size limit for a peer without a certificate. A join request has a few kilobytes. */
@@ -24,7 +24,7 @@ const FRAME_BYTES_MAX_UNAUTHENTICATED = 64 * 1024;
 export const FRAME_BYTES_MAX_WORKER = 16 * 1024 * 1024;
 
 export type ConnectionOptions = Omit<
-  ExchangeOptions,
+  RpcChannelOptions,
   "writer" | "bytesMax" | "known" | "localAddress" | "setTick" | "onEnd"
 > & {
   socket: TLSSocket;
@@ -48,10 +48,10 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
 
   const writer = createWriter(
     socket,
-    () => exchange.connection.level >= PARTS_LEVEL,
+    () => exchange.connection.level >= CHUNKED_MESSAGES_LEVEL,
     options.queueBytesMax,
   );
-  const silence = watchSilence({
+  const silence = startKeepalive({
     tickMs: options.tickMs,
     onTick: () => writer.addIfIdle(encodeMessage({ kind: "ping" })),
     onSilent: (ticks) => {
@@ -62,7 +62,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
       socket.destroy();
     },
   });
-  const exchange = createExchange({
+  const exchange = createRpcChannel({
     ...options,
     writer,
     bytesMax,
@@ -74,7 +74,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
   const handOver: HandOver = (take) => {
     taker = take;
     return (payload, isBulk) => {
-      if (exchange.isClosed || !writer.hasRoom(payload)) return false;
+      if (exchange.isClosed || !writer.hasCapacity(payload)) return false;
       writer.add(payload, isBulk);
       return true;
     };
@@ -93,7 +93,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
     }
     for (const payload of payloads) {
       if (exchange.isClosed) return;
-      if (taker && !isOfConnection(payload)) taker(payload);
+      if (taker && !isConnectionControl(payload)) taker(payload);
       else exchange.take(payload);
     }
   });

@@ -1,11 +1,11 @@
 /**
  * Detects dead connections. Each end sends at least one message per tick, and a peer that sends nothing for
- * SILENT_TICKS_MAX ticks is considered gone. Ticks are counted instead of timed, so that a pause of this process does
+ * MISSED_TICKS_MAX ticks is considered gone. Ticks are counted instead of timed, so that a pause of this process does
  * not count against the peer.
  */
 const TICK_MS = 1_000;
 /** With the default tick, a connection closes after 5 to 6 s without data. */
-const SILENT_TICKS_MAX = 5;
+const MISSED_TICKS_MAX = 5;
 /** From this heartbeat period on, no keepalives are sent between heartbeats. */
 const QUIET_PERIOD_MS = 10_000;
 
@@ -13,11 +13,11 @@ const QUIET_PERIOD_MS = 10_000;
  * Returns the keepalive interval for a session's connection. With a long heartbeat period, the heartbeats themselves
  * detect a dead peer.
  */
-export function tickOfSession(heartbeatPeriodMs: number): number {
+export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
   return heartbeatPeriodMs < QUIET_PERIOD_MS ? TICK_MS : 2 * heartbeatPeriodMs;
 }
 
-export type SilenceWatch = {
+export type Keepalive = {
   /** Records that data has arrived from the peer. */
   heard(): void;
   /** Changes the keepalive interval, and restarts the count if it differs. */
@@ -26,16 +26,16 @@ export type SilenceWatch = {
 };
 
 /** Calls `onTick` at each tick to send a keepalive, or `onSilent` once the peer has timed out. */
-export function watchSilence(options: {
+export function startKeepalive(options: {
   tickMs?: number | undefined;
   onTick(): void;
   onSilent(ticks: number): void;
-}): SilenceWatch {
+}): Keepalive {
   let tickMs = options.tickMs ?? TICK_MS;
   let silentTicks = 0;
   let isStopped = false;
   const tick = () => {
-    if (silentTicks >= SILENT_TICKS_MAX) {
+    if (silentTicks >= MISSED_TICKS_MAX) {
       options.onSilent(silentTicks);
       return;
     }

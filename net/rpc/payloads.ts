@@ -44,12 +44,12 @@ export type NetReport = {
 export type PortConnections = z.output<typeof portConnections>[number];
 export type NodeConnections = NodeResult<"net-count">;
 
-export type Use = z.output<typeof usage>;
-export type TaskUse = z.output<typeof taskUsage>;
-export type UsePoint = z.output<typeof usagePoint>;
-export type UseHere = z.output<typeof nodeUsage>;
-export type HostUse = NonNullable<UseHere["host"]>;
-export type NodeUse = NodeResult<"use-here">;
+export type ResourceUsage = z.output<typeof usage>;
+export type TaskUsage = z.output<typeof taskUsage>;
+export type UsagePoint = z.output<typeof usagePoint>;
+export type LocalUsage = z.output<typeof nodeUsage>;
+export type HostUsage = NonNullable<LocalUsage["host"]>;
+export type NodeUsage = NodeResult<"use-here">;
 
 /** A manager's report on its own health. */
 export type ManagerStatus = {

@@ -1,6 +1,6 @@
 import type { ClusterError } from "../../core/errors.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
-import type { NodeRole, ShownCertificate } from "../../core/objects/node.ts";
+import type { NodeRole, PresentedCertificate } from "../../core/objects/node.ts";
 
 /** The peer's identity from its verified certificate. Without a certificate, only `address` is set. */
 export type PeerIdentity = {
@@ -10,7 +10,7 @@ export type PeerIdentity = {
   /** Set instead of the three fields above if the certificate expired recently. The peer may only renew it. */
   expiredNodeId?: string;
   /** The key hash and issue time of the presented certificate. */
-  certificate?: ShownCertificate;
+  certificate?: PresentedCertificate;
   /** Remote IP address. */
   address: string;
 };

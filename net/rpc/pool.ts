@@ -10,9 +10,9 @@
  * 4. Workers close idle connections, because one keepalive per second is expensive on a slow WAN link.
  * 5. The CN of the peer's certificate must match the expected node ID.
  */
-import { backOffMs, scatterMs } from "../../core/back-off.ts";
+import { backOffMs, withJitterMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
-import { within } from "./timeout.ts";
+import { withTimeout } from "./timeout.ts";
 import { type ConnectOptions, connectRpc } from "./client.ts";
 import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
@@ -136,7 +136,7 @@ export function createPool(options: PoolOptions): RpcPool {
       });
       if (!isCurrent(peer)) {
         connection.close();
-        throw movedOn(peer);
+        throw obsoleteAttemptError(peer);
       }
       peer.connection = connection;
       const openedAtMs = performance.now();
@@ -175,7 +175,7 @@ export function createPool(options: PoolOptions): RpcPool {
   const reachAfter = async (peer: Peer, waitMs: number): Promise<RpcConnection> => {
     await Bun.sleep(waitMs);
     delete peer.nextAttempt;
-    if (!isCurrent(peer)) throw movedOn(peer);
+    if (!isCurrent(peer)) throw obsoleteAttemptError(peer);
     return peer.connection ?? reach(peer);
   };
 
@@ -218,8 +218,9 @@ export function createPool(options: PoolOptions): RpcPool {
       const peer = peerAt(nodeId, addr);
       peer.askingCount++;
       try {
-        const late = () => notAnswered(peer, timeoutMs);
-        const connection = peer.connection ?? (await within(connectionTo(peer), timeoutMs, late));
+        const late = () => requestTimeoutError(peer, timeoutMs);
+        const connection =
+          peer.connection ?? (await withTimeout(connectionTo(peer), timeoutMs, late));
         return await connection.request(method, params, {
           timeoutMs: Math.max(1, endsAtMs - performance.now()),
         });
@@ -258,7 +259,7 @@ function newPeer(nodeId: string, addr: string): Peer {
 function delayRetry(peer: Peer, jitter: number): void {
   const fullMs = backOffMs(peer.failures, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
   peer.failures++;
-  peer.retryAtMs = performance.now() + scatterMs(fullMs, jitter);
+  peer.retryAtMs = performance.now() + withJitterMs(fullMs, jitter);
   peer.requestRetryAtMs = Math.min(peer.retryAtMs, performance.now() + BACKOFF_MS_MIN);
 }
 
@@ -279,12 +280,12 @@ function takeQueuedNotes(peer: Peer): Peer["waiting"] {
 }
 
 /** Creates the error for an attempt that became obsolete: the pool closed, or the peer moved or was removed. */
-function movedOn(peer: Peer): ClusterError {
+function obsoleteAttemptError(peer: Peer): ClusterError {
   const text = `Connection to manager ${peer.nodeId} at ${peer.addr} cancelled: its address or this node's configuration changed`;
   return new ClusterError("unavailable", text, { retry: "later" });
 }
 
-function notAnswered(peer: Peer, timeoutMs: number): ClusterError {
+function requestTimeoutError(peer: Peer, timeoutMs: number): ClusterError {
   const text = `Manager ${peer.nodeId} at ${peer.addr} did not respond within ${timeoutMs} ms`;
   return new ClusterError("deadline", text, { retry: "later" });
 }

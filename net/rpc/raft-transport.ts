@@ -7,12 +7,12 @@
  */
 import type { NodeId } from "../../core/ids.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
-import type { LineSettings, PeerLines } from "../../core/threads/protocol.ts";
+import type { RaftTransportSettings, RaftTransport } from "../../core/threads/protocol.ts";
 import { createPool } from "./pool.ts";
 
 /** Creates the transport. `failed` is called, as a hint, when a message could not be delivered to a peer. */
-export function createPeerLines(failed: (nodeId: NodeId) => void): PeerLines {
-  let settings: LineSettings | undefined;
+export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTransport {
+  let settings: RaftTransportSettings | undefined;
   let addresses = new Map<NodeId, string>();
   const pool = createPool({
     tls: () => {

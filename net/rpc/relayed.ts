@@ -7,15 +7,15 @@ import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import { encodeNote } from "./codec.ts";
 import { FRAME_BYTES_MAX_WORKER } from "./connection.ts";
-import { createExchange, type Exchange } from "./channel.ts";
+import { createRpcChannel, type RpcChannel } from "./channel.ts";
 import { isBulkNote, type RpcNote, type RpcNotes } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
 import type { RpcHandlers, RpcNoteHandlers, ServingOptions } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
-const LOOK_PERIOD_MS = 400;
+const RELAY_CHECK_MS = 400;
 /** After this many checks without a keepalive, the relay counts as unresponsive and its nodes are excused. */
-const SILENT_LOOKS = 2;
+const MISSED_CHECKS_MAX = 2;
 
 export type Relayed = {
   handlers: Pick<RpcHandlers, "relay-begin" | "relay-open">;
@@ -28,17 +28,17 @@ export type Relayed = {
 };
 
 /** A manager that relays nodes. */
-type Bringer = { nodes: Map<number, Exchange>; silentLooks: number };
+type RelayState = { nodes: Map<number, RpcChannel>; silentLooks: number };
 
-function isSilent({ silentLooks }: Bringer): boolean {
-  return silentLooks > SILENT_LOOKS;
+function isSilent({ silentLooks }: RelayState): boolean {
+  return silentLooks > MISSED_CHECKS_MAX;
 }
 
 /** Maps each virtual connection to its relay's connection and its ID there. */
-const ways = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
+const relayRoutes = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
 
 export function isRelayed(connection: RpcConnection): boolean {
-  return ways.has(connection);
+  return relayRoutes.has(connection);
 }
 
 /** Broadcasts a note, with only one copy per relay. Returns the connections on which it could not be queued. */
@@ -50,7 +50,7 @@ export function noteToAll<N extends RpcNote>(
   const failed: RpcConnection[] = [];
   const groups = new Map<RpcConnection, { ids: number[]; members: RpcConnection[] }>();
   for (const connection of connections) {
-    const way = ways.get(connection);
+    const way = relayRoutes.get(connection);
     if (way) {
       const group = groups.get(way.by) ?? { ids: [], members: [] };
       groups.set(way.by, group);
@@ -76,8 +76,8 @@ export function createRelayed(options: {
   serving(): Omit<ServingOptions, "answer">;
   onSilent(nodes: RpcConnection[]): void;
 }): Relayed {
-  const bringers = new Map<RpcConnection, Bringer>();
-  const spare = ({ nodes }: Bringer) => {
+  const bringers = new Map<RpcConnection, RelayState>();
+  const spare = ({ nodes }: RelayState) => {
     if (nodes.size === 0) return;
     options.onSilent([...nodes.values()].map(({ connection }) => connection));
   };
@@ -86,12 +86,12 @@ export function createRelayed(options: {
       bringer.silentLooks += 1;
       if (isSilent(bringer)) spare(bringer);
     }
-  }, LOOK_PERIOD_MS);
+  }, RELAY_CHECK_MS);
 
-  const open = (by: RpcConnection, nodes: Bringer["nodes"], params: OpenParams) => {
+  const open = (by: RpcConnection, nodes: RelayState["nodes"], params: OpenParams) => {
     const { id, peer, level, aheadMs } = params;
     const writer = writerOver(by, id, (reason) => exchange.close(reason));
-    const exchange: Exchange = createExchange({
+    const exchange: RpcChannel = createRpcChannel({
       ...options.serving(),
       peer,
       side: "server",
@@ -101,7 +101,7 @@ export function createRelayed(options: {
       setTick: (tickMs) => void by.note("relay-tick", { id, tickMs }),
       onEnd: () => nodes.delete(id),
     });
-    ways.set(exchange.connection, { by, id });
+    relayRoutes.set(exchange.connection, { by, id });
     nodes.set(id, exchange);
     /** Closes without sending `relay-end`, because the relay must still forward the error to the node. */
     const refuse = () => {
@@ -119,7 +119,7 @@ export function createRelayed(options: {
     handlers: {
       "relay-begin": async (_params, connection) => {
         options.mustTake(connection);
-        const nodes: Bringer["nodes"] = new Map();
+        const nodes: RelayState["nodes"] = new Map();
         const bringer = { nodes, silentLooks: 0 };
         bringers.set(connection, bringer);
         connection.onClose(() => {
@@ -200,7 +200,7 @@ function writerOver(
       queueMicrotask(() => onFull("the send queue to the relaying manager is full"));
     },
     addIfIdle: () => {},
-    hasRoom: () => !isEnded,
+    hasCapacity: () => !isEnded,
     byteCount: 0,
     isStuck: false,
     end: () => {

@@ -40,7 +40,7 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
     return waiter;
   };
   const checkRoom = (method: RpcMethod, payload: Uint8Array) => {
-    if (pending.size >= PENDING_MAX || !writer.hasRoom(payload)) {
+    if (pending.size >= PENDING_MAX || !writer.hasCapacity(payload)) {
       throw new ClusterError(
         "busy",
         `The connection to ${peer.address} is overloaded: ${pending.size} requests and ${writer.byteCount} bytes are pending`,

@@ -3,14 +3,14 @@
  * message larger than its purpose requires.
  */
 import { z } from "zod";
-import type { AssignmentsMessage, Held } from "../../core/dispatcher/assignment.ts";
+import type { AssignmentsMessage, CachedAssignments } from "../../core/dispatcher/assignment.ts";
 import type { AttachmentNames } from "../../core/objects/attachment.ts";
 import { boundDescription } from "../../core/objects/node-description.ts";
 import {
   ADDRESSES_MAX,
   type NodeDescription,
   type NodeEncryption,
-  type ShownCertificate,
+  type PresentedCertificate,
 } from "../../core/objects/node.ts";
 import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
 
@@ -137,7 +137,7 @@ export const sessionOpen = z.object({
     .object({
       mark: shortText,
       payloads: z.array(shortText).max(PAYLOADS_MAX),
-    } satisfies Fields<Held>)
+    } satisfies Fields<CachedAssignments>)
     .exactOptional(),
   /** The node supports `isQuiet` sessions, and heartbeat responses that omit an unchanged manager list. */
   mayBeQuiet: z.boolean().exactOptional(),
@@ -155,7 +155,7 @@ export const relayedPeer = z.object({
   clusterId: shortText,
   role: z.enum(["manager", "worker"]),
   certificate: z
-    .object({ key: shortText, atMs: z.number() } satisfies Fields<ShownCertificate>)
+    .object({ key: shortText, atMs: z.number() } satisfies Fields<PresentedCertificate>)
     .exactOptional(),
   address: shortText,
 });

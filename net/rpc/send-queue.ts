@@ -8,7 +8,7 @@ import { encodeFrameHead, FRAME_HEAD_BYTES } from "./frame.ts";
 const WRITE_BYTES = 256 * 1024;
 const PART_BYTES = 64 * 1024;
 
-export type Outgoing = {
+export type SendQueue = {
   add(payload: Uint8Array, isBulk: boolean): void;
   /** Returns the next bytes to write, or undefined if the queue is empty. */
   next(): Uint8Array | undefined;
@@ -18,7 +18,7 @@ export type Outgoing = {
 };
 
 /** Creates a send queue. `takesParts` is checked for each large message, because only the peer's hello decides it. */
-export function createOutgoing(takesParts: () => boolean): Outgoing {
+export function createSendQueue(takesParts: () => boolean): SendQueue {
   let urgent: Uint8Array[] = [];
   let bulk: Uint8Array[] = [];
   /** The remaining bytes of started frames, which must be written before any other frame. */

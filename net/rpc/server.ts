@@ -36,7 +36,7 @@ export const OPENING_MAX = 1_024;
 /** The limit on connections without a certificate, which are mostly joining nodes. */
 export const UNAUTHENTICATED_MAX = 64;
 /** The time limit for a handshake, and for a connection without a certificate. */
-export const UNAUTHENTICATED_LIFE_MS = 10_000;
+export const UNAUTHENTICATED_TIMEOUT_MS = 10_000;
 
 export type RpcServerOptions = {
   host: string;
@@ -52,7 +52,7 @@ export type RpcServerOptions = {
   /** Called after a peer's hello. */
   onConnection?: (connection: RpcConnection) => void;
   /** Receives each incoming stream (net/stream) and must close it eventually. @default streams are rejected */
-  onLine?: (socket: TLSSocket, nodeId: string) => void;
+  onStream?: (socket: TLSSocket, nodeId: string) => void;
   /** Receives handler bugs and rejected connections, for logging. */
   onError?: (where: string, error: unknown) => void;
   limits?: Partial<RpcServerLimits>;
@@ -71,7 +71,7 @@ const DEFAULT_LIMITS: RpcServerLimits = {
   connectionsMax: CONNECTIONS_MAX,
   openingMax: OPENING_MAX,
   unauthenticatedMax: UNAUTHENTICATED_MAX,
-  unauthenticatedLifeMs: UNAUTHENTICATED_LIFE_MS,
+  unauthenticatedLifeMs: UNAUTHENTICATED_TIMEOUT_MS,
   tickMs: 1_000,
 };
 
@@ -132,15 +132,15 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     }
     if (socket.alpnProtocol === STREAM_ALPN) {
       ready(socket);
-      if (refusal || peer.nodeId === undefined || !options.onLine) socket.destroy();
-      else options.onLine(socket, peer.nodeId);
+      if (refusal || peer.nodeId === undefined || !options.onStream) socket.destroy();
+      else options.onStream(socket, peer.nodeId);
       return;
     }
     const owned = createConnection({
       socket,
       peer,
       side: "server",
-      clock: { toldMs, nowMs: toldMs },
+      clock: { announcedMs: toldMs, nowMs: toldMs },
       handlers: options.handlers,
       tickMs: limits.tickMs,
       ...(options.notes ? { notes: options.notes } : {}),

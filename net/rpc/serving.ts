@@ -41,7 +41,7 @@ export type Call = {
 export type Admit = (peer: PeerIdentity, call: Call) => void;
 
 /** The only method that a node with an expired certificate may call. */
-const METHOD_OF_EXPIRED: RpcMethod = "renew-certificate";
+const EXPIRED_PEER_METHOD: RpcMethod = "renew-certificate";
 /** The limit on concurrently served requests per connection. Further requests fail with `busy`. */
 const SERVING_MAX = 1_000;
 const SERVING_UNAUTHENTICATED_MAX = 4;
@@ -167,7 +167,7 @@ export function encodeError(id: number, error: ErrorBody): Uint8Array {
 function checkCertificate(peer: PeerIdentity, name: string, role: NodeRole): void {
   if (peer.nodeId === undefined) {
     const isExpired = peer.expiredNodeId !== undefined;
-    if (isExpired && name === METHOD_OF_EXPIRED) return;
+    if (isExpired && name === EXPIRED_PEER_METHOD) return;
     const needed = isExpired ? "a certificate that has not expired" : "a node certificate";
     throw new ClusterError("unauthenticated", `RPC "${name}" requires ${needed}`);
   }

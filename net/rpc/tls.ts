@@ -11,11 +11,11 @@ import { createHash, X509Certificate } from "node:crypto";
 import type { SecureContextOptions, TLSSocket } from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import type { ShownCertificate } from "../../core/objects/node.ts";
+import type { PresentedCertificate } from "../../core/objects/node.ts";
 import { decodeCertificates } from "../pki/pem.ts";
 import { identityOf, isSignedBy, readCertificate } from "../pki/read.ts";
 import type { PeerIdentity } from "./peer.ts";
-import { type ClockError, judgingTimeMs, type TlsIdentity } from "../pki/identity.ts";
+import { type ClockError, expiryCheckTimeMs, type TlsIdentity } from "../pki/identity.ts";
 
 /**
  * How long after expiry a node that was offline may still renew its certificate. Docker Swarm requires such a node to
@@ -59,14 +59,14 @@ export function contextOptions(identity: TlsIdentity): SecureContextOptions {
 }
 
 /** `hasEnded` is set if the certificate has expired, in which case `peer` must not be trusted. */
-export type JudgedPeer = { peer: PeerIdentity; hasEnded?: Ended };
-export type Ended = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
+export type InspectedPeer = { peer: PeerIdentity; hasEnded?: CertificateExpiry };
+export type CertificateExpiry = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
 
 /**
  * Verifies the peer's certificate and reports an expiry separately. Without a certificate, only the address is set.
  * @throws {ClusterError} unauthenticated if the certificate was not issued by this cluster.
  */
-export function judgePeer(socket: TLSSocket, trust: Trust): JudgedPeer {
+export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
   const address = plainAddress(socket.remoteAddress);
   const certificate = certificateOf(socket);
   if (!certificate) return { peer: { address } };
@@ -91,7 +91,7 @@ export function judgePeer(socket: TLSSocket, trust: Trust): JudgedPeer {
   const { nodeId, clusterId, role } = identity;
   const peer = { nodeId, clusterId, role, certificate: shownCertificate(certificate), address };
   const endMs = Math.min(identity.notAfterMs, Date.parse(issuer.validTo));
-  const nowMs = judgingTimeMs(trust);
+  const nowMs = expiryCheckTimeMs(trust);
   return nowMs > endMs ? { peer, hasEnded: { nodeId, endMs, nowMs } } : { peer };
 }
 
@@ -110,7 +110,7 @@ function isForNodes({ keyUsage }: { keyUsage?: string[] | undefined }): boolean 
  * @throws {ClusterError} unauthenticated if the certificate is not valid in this cluster.
  */
 export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
-  const { peer, hasEnded } = judgePeer(socket, trust);
+  const { peer, hasEnded } = inspectPeer(socket, trust);
   if (!hasEnded) return peer;
   const { certificate, address } = peer;
   const { nodeId, endMs, nowMs } = hasEnded;
@@ -119,16 +119,16 @@ export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
   }
   throw new ClusterError(
     "unauthenticated",
-    `Cannot accept the certificate of ${address}: ${describeEnd(hasEnded)}`,
+    `Cannot accept the certificate of ${address}: ${describeExpiry(hasEnded)}`,
   );
 }
 
-export function describeEnd({ endMs, nowMs }: Omit<Ended, "nodeId">): string {
+export function describeExpiry({ endMs, nowMs }: Omit<CertificateExpiry, "nodeId">): string {
   const text = (ms: UnixMs) => `${new Date(ms).toISOString().slice(0, 19)}Z`;
   return `expiry time ${text(endMs)}, current time on this node ${text(nowMs)}`;
 }
 
-function shownCertificate({ publicKey, validFrom }: X509Certificate): ShownCertificate {
+function shownCertificate({ publicKey, validFrom }: X509Certificate): PresentedCertificate {
   const key = createHash("sha256").update(publicKey.export({ type: "spki", format: "der" }));
   return { key: key.digest("base64"), atMs: Date.parse(validFrom) };
 }
@@ -143,7 +143,7 @@ export function certificateOf(socket: TLSSocket): X509Certificate | undefined {
 const CHAIN_LENGTH_MAX = 8;
 
 /** Returns the chain that the peer presented: its own certificate, then the intermediate CAs. */
-export function shownChain(socket: TLSSocket): X509Certificate[] {
+export function presentedPeerChain(socket: TLSSocket): X509Certificate[] {
   type Shown = { raw?: Uint8Array; issuerCertificate?: Shown };
   const chain: X509Certificate[] = [];
   let shown: Shown | undefined = socket.getPeerCertificate(true);

@@ -7,24 +7,24 @@
  *    write at a time. A slow connection gives up its slot after a while and continues without one.
  */
 const SLICE_MS = 5;
-const PLACES = 64;
-const PLACE_MS = 100;
+const SLOTS_MAX = 64;
+const SLOT_MS = 100;
 
 /** A write slot. Call `end` when the queue is empty or the connection closes; repeated calls are harmless. */
-export type Turn = { end(): void };
+export type WriteSlot = { end(): void };
 
-let waiting: ((turn: Turn) => void)[] = [];
+let waiting: ((turn: WriteSlot) => void)[] = [];
 let taken = 0;
 let isPlanned = false;
 
 /** Queues `write`, which is called once a slot is free. */
-export function takeTurn(write: (turn: Turn) => void): void {
+export function requestWriteSlot(write: (turn: WriteSlot) => void): void {
   waiting.push(write);
   plan();
 }
 
 function plan(): void {
-  if (isPlanned || waiting.length === 0 || taken >= PLACES) return;
+  if (isPlanned || waiting.length === 0 || taken >= SLOTS_MAX) return;
   isPlanned = true;
   // setImmediate lets socket reads and urgent writes run between two slices.
   setImmediate(writeSlice);
@@ -36,14 +36,14 @@ function writeSlice(): void {
   let count = 0;
   for (const write of waiting) {
     count += 1;
-    write(takePlace());
-    if (taken >= PLACES || performance.now() >= endMs) break;
+    write(acquireSlot());
+    if (taken >= SLOTS_MAX || performance.now() >= endMs) break;
   }
   waiting = waiting.slice(count);
   plan();
 }
 
-function takePlace(): Turn {
+function acquireSlot(): WriteSlot {
   taken += 1;
   let isTaken = true;
   const end = () => {
@@ -53,7 +53,7 @@ function takePlace(): Turn {
     clearTimeout(timer);
     plan();
   };
-  const timer = setTimeout(end, PLACE_MS);
+  const timer = setTimeout(end, SLOT_MS);
   timer.unref();
   return { end };
 }

@@ -4,8 +4,8 @@
  */
 import type { TLSSocket } from "node:tls";
 import { FRAME_BYTES_MAX } from "./frame.ts";
-import { createOutgoing } from "./send-queue.ts";
-import { takeTurn, type Turn } from "./write-scheduler.ts";
+import { createSendQueue } from "./send-queue.ts";
+import { requestWriteSlot, type WriteSlot } from "./write-scheduler.ts";
 
 /** The queue size above which notes are dropped and requests fail with `busy`. */
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
@@ -22,7 +22,7 @@ export type Writer = {
   /**
    * Returns whether the payload fits the queue. An empty queue accepts any size, so that large messages can be sent.
    */
-  hasRoom(payload: Uint8Array): boolean;
+  hasCapacity(payload: Uint8Array): boolean;
   /** The total size of the queued data. */
   readonly byteCount: number;
   /** True if so much is queued that the peer cannot be reading. */
@@ -40,10 +40,10 @@ export function createWriter(
   takesParts: () => boolean,
   queueBytesMax = QUEUE_BYTES_MAX,
 ): Writer {
-  const outgoing = createOutgoing(takesParts);
+  const outgoing = createSendQueue(takesParts);
   let isFlushPlanned = false;
   let isTurnAsked = false;
-  let turn: Turn | undefined;
+  let turn: WriteSlot | undefined;
   let isBlocked = false;
   let isEnded = false;
   let isIdle = true;
@@ -73,7 +73,7 @@ export function createWriter(
       queueMicrotask(flush);
     } else if (!isTurnAsked) {
       isTurnAsked = true;
-      takeTurn((taken) => {
+      requestWriteSlot((taken) => {
         isTurnAsked = false;
         turn = taken;
         flush();
@@ -87,7 +87,7 @@ export function createWriter(
       if (isIdle) add(payload);
       isIdle = true;
     },
-    hasRoom: (payload) =>
+    hasCapacity: (payload) =>
       outgoing.byteCount === 0 || outgoing.byteCount + payload.length <= queueBytesMax,
     get byteCount() {
       return outgoing.byteCount;

@@ -7,10 +7,10 @@
 import { MessageChannel, Worker } from "node:worker_threads";
 import { workerClient } from "../../agent/host/worker-client.ts";
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
-import { linkNameService } from "../../net/dns/link.ts";
+import { createDnsLink } from "../../net/dns/link.ts";
 import { changeTable } from "../../net/endpoints/name-change.ts";
 import type { DnsAnswer, DnsInput } from "../../net/dns/protocol.ts";
-import type { MeshAnswer, MeshInput, MeshOutput } from "../../net/mesh/protocol.ts";
+import type { MeshResponse, MeshInput, MeshOutput } from "../../net/mesh/protocol.ts";
 import { loadTable } from "../../net/endpoints/table.ts";
 
 const TICK_MS = 10;
@@ -27,7 +27,7 @@ await dns.request({ type: "link" }, { port: line.port1 });
 
 /** Starts the mesh thread and returns a function that sends it a change. */
 async function startMesh(): Promise<(item: AssignmentItem) => void> {
-  const mesh = workerClient<MeshInput, MeshAnswer, MeshOutput>(
+  const mesh = workerClient<MeshInput, MeshResponse, MeshOutput>(
     new Worker(new URL("../../agent/mesh-worker.ts", import.meta.url)),
     "mesh",
   );
@@ -44,7 +44,7 @@ async function startMesh(): Promise<(item: AssignmentItem) => void> {
 }
 
 async function startNames(): Promise<(item: AssignmentItem) => void> {
-  const names = linkNameService(line.port2);
+  const names = createDnsLink(line.port2);
   const table = await loadTable(dir);
   return (item) =>
     names.change(changeTable(table, { isComplete: false, put: [item], removed: [] }).names);

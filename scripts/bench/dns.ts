@@ -10,7 +10,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { BenchRow } from "../bench.ts";
 import type { RunCommand } from "../../net/mesh/backends/backend.ts";
-import { preferThisThread } from "../../net/dns/priority.ts";
+import { setThreadNice } from "../../net/dns/priority.ts";
 import { bridgeName } from "../../net/mesh/plan/names.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
@@ -328,7 +328,7 @@ export async function measureDns(flags: readonly string[]): Promise<BenchRow[]> 
   const sizes = given === undefined ? SIZES : given.split(",").map(Number);
   if (flags.includes("--inside")) {
     // Raise the client's priority, so that its own scheduling delay is not counted as latency.
-    preferThisThread(-20);
+    setThreadNice(-20);
     return inWorkDir(async (dir, onEnd) => {
       const rows: BenchRow[] = [];
       for (const size of sizes) {

@@ -4,7 +4,7 @@
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import { foundCluster } from "../../agent/node/lifecycle/initial-objects.ts";
+import { buildInitialCluster } from "../../agent/node/lifecycle/initial-objects.ts";
 import { systemRandom } from "../../agent/host/random.ts";
 import { assert } from "../../core/assert.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
@@ -80,7 +80,7 @@ export async function startShoal(
   { managerCount = 3, heartbeatMs }: { managerCount?: number; heartbeatMs?: number } = {},
 ): Promise<ShoalCluster> {
   const [port1 = 0, ...otherPorts] = await freePorts(managerCount);
-  const founded = await foundCluster({
+  const founded = await buildInitialCluster({
     request: heartbeatMs
       ? { Spec: { Dispatcher: { HeartbeatPeriod: heartbeatMs * 1_000_000 } } }
       : {},

@@ -69,7 +69,7 @@ async function main(config: MemberConfig): Promise<void> {
         nodeIds: members.map((member) => member.nodeId),
         asOf: Number.MAX_SAFE_INTEGER,
       }),
-      onStranger: (peer) => log.warn({ peer }, "Received a Raft message from a non-member"),
+      onUnknownPeer: (peer) => log.warn({ peer }, "Received a Raft message from a non-member"),
       forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
         await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });
       },

@@ -4,7 +4,7 @@ import {
   type ContainerOption,
   inspectPath,
   OPTION_LABEL_PREFIX,
-  REFUSED_OPTIONS,
+  UNSUPPORTED_FLAGS,
 } from "../../agent/specs/options/container-options.ts";
 import { capitalize, code, codeList, table } from "./markdown.ts";
 
@@ -16,7 +16,7 @@ export function containerOptionTable(): string {
     "Description",
     "Path in `docker inspect`",
   ];
-  const rejected = codeList(Object.keys(REFUSED_OPTIONS));
+  const rejected = codeList(Object.keys(UNSUPPORTED_FLAGS));
   return [
     table(head, rows),
     "The following `docker run` flags have no label, because `docker service create` already has an equivalent or " +

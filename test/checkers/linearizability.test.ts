@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { checkLinearizability, type Operation, type Value } from "./linearizability.ts";
 
 type Brief = [op: Operation["op"], value: Value, startMs: number, endMs: number];
@@ -310,7 +310,7 @@ describe("a simulated register", () => {
     expect(unknown).toBeGreaterThan(200);
     const startedMs = performance.now();
     expect(isGood(history)).toBe(true);
-    expect(performance.now() - startedMs).toBeLessThan(promised(10_000));
+    expect(performance.now() - startedMs).toBeLessThan(scaledForLoad(10_000));
   });
 });
 

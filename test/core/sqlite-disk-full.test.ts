@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { PersistBatch } from "../../core/raft/raft.ts";
 import { openSqliteLog } from "../../core/raft/sqlite-log.ts";
-import { isDiskFull, ROOM_BYTES, writeWithRoom } from "../../core/sqlite-disk-full.ts";
+import { isDiskFull, RETRY_FREE_BYTES, retryWhileDiskFull } from "../../core/sqlite-disk-full.ts";
 import { encodeProposal } from "../../core/store/proposal.ts";
 import { openStateStore } from "../../core/store/sqlite-store.ts";
 import { smallDisk } from "../fixtures/small-disk.ts";
@@ -48,10 +48,10 @@ function batchOf(index: number): PersistBatch {
   };
 }
 
-describe("writeWithRoom()", () => {
+describe("retryWhileDiskFull()", () => {
   test("passes through results and errors other than a full disk", () => {
-    expect(() => writeWithRoom(dir, {}, () => stop())).toThrow("waited");
-    expect(writeWithRoom(dir, {}, () => 7)).toBe(7);
+    expect(() => retryWhileDiskFull(dir, {}, () => stop())).toThrow("waited");
+    expect(retryWhileDiskFull(dir, {}, () => 7)).toBe(7);
     expect(isDiskFull(new Error("database or disk is full"))).toBe(false);
   });
 });
@@ -168,7 +168,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
   test("the write is not retried until enough space is free", () => {
     const disk = smallDisk(8 * MIB);
     try {
-      const frees = [ROOM_BYTES - 1, ROOM_BYTES];
+      const frees = [RETRY_FREE_BYTES - 1, RETRY_FREE_BYTES];
       let waits = 0;
       const log = openSqliteLog({
         dir: disk.dir,

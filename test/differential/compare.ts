@@ -1,5 +1,5 @@
 /** Compares the outcomes of one step on both sides and returns the differences. Performs no I/O. */
-import { type Known, normaliseJson, normaliseText } from "./normalise.ts";
+import { type KnownValues, normaliseJson, normaliseText } from "./normalise.ts";
 
 /** A step's output by part: `code`, `stdout` and `stderr` for a command; `status`, `header x` and `body` for HTTP. */
 export type Outcome = ReadonlyMap<string, string>;
@@ -11,13 +11,13 @@ export type Difference = {
   shoal: string;
 };
 
-export type Seen = { outcome: Outcome; known: Known };
+export type Observation = { outcome: Outcome; known: KnownValues };
 
 /**
  * Returns the differences between two outcomes. If the exit code or HTTP status differs, the other parts would differ
  * too, so it returns a single difference at `result`, formatted as `code stdout stderr` or `status message`.
  */
-export function compareOutcomes(stock: Seen, shoal: Seen): Difference[] {
+export function compareOutcomes(stock: Observation, shoal: Observation): Difference[] {
   const left = summary(stock);
   const right = summary(shoal);
   if (left.code !== right.code) return [{ where: "result", stock: left.text, shoal: right.text }];
@@ -31,7 +31,7 @@ export function compareOutcomes(stock: Seen, shoal: Seen): Difference[] {
   );
 }
 
-function summary({ outcome, known }: Seen): { code: string; text: string } {
+function summary({ outcome, known }: Observation): { code: string; text: string } {
   const code = outcome.get("code") ?? outcome.get("status") ?? outcome.get("error") ?? "";
   const body = outcome.get("body");
   const said =
@@ -49,8 +49,8 @@ function messageOf(body: string): string | undefined {
 
 function comparePart(
   name: string,
-  [stock, stockKnown]: [string | undefined, Known],
-  [shoal, shoalKnown]: [string | undefined, Known],
+  [stock, stockKnown]: [string | undefined, KnownValues],
+  [shoal, shoalKnown]: [string | undefined, KnownValues],
 ): Difference[] {
   const stockJson = parseJson(stock);
   const shoalJson = parseJson(shoal);
@@ -89,7 +89,7 @@ function tryJson(text: string): { value: unknown } | undefined {
 function compareJson(where: string, stock: unknown, shoal: unknown): Difference[] {
   if (Array.isArray(stock) && Array.isArray(shoal)) {
     if (stock.length !== shoal.length) {
-      return [difference(`${where}[]`, withoutThese(stock, shoal), withoutThese(shoal, stock))];
+      return [difference(`${where}[]`, subtractItems(stock, shoal), subtractItems(shoal, stock))];
     }
     return stock.flatMap((item, index) => compareJson(`${where}[]`, item, shoal[index]));
   }
@@ -101,7 +101,7 @@ function compareJson(where: string, stock: unknown, shoal: unknown): Difference[
 }
 
 /** Returns the items that `others` lacks, counting duplicates. */
-function withoutThese(items: unknown[], others: unknown[]): unknown[] {
+function subtractItems(items: unknown[], others: unknown[]): unknown[] {
   const left = others.map((other) => JSON.stringify(other));
   return items.filter((item) => {
     const found = left.indexOf(JSON.stringify(item));

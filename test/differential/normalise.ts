@@ -4,7 +4,7 @@
  * are kept, because the cases choose them.
  */
 
-export type Known = {
+export type KnownValues = {
   /** Values that steps saved, by name. */
   saved: ReadonlyMap<string, string>;
   /** Every id seen on this side; the CLI shows their first 12 characters. */
@@ -21,7 +21,7 @@ export function idsIn(text: string): string[] {
 /**
  * Returns true if the text has a 12-letter word. It could be a truncated ID, so the caller fetches the cluster's IDs.
  */
-export function hasDoubtfulWord(text: string): boolean {
+export function mayContainShortId(text: string): boolean {
   return /\b[a-z]{12}\b/.test(text);
 }
 
@@ -50,7 +50,7 @@ const PATTERNS: [RegExp, string][] = [
 ];
 
 /** Replaces variable values with placeholders, and shortens table padding to two spaces. */
-export function normaliseText(text: string, known: Known): string {
+export function normaliseText(text: string, known: KnownValues): string {
   let result = text;
   for (const [pattern, placeholder] of WHOLE_PATTERNS) {
     result = result.replaceAll(pattern, placeholder);
@@ -77,7 +77,7 @@ export function normaliseText(text: string, known: Known): string {
 }
 
 /** Splits the saved values into numbers and other strings, dropping those too short to replace unambiguously. */
-function partition(saved: Known["saved"]): [[string, string][], [string, string][]] {
+function partition(saved: KnownValues["saved"]): [[string, string][], [string, string][]] {
   const long = [...saved].filter(([, value]) => value.length >= 4);
   const isNumber = ([, value]: [string, string]) => /^\d+$/.test(value);
   return [long.filter(isNumber), long.filter((one) => !isNumber(one))];
@@ -87,7 +87,7 @@ function partition(saved: Known["saved"]): [[string, string][], [string, string]
 const VOLATILE_NUMBERS = new Set(["Index", "time", "timeNano", "PID", "Pid"]);
 
 /** Replaces variable values with placeholders. Lists of objects are sorted, because the API guarantees no order. */
-export function normaliseJson(value: unknown, known: Known, key = ""): unknown {
+export function normaliseJson(value: unknown, known: KnownValues, key = ""): unknown {
   if (typeof value === "string") {
     // The cluster allocates VXLAN IDs below 5000; higher IDs are chosen by the case and are compared.
     if (key.endsWith("vxlanid_list") && /^4\d{3}$/.test(value)) return "<vni>";

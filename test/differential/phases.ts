@@ -6,7 +6,7 @@ import { ACROSS_CASES } from "./cases/across.ts";
 import { API_CASES } from "./cases/api.ts";
 import { API_RARE_CASES } from "./cases/api-rare.ts";
 import { API_SERVICE_CASES } from "./cases/api-service.ts";
-import { BESIDE_CASES } from "./cases/beside.ts";
+import { ENGINE_COMMAND_CASES } from "./cases/beside.ts";
 import { CLIENT_CASES } from "./cases/clients.ts";
 import { DATA_CASES } from "./cases/data.ts";
 import { INACTIVE_CASES } from "./cases/inactive.ts";
@@ -36,7 +36,7 @@ export type Phase = {
   sweeps: boolean;
 };
 
-async function must(side: Side, line: string, host = 1): Promise<string> {
+async function runOrThrow(side: Side, line: string, host = 1): Promise<string> {
   const result = await side.shell(line, "/", host, HANG_MS);
   if (result.code !== 0) throw new Error(`${side.name}: "${line}": ${result.stderr}`);
   return result.stdout.trim();
@@ -50,7 +50,11 @@ async function leaveAll(side: Side): Promise<void> {
     // The result is ignored, because the command fails on a host that is not in a swarm.
     await side.shell("docker swarm leave --force", "/", host, HANG_MS);
     await waitFor(`${side.name}: host ${host} to be in no swarm`, async () => {
-      const state = await must(side, "docker info --format '{{.Swarm.LocalNodeState}}'", host);
+      const state = await runOrThrow(
+        side,
+        "docker info --format '{{.Swarm.LocalNodeState}}'",
+        host,
+      );
       return state === "inactive";
     });
   }
@@ -58,15 +62,15 @@ async function leaveAll(side: Side): Promise<void> {
 
 /** Joins host 2 as a worker and saves its node ID as `$worker`. */
 async function addWorker(side: Side): Promise<void> {
-  const token = await must(side, "docker swarm join-token -q worker");
-  await must(side, `docker swarm join --token ${token} 192.168.77.1:2377`, 2);
+  const token = await runOrThrow(side, "docker swarm join-token -q worker");
+  await runOrThrow(side, `docker swarm join --token ${token} 192.168.77.1:2377`, 2);
   await untilNodes(side, 2);
-  side.saved.set("worker", await must(side, "docker info --format '{{.Swarm.NodeID}}'", 2));
+  side.saved.set("worker", await runOrThrow(side, "docker info --format '{{.Swarm.NodeID}}'", 2));
 }
 
 async function untilNodes(side: Side, count: number): Promise<void> {
   await waitFor(`${side.name}: ${count} nodes ready`, async () => {
-    const listed = await must(side, "docker node ls --format '{{.Status}}'");
+    const listed = await runOrThrow(side, "docker node ls --format '{{.Status}}'");
     return listed.split("\n").filter((line) => line === "Ready").length === count;
   });
 }
@@ -96,15 +100,15 @@ export const PHASES: readonly Phase[] = [
       ...SERVICE_RARE_CASES,
       ...API_RARE_CASES,
       ...CLIENT_CASES,
-      ...BESIDE_CASES,
+      ...ENGINE_COMMAND_CASES,
       ...INSIDE_CASES,
       ...JOB_CASES,
       ...CA_CASES,
     ],
     before: async (side) => {
-      await must(side, INIT);
+      await runOrThrow(side, INIT);
       await untilNodes(side, 1);
-      side.saved.set("node", await must(side, "docker info --format '{{.Swarm.NodeID}}'"));
+      side.saved.set("node", await runOrThrow(side, "docker info --format '{{.Swarm.NodeID}}'"));
     },
     sweeps: true,
   },
@@ -120,13 +124,13 @@ export const PHASES: readonly Phase[] = [
     cases: REGISTRY_CASES,
     before: async (side) => {
       await leaveAll(side);
-      await must(side, INIT);
+      await runOrThrow(side, INIT);
       const { address, user, password } = await startRegistry(side.lab);
       side.saved.set("reg", address);
-      await must(side, `docker login --username ${user} --password ${password} ${address}`);
+      await runOrThrow(side, `docker login --username ${user} --password ${password} ${address}`);
       const image = `${address}/app:1`;
-      await must(side, `docker tag lab:latest ${image} && docker push -q ${image}`);
-      await must(side, `docker rmi ${image}`);
+      await runOrThrow(side, `docker tag lab:latest ${image} && docker push -q ${image}`);
+      await runOrThrow(side, `docker rmi ${image}`);
     },
     sweeps: true,
   },
@@ -135,7 +139,7 @@ export const PHASES: readonly Phase[] = [
     cases: MANAGER_CASES,
     before: async (side) => {
       await leaveAll(side);
-      await must(side, INIT);
+      await runOrThrow(side, INIT);
       await addWorker(side);
     },
     sweeps: true,
@@ -145,8 +149,8 @@ export const PHASES: readonly Phase[] = [
     cases: LOCKED_CASES,
     before: async (side) => {
       await leaveAll(side);
-      await must(side, `${INIT} --autolock`);
-      side.saved.set("key", await must(side, "docker swarm unlock-key -q"));
+      await runOrThrow(side, `${INIT} --autolock`);
+      side.saved.set("key", await runOrThrow(side, "docker swarm unlock-key -q"));
       await side.restart(1);
     },
     sweeps: false,

@@ -5,10 +5,10 @@
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { waitAtMost } from "../../scripts/lab/command.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { type AcceptedDifference, findAccepted } from "./accepted.ts";
 import type { Case, Step } from "./case.ts";
-import { compareOutcomes, type Difference, type Outcome, type Seen } from "./compare.ts";
+import { compareOutcomes, type Difference, type Outcome, type Observation } from "./compare.ts";
 import type { Side } from "./sides.ts";
 
 export type CaseResult = {
@@ -39,7 +39,7 @@ export async function runCase(
   const dir = join(workDir, one.name.replaceAll(/[^A-Za-z0-9]+/g, "-"));
   mkdirSync(dir, { recursive: true });
   for (const [name, text] of Object.entries(one.files ?? {})) writeFileSync(join(dir, name), text);
-  for (const side of sides) prepare(side);
+  for (const side of sides) clearCaseValues(side);
   for (const [index, step] of one.steps.entries()) {
     const seen = await Promise.all(sides.map((side) => runStep(side, step, dir)));
     const [stock, shoal] = seen;
@@ -56,9 +56,9 @@ export async function runCase(
     }
     if (step.ignored === true) continue;
     let verdict = judge(one, step, [stock, shoal]);
-    const readUntilMs = performance.now() + promised(READ_TIMEOUT_MS);
+    const readUntilMs = performance.now() + scaledForLoad(READ_TIMEOUT_MS);
     while (verdict.unexplained.length > 0 && performance.now() < readUntilMs) {
-      if (!isReading(step)) break;
+      if (!isReadOnly(step)) break;
       await Bun.sleep(UNTIL_INTERVAL_MS);
       const [stockAgain, shoalAgain] = await Promise.all(
         sides.map((side) => runStep(side, step, dir)),
@@ -76,7 +76,7 @@ export async function runCase(
 
 type Verdict = { accepted: AcceptedDifference[]; unexplained: Difference[] };
 
-function judge(one: Case, step: Step, [stock, shoal]: [Seen, Seen]): Verdict {
+function judge(one: Case, step: Step, [stock, shoal]: [Observation, Observation]): Verdict {
   const verdict: Verdict = { accepted: [], unexplained: [] };
   for (const difference of compareOutcomes(stock, shoal)) {
     if (step.volatile?.test(difference.where) === true) continue;
@@ -88,7 +88,7 @@ function judge(one: Case, step: Step, [stock, shoal]: [Seen, Seen]): Verdict {
 }
 
 /** Returns true if the step is read-only and therefore safe to repeat. */
-function isReading(step: Step): boolean {
+function isReadOnly(step: Step): boolean {
   if (step.kind === "http") return step.method === "GET" || step.method === "HEAD";
   return (
     /^docker (?:[a-z]+ )?(?:inspect|ls|ps|services) /.test(`${step.line} `) &&
@@ -117,16 +117,16 @@ function isSuccess(outcome: Outcome | undefined): boolean {
 }
 
 /** Names of the values that phases save for all of their cases. */
-const KEPT: ReadonlySet<string> = new Set(["node", "worker", "reg", "key"]);
+const PHASE_VALUE_NAMES: ReadonlySet<string> = new Set(["node", "worker", "reg", "key"]);
 
 /** Discards the values that earlier cases saved. */
-function prepare(side: Side): void {
-  for (const name of side.saved.keys()) if (!KEPT.has(name)) side.saved.delete(name);
+function clearCaseValues(side: Side): void {
+  for (const name of side.saved.keys()) if (!PHASE_VALUE_NAMES.has(name)) side.saved.delete(name);
 }
 
-async function runStep(side: Side, step: Step, dir: string): Promise<Seen> {
+async function runStep(side: Side, step: Step, dir: string): Promise<Observation> {
   const until = step.until;
-  const timeoutMs = promised(step.timeoutMs ?? STEP_TIMEOUT_MS);
+  const timeoutMs = scaledForLoad(step.timeoutMs ?? STEP_TIMEOUT_MS);
   let outcome = await attempt(side, step, dir, timeoutMs);
   if (until) {
     const deadlineMs = performance.now() + timeoutMs;
@@ -208,7 +208,7 @@ async function attempt(side: Side, step: Step, dir: string, timeoutMs: number): 
 type Listed = { ID?: string; Id?: string; Name?: string; Labels?: Record<string, string> | null };
 
 async function list(side: Side, path: string): Promise<Listed[]> {
-  const answer = await side.request(1, "GET", path, undefined, {}, promised(STEP_TIMEOUT_MS));
+  const answer = await side.request(1, "GET", path, undefined, {}, scaledForLoad(STEP_TIMEOUT_MS));
   if (answer.status !== 200) return [];
   const parsed: unknown = JSON.parse(answer.text);
   // The cast is safe: every item of these API lists has an ID.
@@ -221,7 +221,8 @@ async function list(side: Side, path: string): Promise<Listed[]> {
  */
 export async function sweep(side: Side): Promise<void> {
   const remove = async (path: string) =>
-    (await side.request(1, "DELETE", path, undefined, {}, promised(STEP_TIMEOUT_MS))).status < 300;
+    (await side.request(1, "DELETE", path, undefined, {}, scaledForLoad(STEP_TIMEOUT_MS))).status <
+    300;
   if (side.name === "stock") await awaitReaper(side);
   for (const kind of ["services", "secrets", "configs"]) {
     for (const { ID } of await list(side, `/${kind}`)) await remove(`/${kind}/${ID}`);
@@ -247,7 +248,7 @@ async function awaitReaper(side: Side): Promise<void> {
     services.has(String(at(task, "ServiceID"))) &&
     at(task, "DesiredState") === "remove" &&
     REAPED_STATES.has(String(at(at(task, "Status"), "State")));
-  const deadlineMs = performance.now() + promised(REAPER_WAIT_MS);
+  const deadlineMs = performance.now() + scaledForLoad(REAPER_WAIT_MS);
   while (services.size > 0 && performance.now() < deadlineMs) {
     if (!(await list(side, "/tasks")).some(isDue)) return;
     await Bun.sleep(REAPER_POLL_MS);
@@ -262,7 +263,7 @@ export async function settle(side: Side): Promise<string[]> {
   let left: string[] = [];
   try {
     await waitAtMost(
-      promised(SETTLE_TIMEOUT_MS),
+      scaledForLoad(SETTLE_TIMEOUT_MS),
       `${side.name} to be empty`,
       async () => {
         await sweep(side);
@@ -272,7 +273,7 @@ export async function settle(side: Side): Promise<string[]> {
           "/tasks",
           undefined,
           {},
-          promised(STEP_TIMEOUT_MS),
+          scaledForLoad(STEP_TIMEOUT_MS),
         );
         left = describeTasks(answer.text);
         return left.length === 0;

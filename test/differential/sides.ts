@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { type CommandResult, HANG_MS, tryRun } from "../../scripts/lab/command.ts";
 import { createLab, type Lab } from "../../scripts/lab/lab.ts";
 import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
-import { hasDoubtfulWord, idsIn, type Known } from "./normalise.ts";
+import { mayContainShortId, idsIn, type KnownValues } from "./normalise.ts";
 
 export type SideName = "stock" | "shoal";
 
@@ -25,16 +25,16 @@ export type Side = {
     body: string | undefined,
     headers: Record<string, string>,
     timeoutMs: number,
-  ): Promise<HttpAnswer>;
+  ): Promise<HttpResponse>;
   /** Restarts the host's orchestrator: dockerd on the Swarm side, the agent on the shoal side. */
   restart(host: number): Promise<void>;
   /**
    * Returns the values to replace with placeholders. Fetches the cluster's IDs if the texts may contain truncated ones.
    */
-  known(texts: Iterable<string>): Promise<Known>;
+  known(texts: Iterable<string>): Promise<KnownValues>;
 };
 
-export type HttpAnswer = { status: number; headers: Headers; text: string };
+export type HttpResponse = { status: number; headers: Headers; text: string };
 
 const LAB_HOSTS = 2;
 
@@ -114,7 +114,7 @@ function makeSide(name: SideName, lab: Lab): Side {
     known: async (given) => {
       const texts = [...given];
       for (const text of texts) for (const id of idsIn(text)) side.ids.add(id);
-      if (texts.some(hasDoubtfulWord)) {
+      if (texts.some(mayContainShortId)) {
         for (const path of ["/nodes", "/services", "/tasks", "/networks", "/secrets", "/configs"]) {
           const answer = await side.request(1, "GET", path, undefined, {}, HANG_MS);
           for (const id of idsIn(answer.text)) side.ids.add(id);

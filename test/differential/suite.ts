@@ -93,7 +93,7 @@ export async function runSuite(options: SuiteOptions): Promise<SuiteResult> {
         else result.failed.push(found);
         onLine(showCase(found));
         options.onResult?.(found);
-        refuseDead(sides, one.name);
+        throwIfCrashed(sides, one.name);
         if (phase.sweeps) await sweepAll(sides, one.name);
       }
       if (!phase.sweeps) continue;
@@ -120,16 +120,16 @@ async function sweepAll(sides: readonly Side[], after: string): Promise<void> {
   for (const [index, result] of swept.entries()) {
     if (result.status === "fulfilled") continue;
     // A process's exit becomes visible shortly after its connections close.
-    await Bun.sleep(ENDED_MS);
-    refuseDead(sides, after);
+    await Bun.sleep(EXIT_DELAY_MS);
+    throwIfCrashed(sides, after);
     const name = sides[index]?.name;
     throw new Error(`${name}: cannot be swept after "${after}"`, { cause: result.reason });
   }
 }
-const ENDED_MS = 1_000;
+const EXIT_DELAY_MS = 1_000;
 
 /** Throws with the end of the log if a daemon has crashed, because every later case would fail for that reason. */
-function refuseDead(sides: readonly Side[], after: string): void {
+function throwIfCrashed(sides: readonly Side[], after: string): void {
   for (const { name, lab } of sides) {
     for (const host of lab.hosts) {
       const isDead = name === "shoal" ? !host.isAgentAlive() : !host.isDockerdAlive();

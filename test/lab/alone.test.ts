@@ -3,7 +3,7 @@ import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 /** Takes a database path and a version. Prints the database's format version, then sets it to the given one. */
-const EXCHANGE_FORMAT = `
+const SET_FORMAT_VERSION = `
   const [path, version] = process.argv.slice(-2);
   const db = new (require("bun:sqlite").Database)(path);
   console.log(db.query("PRAGMA user_version").get().user_version);
@@ -71,7 +71,7 @@ describeLab("a worker without managers after a power cut", { hosts: 2, agents: t
       const exchange = async (version: string) => {
         await host.killAgent("SIGTERM");
         const path = `/var/lib/shoal/${file}`;
-        const known = await host.run([process.execPath, "-e", EXCHANGE_FORMAT, path, version]);
+        const known = await host.run([process.execPath, "-e", SET_FORMAT_VERSION, path, version]);
         await host.startAgent();
         return known;
       };

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import type { Host } from "../../scripts/lab/host.ts";
 import { fullTest, fullOnlyObstacle } from "../fixtures/full.ts";
 import { type Artifact, buildArtifact, importImage } from "./apps/images.ts";
-import { describeLab, formSwarm, type Lab, labObstacle, waitFor } from "./lab.ts";
+import { describeLab, formSwarm, type Lab, labSkipReason, waitFor } from "./lab.ts";
 import type { LoadResult } from "./traffic/load.ts";
 import { type Load, LOAD_COMMAND, startLoad } from "./traffic/start-load.ts";
 
@@ -19,7 +19,7 @@ const POLL = { intervalMs: 500 };
 const LAB = { hosts: 3, agents: true, tools: ["apt-get", "dpkg-deb"] };
 
 const build = (name: Parameters<typeof buildArtifact>[0]): Promise<Artifact> =>
-  labObstacle(LAB) === undefined ? buildArtifact(name) : Promise.resolve({ path: "" });
+  labSkipReason(LAB) === undefined ? buildArtifact(name) : Promise.resolve({ path: "" });
 const debian = await build("debian");
 const traefik = await build("traefik");
 const compose = await build("compose");

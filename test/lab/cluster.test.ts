@@ -6,10 +6,10 @@ import { beforeAll, describe, expect, test } from "bun:test";
 import { CommandError, waitFor } from "../../scripts/lab/command.ts";
 import { CLIENT_ADDRESS } from "../../scripts/lab/fabric.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab } from "./lab.ts";
-import { heartbeatFlags, promisedSilence } from "./swarm.ts";
+import { heartbeatFlags, scaledDetectionMs } from "./swarm.ts";
 
 const HOSTS = [1, 2, 3] as const;
 let lab: Lab;
@@ -332,7 +332,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
       await lab.host(survivor).docker("network", "create", "-d", "overlay", "after-leader");
       const tookMs = performance.now() - killedAtMs;
       // Scale the limit by the machine's current load.
-      const tookMsMax = promised(3_000);
+      const tookMsMax = scaledForLoad(3_000);
       await lab.host(leader).startAgent();
       await waitFor("three ready nodes again", async () => {
         const text = await lab
@@ -386,7 +386,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
           ? true
           : undefined;
       });
-      expect(tookMs).toBeLessThan(promisedSilence(6_000));
+      expect(tookMs).toBeLessThan(scaledDetectionMs(6_000));
       console.log(`host cut off: down after ${Math.round(tookMs)} ms`);
     });
 
@@ -415,7 +415,7 @@ describeLab("three managers", { hosts: 3, agents: true }, (made) => {
           const count = (await runningContainers("web")).flat().length;
           return isReady && count === 6 ? true : undefined;
         });
-        expect(tookMs).toBeLessThan(promisedSilence(9_000));
+        expect(tookMs).toBeLessThan(scaledDetectionMs(9_000));
         console.log(`leader's host cut off: down after ${Math.round(tookMs)} ms`);
       },
     );

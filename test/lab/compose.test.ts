@@ -12,7 +12,7 @@ import {
   networkCreateSchema,
   serviceSpecSchema,
 } from "../../agent/specs/request/spec-schema.ts";
-import { withWords } from "../../agent/specs/render/render.ts";
+import { withEnumDefaults } from "../../agent/specs/render/render.ts";
 import { normaliseServiceSpec } from "../../agent/specs/validate/validate.ts";
 import { composeToModel, neededContents } from "../../agent/stacks/compose/compose.ts";
 import type { StackModel } from "../../agent/stacks/compose/model.ts";
@@ -53,7 +53,7 @@ function comparable(
   nameOf: ReadonlyMap<string, string>,
   owned: ReadonlySet<string>,
 ) {
-  const spec: ServiceSpec = withWords(
+  const spec: ServiceSpec = withEnumDefaults(
     normaliseServiceSpec(checkShape(withoutNulls(given), serviceSpecSchema)),
   );
   const container = spec.TaskTemplate.ContainerSpec;

@@ -11,14 +11,14 @@ import {
   type SuiteResult,
 } from "../differential/suite.ts";
 import { fullTest, IS_FULL } from "../fixtures/full.ts";
-import { labObstacle } from "./lab.ts";
+import { labSkipReason } from "./lab.ts";
 
 /** A group's test may have to wait for the whole suite, which takes seven minutes on an idle machine. */
 const SUITE_MS_MAX = 45 * 60_000;
 /** The manual states the number of cases. A table that lost its cases would otherwise pass. */
 const CASE_COUNT_MIN = 1_325;
 const SHORT_COUNT_MIN = 100;
-const obstacle = labObstacle({ agents: true });
+const obstacle = labSkipReason({ agents: true });
 const selected = allCases().filter((entry) => IS_FULL || isInShortForm(entry));
 const selectedNames = new Set(selected.map((entry) => entry.case.name));
 const groupOf = (name: string) => name.split(/[/:,]/)[0] ?? "";

@@ -15,7 +15,7 @@ const MOUNTS = {
   own: ["source=/run/shoal/docker.sock,target=/var/run/docker.sock", "/var/run/docker.sock"],
   folder: ["source=/var/run,target=/host/run,readonly", "/host/run/docker.sock"],
 } as const;
-const WORKERS_ANSWER =
+const WORKER_ERROR =
   "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager.";
 
 let lab: Lab;
@@ -89,7 +89,7 @@ describeLab("sockets in containers", { hosts: 2, agents: true }, (made) => {
     const socket = await socketIn(2, await containerOf(2, "all"), "/var/run/docker.sock");
     expect(await call(socket, "/services")).toEqual({
       status: 503,
-      body: { message: WORKERS_ANSWER },
+      body: { message: WORKER_ERROR },
     });
     expect((await call(socket, "/containers/json")).status).toBe(200);
   });

@@ -1,7 +1,7 @@
 /** A worker's Docker Engine is stopped, killed and frozen while requests arrive through the manager. */
 import { beforeAll, expect, test } from "bun:test";
 import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
@@ -79,7 +79,7 @@ function startTraffic() {
         .curl(
           `http://${lab.host(1).address}:${PORT}/`,
           "--max-time",
-          String(promised(1_000) / 1_000),
+          String(scaledForLoad(1_000) / 1_000),
         )
         .then(
           (body) => bodies.push(body),
@@ -113,7 +113,7 @@ async function expectWithdrawn(traffic: ReturnType<typeof startTraffic>, exitedA
   const { failedAtMs } = await traffic.stop();
   const lastMs = Math.round(Math.max(exitedAtMs, ...failedAtMs) - exitedAtMs);
   console.log(`${failedAtMs.length} requests failed, the last ${lastMs} ms after the exit`);
-  expect(lastMs).toBeLessThan(promised(WITHDRAWN_MS));
+  expect(lastMs).toBeLessThan(scaledForLoad(WITHDRAWN_MS));
 }
 
 /** Gives `web` two tasks on each host again. */

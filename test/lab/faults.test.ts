@@ -17,14 +17,14 @@ import {
   killOne,
   killTwo,
   partitionBothWays,
-  partitionDeaf,
+  partitionInbound,
   partitionFlapping,
-  partitionMute,
+  partitionOutbound,
   slowDisk,
 } from "./faults/inject.ts";
 import { startLoad } from "./faults/load.ts";
 import { seededRandom } from "./faults/random.ts";
-import { slowDiskObstacle } from "./faults/slow-disk.ts";
+import { slowDiskSkipReason } from "./faults/slow-disk.ts";
 import { verify } from "./faults/verify.ts";
 import { describeLab } from "./lab.ts";
 
@@ -84,7 +84,7 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
     test("when the leader is partitioned", () => survive([partitionBothWays]));
 
     fullTest("when the leader is partitioned in one direction only", () =>
-      survive([partitionDeaf, partitionMute]),
+      survive([partitionInbound, partitionOutbound]),
     );
 
     fullTest("when the leader's network flaps", () =>
@@ -95,7 +95,7 @@ describeLab("under write load", { hosts: 3 }, (lab) => {
       survive([freeze], { holdMs: FREEZE_MS }),
     );
 
-    const slowObstacle = slowDiskObstacle();
+    const slowObstacle = slowDiskSkipReason();
     test.skipIf(slowObstacle !== undefined)(
       `when a disk gets slow${slowObstacle ? ` (skipped: ${slowObstacle})` : ""}`,
       () => survive([slowDisk]),

@@ -3,7 +3,7 @@ import { describe, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { createLab, findTraces, openLab, removeLab } from "../../scripts/lab/lab.ts";
 import { isAlive, readProcessId } from "../../scripts/lab/processes.ts";
-import { describeLab, labObstacle } from "./lab.ts";
+import { describeLab, labSkipReason } from "./lab.ts";
 
 describeLab("lab", { hosts: 3 }, (lab) => {
   test("hosts have names, addresses and engines of their own", async () => {
@@ -69,7 +69,7 @@ describeLab("lab", { hosts: 3 }, (lab) => {
   });
 });
 
-const obstacle = labObstacle();
+const obstacle = labSkipReason();
 describe.skipIf(obstacle !== undefined)(
   `removeLab()${obstacle ? ` (skipped: ${obstacle})` : ""}`,
   () => {

@@ -30,7 +30,7 @@ export type LabTestOptions = {
 const TOOLS = ["ip", "nsenter", "unshare", "setsid", "dockerd", "containerd", "docker", "iptables"];
 
 /** Returns why a lab cannot be created on this machine, or undefined if it can. */
-export function labObstacle(options: LabTestOptions = {}): string | undefined {
+export function labSkipReason(options: LabTestOptions = {}): string | undefined {
   if (process.getuid?.() !== 0) return "needs root";
   const wanted = [...TOOLS, ...(options.tools ?? [])];
   const missing = wanted.filter((tool) => Bun.which(tool) === null);
@@ -53,7 +53,7 @@ export function describeLab(
   const obstacle =
     (options.isFullOnly === true ? fullOnlyObstacle : undefined) ??
     options.obstacle ??
-    labObstacle(options);
+    labSkipReason(options);
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => body(() => noLab()));
     return;

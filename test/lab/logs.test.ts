@@ -10,8 +10,8 @@ import { describeLab, formSwarm } from "./lab.ts";
 
 let lab: Lab;
 /** The manager that is not the leader. */
-const asked = () => lab.host(2);
-const docker = (...args: string[]) => asked().docker(...args);
+const follower = () => lab.host(2);
+const docker = (...args: string[]) => follower().docker(...args);
 const create = (name: string, flags: string[], script: string) =>
   docker(
     ...words("service create -d --no-resolve-image --stop-grace-period 1s --name"),
@@ -84,7 +84,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
       'for i in 1 2 3; do echo "out $i"; echo "err $i" >&2; sleep 1; done; sleep 3600',
     );
     const text = await waitFor("all lines of three tasks", async () => {
-      const { stdout, stderr, code } = await asked().tryRun(
+      const { stdout, stderr, code } = await follower().tryRun(
         words("docker service logs --timestamps all"),
       );
       return code === 0 && lines(stdout).length === 9 && lines(stderr).length === 9 && stdout;
@@ -117,7 +117,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
   });
 
   test("--tail applies per task, and --since omits older lines", async () => {
-    const { stdout, stderr } = await asked().tryRun(words("docker service logs --tail 2 all"));
+    const { stdout, stderr } = await follower().tryRun(words("docker service logs --tail 2 all"));
     // --tail counts stdout and stderr lines together.
     const tail = [...lines(stdout), ...lines(stderr)];
     expect(tail.map(hostOf).sort()).toEqual(["h1", "h1", "h2", "h2", "h3", "h3"]);
@@ -137,7 +137,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
     expect(own.map(hostOf)).toEqual(["h3", "h3", "h3"]);
     const ask = async (path: string) => {
       const socket = ["--unix-socket", "/run/shoal/docker.sock"];
-      return asked().run(["curl", "-s", "-w", " %{http_code}", ...socket, `http://d${path}`]);
+      return follower().run(["curl", "-s", "-w", " %{http_code}", ...socket, `http://d${path}`]);
     };
     expect(await ask("/services/all/logs")).toContain("must choose at least one stream");
     expect(await ask("/services/all/logs?stdout=1&tail=x")).toEndWith(" 400");
@@ -236,7 +236,7 @@ describeLab("logs and events", { hosts: 3, agents: true }, (made) => {
       );
       const id = await docker("node", "inspect", "h3", "--format", "{{.ID}}");
       const sentence = `warning: incomplete log stream. some logs could not be retrieved for the following reasons: node ${id} is not available`;
-      const whole = await asked().tryRun(["docker", "service", "logs", "all"]);
+      const whole = await follower().tryRun(["docker", "service", "logs", "all"]);
       expect(whole.code).not.toBe(0);
       expect(whole.stderr).toContain(sentence);
       expect(new Set(lines(whole.stdout).map(hostOf))).toEqual(new Set(["h1", "h2"]));

@@ -1,7 +1,7 @@
 /** Runs the data path tests of encrypted networks in User-Mode Linux, whose kernel has ESP. */
-import { describeUmlRows } from "./uml-rows.ts";
+import { describeUmlTests } from "./uml-rows.ts";
 
-await describeUmlRows({
+await describeUmlTests({
   title: "encrypted networks",
   file: "test/uml/encryption-rows.ts",
   rowsMin: 14,

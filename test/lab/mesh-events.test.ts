@@ -4,7 +4,7 @@
  */
 import { beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
@@ -124,7 +124,7 @@ describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (m
     await lab.host(1).stopDockerd();
     await lab.host(1).startDockerd();
     // Scale the limit by the machine's current load.
-    const gapMsMax = promised(1_000);
+    const gapMsMax = scaledForLoad(1_000);
     // Keep the connections open while the mesh's drift check reacts to the engines' rule changes.
     await Bun.sleep(6_000);
     const results = await Promise.all(streams.map((end) => end()));
@@ -206,7 +206,7 @@ describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (m
       return true;
     });
     console.log(`answers ${Math.round(performance.now() - startMs)} ms after docker restart`);
-    expect(performance.now() - startMs).toBeLessThan(promised(15_000));
+    expect(performance.now() - startMs).toBeLessThan(scaledForLoad(15_000));
   });
 
   test("shoal why reports a host process that listens on a published port, and the service keeps the port", async () => {
@@ -281,6 +281,6 @@ describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (m
     }
     console.log(`${names.join(" and ")} answered ${took.join(", ")} ms after it had moved`);
     // Waiting for stale neighbour entries to expire would take about 30 s.
-    expect(Math.max(...took)).toBeLessThan(promised(3_000));
+    expect(Math.max(...took)).toBeLessThan(scaledForLoad(3_000));
   });
 });

@@ -1,7 +1,7 @@
 /** Runs the mesh connectivity matrix with the IPVS backend in User-Mode Linux. */
-import { describeUmlRows } from "./uml-rows.ts";
+import { describeUmlTests } from "./uml-rows.ts";
 
-await describeUmlRows({
+await describeUmlTests({
   title: "mesh by ipvs",
   file: "test/uml/ipvs-rows.ts",
   rowsMin: 15,

@@ -6,7 +6,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type CommandResult, run } from "../../scripts/lab/command.ts";
 import { CLIENT_ADDRESS } from "../../scripts/lab/fabric.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { describeLab, formSwarm, type Lab, type LabTestOptions, waitFor } from "./lab.ts";
 import { newestEngine } from "./newest-engine.ts";
 
@@ -103,7 +103,7 @@ async function start(service: string, replicas: number, ...flags: string[]): Pro
 }
 
 /** Declares the connectivity tests for the backend that the agents currently use. */
-function describeRows(backend: "nftables" | "iptables"): void {
+function describeBackend(backend: "nftables" | "iptables"): void {
   describe(`with ${backend}`, () => {
     test("the agents report this backend, and the other backend's rules are gone", async () => {
       for (const host of HOSTS) {
@@ -235,7 +235,7 @@ function describeRows(backend: "nftables" | "iptables"): void {
       await waitFor("the published port to answer again", async () =>
         (await fromClient(lab.host(1).address, 8081)).endsWith(CLIENT_ADDRESS),
       );
-      expect(performance.now() - startMs).toBeLessThan(promised(15_000));
+      expect(performance.now() - startMs).toBeLessThan(scaledForLoad(15_000));
       const socket = ["--unix-socket", lab.host(1).agentSocket()];
       const kind = { nftables: "nft-table", iptables: "iptables-chains" }[backend];
       const isCounted = new RegExp(`shoal_mesh_repairs_total\\{kind="${kind}"\\} [1-9]`);
@@ -248,7 +248,9 @@ function describeRows(backend: "nftables" | "iptables"): void {
 }
 
 /** Restarts the agents one by one with another backend while clients send requests. Returns the failures. */
-async function move(backend: "nftables" | "iptables"): Promise<{ asked: number; lost: string[] }> {
+async function switchBackend(
+  backend: "nftables" | "iptables",
+): Promise<{ asked: number; lost: string[] }> {
   const result = { asked: 0, lost: new Array<string>() };
   const state = { isMoving: true };
   const asking = HOSTS.map(async (host) => {
@@ -336,18 +338,18 @@ function describeMesh(title: string, options: LabTestOptions): void {
       );
     });
 
-    describeRows("nftables");
+    describeBackend("nftables");
 
     test("switching to iptables under traffic loses no request", async () => {
-      const { asked, lost } = await move("iptables");
+      const { asked, lost } = await switchBackend("iptables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);
     });
 
-    describeRows("iptables");
+    describeBackend("iptables");
 
     test("switching back to nftables loses no request", async () => {
-      const { asked, lost } = await move("nftables");
+      const { asked, lost } = await switchBackend("nftables");
       expect(lost).toEqual([]);
       expect(asked).toBeGreaterThan(30);
     });

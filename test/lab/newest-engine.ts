@@ -1,7 +1,7 @@
 /** Provides Debian's newest Docker Engine for tests. It is downloaded once and cached under .tools. */
 import { join } from "node:path";
 import { LONG_HANG_MS, tryRun } from "../../scripts/lab/command.ts";
-import { labObstacle } from "./lab.ts";
+import { labSkipReason } from "./lab.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 
@@ -15,7 +15,7 @@ export type NewestEngine = { engine: string; obstacle?: string };
  * reason.
  */
 export async function newestEngine(): Promise<NewestEngine> {
-  const needed = labObstacle({ agents: true });
+  const needed = labSkipReason({ agents: true });
   if (needed !== undefined) return { engine: DIR, obstacle: needed };
   const made = await tryRun([join(ROOT, "scripts/engine.sh"), DIR], { timeoutMs: LONG_HANG_MS });
   if (made.code === 0) return { engine: DIR };

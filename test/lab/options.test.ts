@@ -89,12 +89,12 @@ const DISCARDED: { [K in keyof ContainerOptions]?: unknown } = {
 };
 type OptionName = keyof typeof CONTAINER_OPTIONS;
 /** Options that this machine rejects, with the expected task error. Each gets its own service. */
-const REFUSED_BY: { [K in keyof ContainerOptions]?: RegExp } = {
+const EXPECTED_ERRORS: { [K in keyof ContainerOptions]?: RegExp } = {
   Annotations: /option Annotations \(shoal\.annotation\): it requires Docker Engine 24/,
   StorageOpt: /storage-opt/,
   PullPolicy: /No such image: absent:1 .*shoal\.pull is never/,
 };
-const ALONE: readonly OptionName[] = [
+const SEPARATE_SERVICE_OPTIONS: readonly OptionName[] = [
   "DeviceRequests",
   "CpuRealtimePeriod",
   "CpuRealtimeRuntime",
@@ -111,9 +111,9 @@ const SECOND: readonly OptionName[] = [
   "MacAddress",
 ];
 const NAMES = Object.keys(CONTAINER_OPTIONS) as OptionName[];
-const FIRST = NAMES.filter((name) => !ALONE.includes(name) && !SECOND.includes(name)).filter(
-  (name) => !(name in REFUSED_BY),
-);
+const FIRST = NAMES.filter(
+  (name) => !SEPARATE_SERVICE_OPTIONS.includes(name) && !SECOND.includes(name),
+).filter((name) => !(name in EXPECTED_ERRORS));
 const engineMajor = async () =>
   Number.parseInt(await host().engine("version", "--format", "{{.Server.Version}}"), 10);
 /**
@@ -210,10 +210,10 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
     await create("first", FIRST);
     await create("second", SECOND);
     await host().docker("network", "create", "-d", "overlay", "--subnet", "10.66.0.0/24", "net");
-    for (const name of ALONE) {
+    for (const name of SEPARATE_SERVICE_OPTIONS) {
       await create(name, [name], name === "Addresses" ? ["--network", "net"] : []);
     }
-    for (const name of Object.keys(REFUSED_BY) as OptionName[]) {
+    for (const name of Object.keys(EXPECTED_ERRORS) as OptionName[]) {
       await create(name, [name], [], name === "PullPolicy" ? "absent:1" : "lab:latest");
     }
   });
@@ -223,7 +223,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
     for (const name of FIRST) expectOption(first, name);
     const second = await containerOf("second");
     for (const name of SECOND) expectOption(second, name);
-    for (const name of ALONE) expectOption(await containerOf(name), name);
+    for (const name of SEPARATE_SERVICE_OPTIONS) expectOption(await containerOf(name), name);
     // The container also runs, with its devices and its shared memory size.
     const id = String(first["Id"]);
     await waitFor(
@@ -239,7 +239,7 @@ describeLab("container options", { hosts: 1, agents: true }, (made) => {
   });
 
   test("an option that the engine does not support fails the task with an error that names it", async () => {
-    for (const [name, text] of Object.entries(REFUSED_BY)) {
+    for (const [name, text] of Object.entries(EXPECTED_ERRORS)) {
       if (name === "Annotations" && (await engineMajor()) >= 24) {
         const seen = await containerOf(name);
         expect(at(seen, "HostConfig.Annotations")).toEqual({ "org.example.a": "1" });

@@ -11,11 +11,11 @@ import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 const QUIET_BYTES_PER_MINUTE = 1_000;
 const MINUTE_MS = 60_000;
 /** Packet loss in percent, in each direction. */
-const LOST = 5;
+const LOSS_PERCENT = 5;
 const DELAY_MS = 300;
-const DEFAULT_LOOKS = IS_FULL ? 60 : 20;
-const LOOKS = process.env["SHOAL_POOR_LINE"] === "long" ? 7_200 : DEFAULT_LOOKS;
-const LOOK_MS = 500;
+const DEFAULT_POLL_COUNT = IS_FULL ? 60 : 20;
+const POLL_COUNT = process.env["SHOAL_POOR_LINE"] === "long" ? 7_200 : DEFAULT_POLL_COUNT;
+const POLL_INTERVAL_MS = 500;
 
 let lab: Lab;
 const docker = (line: string) => lab.host(1).docker(...line.split(" "));
@@ -62,14 +62,14 @@ describeLab("poor WAN links", { hosts: 3, agents: true }, (made) => {
   });
 
   test(
-    `with ${DELAY_MS} ms of delay and ${LOST} % of packets lost a node stays ready, and is updated`,
+    `with ${DELAY_MS} ms of delay and ${LOSS_PERCENT} % of packets lost a node stays ready, and is updated`,
     async () => {
       const host = lab.host(3);
       await docker("node update --label-add shoal.down-after=5m h3");
       const relay = Bun.spawn(
         host.enter(["python3", join(import.meta.dir, "line/relay.py"), "2370", `${DELAY_MS}`, "7"]),
       );
-      const drop = `numgen random mod 100 < ${LOST} drop`;
+      const drop = `numgen random mod 100 < ${LOSS_PERCENT} drop`;
       try {
         await host.run(["nft", "-f", "-"], {
           stdin: `table ip poor {
@@ -91,9 +91,9 @@ describeLab("poor WAN links", { hosts: 3, agents: true }, (made) => {
         const look = async () => {
           for (const state of (await nodeStates()).split("\n")) seen.add(state);
         };
-        for (let n = 0; n < LOOKS; n++) {
+        for (let n = 0; n < POLL_COUNT; n++) {
           await look();
-          await Bun.sleep(LOOK_MS);
+          await Bun.sleep(POLL_INTERVAL_MS);
         }
         expect(await tasks()).toBe(before);
         await docker("service update -d --no-resolve-image --env-add LINE=poor web");
@@ -108,6 +108,6 @@ describeLab("poor WAN links", { hosts: 3, agents: true }, (made) => {
         relay.kill();
       }
     },
-    LOOKS * LOOK_MS * 3 + LONG_HANG_MS,
+    POLL_COUNT * POLL_INTERVAL_MS * 3 + LONG_HANG_MS,
   );
 });

@@ -84,15 +84,15 @@ const allUp = (lab: Lab) =>
     { intervalMs: 500 },
   );
 
-let onStock: string[] = [];
+let swarmTargets: string[] = [];
 
 describeLab("Prometheus on Docker Swarm", { hosts: 1, tools: ["prometheus"] }, (made) => {
   test("finds services, tasks and nodes", async () => {
     const lab = made();
     await allowSwarm(lab);
     await fill(lab, (...args) => lab.host(1).engine(...args));
-    onStock = await allUp(lab);
-    expect(onStock.map((line) => line.split(" ")[0])).toEqual([
+    swarmTargets = await allUp(lab);
+    expect(swarmTargets.map((line) => line.split(" ")[0])).toEqual([
       "nodes",
       "services",
       "tasks",
@@ -108,7 +108,7 @@ describeLab("Prometheus", { hosts: 1, agents: true, tools: ["prometheus"] }, (ma
     const lab = made();
     const host = lab.host(1);
     await fill(lab, host.docker);
-    expect(await allUp(lab)).toEqual(onStock);
+    expect(await allUp(lab)).toEqual(swarmTargets);
 
     const own = () => host.engine("ps", "-q", "--no-trunc", "--filter", "volume=/prometheus.yml");
     const container = await own();
@@ -128,7 +128,7 @@ describeLab("Prometheus", { hosts: 1, agents: true, tools: ["prometheus"] }, (ma
       const lines = await found(lab);
       return lines.some((line) => line.includes("service_name=late")) && lines;
     });
-    expect(names.filter((line) => !line.includes("=late"))).toEqual(onStock);
+    expect(names.filter((line) => !line.includes("=late"))).toEqual(swarmTargets);
     expect(await own()).toBe(container);
   });
 });

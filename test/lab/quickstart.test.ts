@@ -4,13 +4,13 @@ import { join } from "node:path";
 import { LONG_HANG_MS, tryRun } from "../../scripts/lab/command.ts";
 import { findTraces, removeLab } from "../../scripts/lab/lab.ts";
 import { fullOnlyObstacle } from "../fixtures/full.ts";
-import { labObstacle } from "./lab.ts";
+import { labSkipReason } from "./lab.ts";
 import { newestEngine } from "./newest-engine.ts";
 
 const SCRIPT = join(import.meta.dir, "../../scripts/quickstart.sh");
 const newest = await newestEngine();
 const newestObstacle = fullOnlyObstacle ?? newest.obstacle;
-const obstacle = labObstacle({ agents: true });
+const obstacle = labSkipReason({ agents: true });
 
 describe.skipIf(obstacle !== undefined)(
   `quickstart.sh${obstacle ? ` (skipped: ${obstacle})` : ""}`,

@@ -14,12 +14,12 @@ let lab: Lab;
 /** The container ID of web.1, which runs on h3. */
 let container = "";
 
-const asked = () => lab.host(2);
+const follower = () => lab.host(2);
 const words = (text: string) => text.split(" ");
 type Input = { stdin?: string | Uint8Array };
 const remotely = (args: readonly string[], input: Input = {}) =>
-  asked().tryRun(["docker", ...args], input);
-const inPlace = (args: readonly string[], input: Input = {}) =>
+  follower().tryRun(["docker", ...args], input);
+const onWorkerEngine = (args: readonly string[], input: Input = {}) =>
   lab.host(3).tryRun(["docker", ...args], { engine: true, ...input });
 const named = (args: readonly string[], name: string) =>
   args.map((arg) => arg.replace("NAME", name));
@@ -27,7 +27,7 @@ const named = (args: readonly string[], name: string) =>
 async function both(args: readonly string[], input: Input = {}): Promise<CommandResult[]> {
   return [
     await remotely(named(args, "web.1"), input),
-    await inPlace(named(args, container), input),
+    await onWorkerEngine(named(args, container), input),
   ];
 }
 /** Wraps a command so that it runs in a pseudo-terminal of a known size. */
@@ -58,7 +58,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
       );
     const found = await waitFor("both tasks", async () => {
       const ids = await lab.host(3).engine(...words("ps -q --no-trunc --filter name=web"));
-      const running = await asked().docker(
+      const running = await follower().docker(
         ...words("service ps web --format {{.CurrentState}} --filter desired-state=running"),
       );
       return running.match(/Running/g)?.length === 2 && ids.split("\n").length === 2 && ids;
@@ -103,7 +103,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
   test("a TTY session gets the terminal size and returns the exit code", async () => {
     // Do not print the TTY's name: it varies, because the engine releases the previous session's TTY asynchronously.
     const look = "exec -it NAME sh -c 'sleep 1; stty size; test -t 0 && echo a terminal; exit 5'";
-    const there = await asked().tryRun(inTerminal(`docker ${look.replace("NAME", "web.1")}`));
+    const there = await follower().tryRun(inTerminal(`docker ${look.replace("NAME", "web.1")}`));
     const here = await lab
       .host(3)
       .tryRun(inTerminal(`docker ${look.replace("NAME", container)}`), { engine: true });
@@ -115,7 +115,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
   fullTest("cp streams files in both directions without buffering them in memory", async () => {
     await remotely([...words("exec web.1 sh -c"), "head -c 300000000 /dev/urandom > /tmp/big"]);
     const before = [2, 3].map(residentBytes);
-    const copied = await asked().tryRun([
+    const copied = await follower().tryRun([
       ...words("sh -c"),
       "docker cp web.1:/tmp/big /tmp/big && docker cp /tmp/big web.1:/tmp/back && sha256sum < /tmp/big; rm /tmp/big",
     ]);
@@ -139,9 +139,9 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     const byId = await remotely(["exec", container.slice(0, 12), "hostname"]);
     const byName = await remotely(words("exec web.1 hostname"));
     expect(byId).toEqual(byName);
-    await asked().docker(...words("run -d --name web.1 --hostname own lab:latest"));
+    await follower().docker(...words("run -d --name web.1 --hostname own lab:latest"));
     expect((await remotely(words("exec web.1 hostname"))).stdout.trim()).toBe("own");
-    await asked().docker(...words("rm -f web.1"));
+    await follower().docker(...words("rm -f web.1"));
   });
 
   test("an unknown name is rejected with the valid alternatives", async () => {
@@ -149,7 +149,7 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
     expect(await refusal("web")).toContain("this is a service with the tasks web.1, web.2");
     expect(await refusal("web.3")).toContain("service web has no task 3");
     expect(await refusal("nothing")).toContain("No such container: nothing");
-    const [task = ""] = (await asked().docker("service", "ps", "-q", "web")).split("\n");
+    const [task = ""] = (await follower().docker("service", "ps", "-q", "web")).split("\n");
     expect(await refusal(task)).toContain("this is a task ID; use web.");
     // The cluster manages task containers, so commands that would modify one go to the local engine, which does not
     // have it.
@@ -157,12 +157,12 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
   });
 
   test("shoal forward reaches an unpublished port of a task", async () => {
-    const forward = Bun.spawn(asked().enter([DEFAULT_BINARY, "forward", "web.1", "8123:80"]), {
+    const forward = Bun.spawn(follower().enter([DEFAULT_BINARY, "forward", "web.1", "8123:80"]), {
       stdout: "pipe",
       stderr: "inherit",
     });
     await forward.stdout.getReader().read();
-    const answer = await asked().run(words("curl -s --max-time 60 http://127.0.0.1:8123/"));
+    const answer = await follower().run(words("curl -s --max-time 60 http://127.0.0.1:8123/"));
     forward.kill();
     await forward.exited;
     expect(answer).toContain("client=");
@@ -171,16 +171,16 @@ describeLab("containers on other hosts", { hosts: 3, agents: true }, (made) => {
   test("a wait for a removed service's container gives 404 while the container still stops", async () => {
     // As PID 1, sleep ignores SIGTERM.
     const options = "--name slow --stop-grace-period 60s --constraint node.hostname==h3";
-    await asked().docker(
+    await follower().docker(
       ...words(`service create -d --no-resolve-image ${options} lab:latest sleep 1000`),
     );
     const id = await waitFor("the task", async () => {
       const { code, stdout } = await remotely(words("container inspect -f {{.Id}} slow.1"));
       return code === 0 && (await remotely(words("exec slow.1 true"))).code === 0 && stdout.trim();
     });
-    await asked().docker("service", "rm", "slow");
+    await follower().docker("service", "rm", "slow");
     expect((await remotely(["wait", id])).stderr).toContain(`No such container: ${id}`);
-    expect((await inPlace(["kill", id])).code).toBe(0);
+    expect((await onWorkerEngine(["kill", id])).code).toBe(0);
   });
 
   test("a worker reaches no other host's containers", async () => {

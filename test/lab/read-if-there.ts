@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 /**
  * Reads a file, or returns an empty buffer if it is gone: the running agent may rename a temporary file at any time.
  */
-export function readIfThere(file: string): Buffer {
+export function readIfExists(file: string): Buffer {
   try {
     return readFileSync(file);
   } catch (error) {

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { decodeBackup } from "../../agent/node/backup/backup.ts";
 import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
 
@@ -269,7 +269,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
     const listed = await nodeLs(1);
     const tookMs = performance.now() - startMs;
     expect(listed).toHaveLength(4);
-    expect(tookMs).toBeLessThan(promised(10_000));
+    expect(tookMs).toBeLessThan(scaledForLoad(10_000));
     expect(lines(await lab.host(1).docker("service", "ls", "-q"))).toHaveLength(1);
     const answer = await fromAgent(1, "/services");
     expect(answer.headers.get("shoal-stale")).toMatch(/^index=\d+, leader-lost-ms=\d+$/);
@@ -300,7 +300,7 @@ describeLab("recovery from a lost quorum", { hosts: 4 }, (made) => {
     await lab.host(1).docker("swarm", "init", "--force-new-cluster");
     await write(1, "after-force");
     const tookMs = performance.now() - startMs;
-    expect(tookMs).toBeLessThan(promised(10_000));
+    expect(tookMs).toBeLessThan(scaledForLoad(10_000));
     await waitFor("the worker to be ready", async () => (await nodeLs(1)).includes("h4 Ready"));
     expect(await nodeLs(1)).toContain("h1 Ready Leader");
     await answers([1, 4]);

@@ -7,7 +7,7 @@ import { copyFileSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { run } from "../../scripts/lab/command.ts";
 import { namespacePath } from "../../scripts/lab/fabric.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { describeLab, type Lab, waitFor } from "./lab.ts";
 
 const HOST_RESOLVER = "192.168.77.254";
@@ -134,7 +134,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
       for (const name of ["db", "database", "DB", "db.", "db.shop"]) {
         const found = await look("tool", name);
         expect([name, addressesIn(found)]).toEqual([name, [vip]]);
-        expect(found.tookMs).toBeLessThan(promised(QUICK_MS));
+        expect(found.tookMs).toBeLessThan(scaledForLoad(QUICK_MS));
       }
       const inspect = "inspect --format {{.NetworkSettings.Networks.shop.IPAddress}}|{{.Name}}";
       const [address = "", name = ""] = (
@@ -145,7 +145,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
       }
       const back = await look("tool", address);
       expect(back.text).toContain(name);
-      expect(back.tookMs).toBeLessThan(promised(QUICK_MS));
+      expect(back.tookMs).toBeLessThan(scaledForLoad(QUICK_MS));
     });
 
     test(`${resolver} gets large answers`, async () => {
@@ -154,7 +154,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
       // Resolvers that support TCP retry a truncated response over it.
       if (resolver === "glibc") expect(count).toBe(MANY);
       else expect(count).toBeGreaterThanOrEqual(UDP_RECORDS);
-      expect(found.tookMs).toBeLessThan(promised(QUICK_MS));
+      expect(found.tookMs).toBeLessThan(scaledForLoad(QUICK_MS));
     });
 
     test(`${resolver} fails quickly for unknown names, and resolves external names`, async () => {
@@ -162,7 +162,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
         const found = await look("tool", name);
         expect([name, addressesIn(found)]).toEqual([name, []]);
         expect(found.code).not.toBe(0);
-        expect(found.tookMs).toBeLessThan(promised(QUICK_MS));
+        expect(found.tookMs).toBeLessThan(scaledForLoad(QUICK_MS));
       }
       expect(addressesIn(await look("tool", "web.example"))).toEqual([HOST_RESOLVER]);
     });
@@ -184,7 +184,7 @@ describeLab("resolvers", { hosts: 1, agents: true }, (made) => {
   test("busybox's wget reaches a service by its name", async () => {
     const unknown = await inTask("tool", "wget", "-O-", "http://nothing/");
     expect(unknown.text).toContain("bad address");
-    expect(unknown.tookMs).toBeLessThan(promised(QUICK_MS));
+    expect(unknown.tookMs).toBeLessThan(scaledForLoad(QUICK_MS));
     await inTask("tool", "httpd", "-p", "8099", "-h", "/www");
     await waitFor("an answer", async () => {
       const { text } = await inTask("tool", "timeout", "30", "wget", "-qO-", "http://tool:8099/");

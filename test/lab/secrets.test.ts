@@ -15,7 +15,7 @@ import { waitFor } from "../../scripts/lab/command.ts";
 import type { Lab } from "../../scripts/lab/lab.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm } from "./lab.ts";
-import { readIfThere } from "./read-if-there.ts";
+import { readIfExists } from "./read-if-there.ts";
 
 /** Unique strings that occur nowhere else on this machine. */
 const SECRET = "swordfish-4f1c9d27e8";
@@ -37,7 +37,7 @@ function filesBelow(dir: string): string[] {
 /** Returns the files in a host's data directory that contain any of the words. */
 function search(host: number, words: readonly string[] = WORDS): string[] {
   return filesBelow(join(rootOf(host), "var/lib/shoal")).filter((file) => {
-    const bytes = readIfThere(file);
+    const bytes = readIfExists(file);
     return words.some((word) => bytes.includes(word));
   });
 }

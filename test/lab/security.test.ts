@@ -5,7 +5,7 @@ import { join as joinPath } from "node:path";
 import { decodeBackup, readBackupHeader } from "../../agent/node/backup/backup.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
-import { readIfThere } from "./read-if-there.ts";
+import { readIfExists } from "./read-if-there.ts";
 
 /** The short monitor period keeps the CLI from waiting long after the tasks are running. */
 const CREATE = "service create --update-monitor 100ms --name web --publish 8080:80";
@@ -94,7 +94,7 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
       .filter((entry) => entry.isFile())
       .map((entry) => joinPath(entry.parentPath, entry.name))
       .filter((file) => {
-        const bytes = readIfThere(file);
+        const bytes = readIfExists(file);
         return words.some((word) => bytes.includes(word));
       });
   const tasksOn = (host: number) =>

@@ -5,7 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { waitAtMost } from "../../scripts/lab/command.ts";
 import type { Host } from "../../scripts/lab/host.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, waitFor } from "./lab.ts";
 
@@ -64,7 +64,7 @@ const bridgeRules = (bridge: string) =>
 /** Waits until the host has the rules it had before the first round, and all rules of each of its bridges. */
 async function expectIntact(host: Host, before: string[]): Promise<void> {
   // The engine adds and removes a network's rules one by one.
-  await waitAtMost(promised(20_000), `the rules of ${host.name}`, async () => {
+  await waitAtMost(scaledForLoad(20_000), `the rules of ${host.name}`, async () => {
     const links = await host.run(["ip", "-br", "link", "show", "type", "bridge"]);
     const bridges = links.split("\n").flatMap((line) => BRIDGE.exec(line)?.[0] ?? []);
     const rules = await rulesOf(host);

@@ -7,18 +7,18 @@ import { beforeAll, describe, expect, test } from "bun:test";
 import { run } from "../../scripts/lab/command.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
-import { heartbeatMs, promisedSilence } from "./swarm.ts";
+import { heartbeatMs, scaledDetectionMs } from "./swarm.ts";
 
 const HOSTS = [1, 2, 3, 4] as const;
 const WORKERS = [2, 3, 4] as const;
 const PORT = 8_080;
 const IS_LONG = process.env["SHOAL_SILENCE"] === "long";
 /** Outage durations that are long enough to be detected, but too short to trigger rescheduling. */
-const SILENCES_S = IS_LONG ? [5, 12, 25] : [12];
+const OUTAGES_S = IS_LONG ? [5, 12, 25] : [12];
 /** How long the manager postpones rescheduling after a mass disconnect, minus a margin for detection. */
 const HELD_MS = 45_000;
 /** An outage that is longer than HELD_MS. */
-const LONG_SILENCE_S = IS_LONG ? 240 : 80;
+const LONG_OUTAGE_S = IS_LONG ? 240 : 80;
 const SERVICES = { web: 9, once: 3 };
 
 let lab: Lab;
@@ -43,7 +43,7 @@ const areAllThere = async () =>
   `once=${SERVICES.once}/${SERVICES.once},web=${SERVICES.web}/${SERVICES.web}`;
 
 /** Sends requests to the manager's published port. The returned function stops and returns the longest gap in ms. */
-function startAsking(): () => Promise<number> {
+function startTraffic(): () => Promise<number> {
   let isOver = false;
   let longestMs = 0;
   const ask = async () => {
@@ -84,11 +84,11 @@ describeLab("unreachable hosts", { hosts: 4, agents: true }, (made) => {
   });
 
   describe("all workers at once", () => {
-    for (const seconds of SILENCES_S) {
+    for (const seconds of OUTAGES_S) {
       test(`for ${seconds} s: no container is replaced`, async () => {
         const before = await running();
         await Promise.all(WORKERS.map((i) => lab.host(i).cutOff()));
-        await Bun.sleep(Math.min(promisedSilence(seconds * 1_000), HELD_MS));
+        await Bun.sleep(Math.min(scaledDetectionMs(seconds * 1_000), HELD_MS));
         if (seconds > 8) {
           expect(await nodeStates()).toEqual([...WORKERS.map(() => "Disconnected"), "Ready"]);
           const info = await lab.host(1).tryRun(["docker", "info"]);
@@ -113,13 +113,13 @@ describeLab("unreachable hosts", { hosts: 4, agents: true }, (made) => {
     }
 
     fullTest(
-      `for ${LONG_SILENCE_S} s: the service stays available, and every node keeps its containers`,
+      `for ${LONG_OUTAGE_S} s: the service stays available, and every node keeps its containers`,
       async () => {
         const before = await running();
-        const stopAsking = startAsking();
+        const stopAsking = startTraffic();
         await Promise.all(WORKERS.map((i) => lab.host(i).cutOff()));
         // Detection takes four heartbeats, so extend the outage if this machine uses a longer heartbeat than 1 s.
-        await Bun.sleep(LONG_SILENCE_S * 1_000 + 4 * (heartbeatMs() - 1_000));
+        await Bun.sleep(LONG_OUTAGE_S * 1_000 + 4 * (heartbeatMs() - 1_000));
         await waitFor("web on the manager", async () => (await replicas()).includes("web=9/9"));
         await Promise.all(WORKERS.map((i) => lab.host(i).reconnect()));
         await waitFor("all nodes", areReady);
@@ -131,9 +131,9 @@ describeLab("unreachable hosts", { hosts: 4, agents: true }, (made) => {
         const longestMs = await stopAsking();
         expect(await running()).toEqual(before);
         expect(await areAllThere()).toBe(true);
-        console.log(`silent for ${LONG_SILENCE_S} s: at most ${longestMs} ms without an answer`);
+        console.log(`silent for ${LONG_OUTAGE_S} s: at most ${longestMs} ms without an answer`);
         // The gap is usually 4 s: the time until the manager stops routing to the unreachable nodes.
-        expect(longestMs).toBeLessThan(promisedSilence(LONG_SILENCE_S * 250));
+        expect(longestMs).toBeLessThan(scaledDetectionMs(LONG_OUTAGE_S * 250));
       },
     );
   });

@@ -16,7 +16,7 @@ const LAYER_BYTES = 10_000_000;
 /** A link rate that is slow enough to interrupt a pull halfway. */
 const LINE = "200mbit";
 /** At this rate, a 10 MB layer takes 40 s. */
-const SLOW_LINE = "2mbit";
+const SLOW_LINK_RATE = "2mbit";
 /** The switch port of the router, behind which the registry runs. */
 const ROUTER_PORT = 254;
 
@@ -148,7 +148,7 @@ describeLab(
           0,
         );
       await push(lab, `${repository}:2`, [LAYER_BYTES]);
-      await setLine(SLOW_LINE);
+      await setLine(SLOW_LINK_RATE);
       const before = comingCount();
       const quick = ["--update-monitor", "1s", "--with-registry-auth"];
       await docker("service", "update", "-d", ...quick, "--image", `${repository}:2`, "web");

@@ -19,7 +19,7 @@ import { replacements, type Running, runningContainers } from "./upgrade/contain
 import { waitSettled } from "./upgrade/work.ts";
 
 /** A host must have rolled back to its old binary within this time. */
-const BACK_MS = 120_000;
+const ROLLBACK_MS_MAX = 120_000;
 const PORT = 8_080;
 const BROKEN = join(import.meta.dir, "upgrade/broken");
 const files = {
@@ -153,7 +153,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
     expect(result.code).toBe(1);
     expect(result.stderr).toContain("Upgrade stopped at h3: the host rolled back");
     expect(await versionOf(lab.host(3))).toMatchObject({ sha256: old.sha256 });
-    expect(tookMs).toBeLessThan(BACK_MS);
+    expect(tookMs).toBeLessThan(ROLLBACK_MS_MAX);
     await expectUntouched();
   });
 

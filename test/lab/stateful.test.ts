@@ -28,7 +28,7 @@ type Task = {
 };
 
 /** Returns each slot's current task, that is, the one whose desired state is running or ready. */
-async function wantedTasks(): Promise<Map<number, Task>> {
+async function currentTasks(): Promise<Map<number, Task>> {
   const filters = encodeURIComponent(JSON.stringify({ service: ["db"] }));
   const unix = lab.host(1).agentSocket();
   const answer = await fetch(`http://lab/tasks?filters=${filters}`, { unix });
@@ -42,11 +42,11 @@ const containerOf = (task: Task | undefined) => task?.Status.ContainerStatus?.Co
 const errOf = (tasks: Map<number, Task>, slot: number) => tasks.get(slot)?.Status.Err ?? "";
 
 /** Waits until `count` slots are running, and returns the node and address of each. */
-async function placesOf(count: number): Promise<Record<number, string>> {
+async function waitForPlacements(count: number): Promise<Record<number, string>> {
   return waitFor(
     `${count} slots to run`,
     async () => {
-      const tasks = await wantedTasks();
+      const tasks = await currentTasks();
       const all = [...tasks.values()];
       if (all.length === count && all.every(({ Status }) => Status.State === "running")) {
         const place = ({ Slot, NodeID, NetworksAttachments = [] }: Task) =>
@@ -70,7 +70,7 @@ async function hostOf(task: Task | undefined) {
 }
 
 async function inSlot(slot: number, ...command: string[]): Promise<string> {
-  const task = (await wantedTasks()).get(slot);
+  const task = (await currentTasks()).get(slot);
   return (await hostOf(task)).engine("exec", containerOf(task), ...command);
 }
 
@@ -108,7 +108,7 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
   });
 
   test("three slots run on three nodes, with slot names as hostnames and DNS names", async () => {
-    homes = await placesOf(3);
+    homes = await waitForPlacements(3);
     expect(new Set(Object.values(homes).map((home) => home.split(" ")[0])).size).toBe(3);
     for (const slot of [1, 2, 3]) {
       expect(await inSlot(slot, "hostname")).toBe(`db-${slot}`);
@@ -119,22 +119,22 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
   });
 
   test("a slot whose container dies restarts with the same node, address and volume", async () => {
-    const before = (await wantedTasks()).get(2);
+    const before = (await currentTasks()).get(2);
     await (await hostOf(before)).engine("kill", containerOf(before));
-    await waitFor("another task", async () => (await wantedTasks()).get(2)?.ID !== before?.ID);
-    expect(await placesOf(3)).toEqual(homes);
+    await waitFor("another task", async () => (await currentTasks()).get(2)?.ID !== before?.ID);
+    expect(await waitForPlacements(3)).toEqual(homes);
     expect(await inSlot(2, "cat", "/data/starts")).toBe("db-2 starts\ndb-2 starts");
     expect(await inSlot(2, "cat", "/data/identity")).toStartWith("2 on ");
   });
 
   test("an update goes from the highest slot to the lowest and moves none", async () => {
-    const before = await wantedTasks();
+    const before = await currentTasks();
     await docker("service", "update", "--detach", "--env-add", "VERSION=2", "db");
     const order: number[] = [];
     await waitFor(
       "all slots to be updated",
       async () => {
-        for (const [slot, { ID }] of await wantedTasks()) {
+        for (const [slot, { ID }] of await currentTasks()) {
           if (ID !== before.get(slot)?.ID && !order.includes(slot)) order.push(slot);
         }
         return order.length === 3;
@@ -142,21 +142,21 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
       { intervalMs: 50 },
     );
     expect(order).toEqual([3, 2, 1]);
-    expect(await placesOf(3)).toEqual(homes);
+    expect(await waitForPlacements(3)).toEqual(homes);
     expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts");
   });
 
   test("after scaling from 3 to 1 and back, the slots have their previous nodes and data", async () => {
     await docker("service", "scale", "--detach", "db=1");
-    expect(await placesOf(1)).toEqual({ 1: homes[1] ?? "" });
+    expect(await waitForPlacements(1)).toEqual({ 1: homes[1] ?? "" });
     await docker("service", "scale", "--detach", "db=3");
-    expect(await placesOf(3)).toEqual(homes);
+    expect(await waitForPlacements(3)).toEqual(homes);
     expect(await inSlot(2, "cat", "/data/identity")).toStartWith("2 on ");
     expect(await inSlot(3, "cat", "/data/starts")).toBe("db-3 starts\ndb-3 starts\ndb-3 starts");
   });
 
   test("a slot on a down node is not replaced, and keeps its container when the node returns", async () => {
-    const before = await wantedTasks();
+    const before = await currentTasks();
     const away = lab.host(3);
     const id = await away.docker("info", "--format", "{{.Swarm.NodeID}}");
     const lost = [...before.values()].find(({ NodeID }) => NodeID === id);
@@ -168,15 +168,15 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     const other = [...before.values()].find(({ NodeID }) => NodeID !== id);
     await (await hostOf(other)).engine("kill", containerOf(other));
     await waitFor("the other slot's next task", async () => {
-      const task = (await wantedTasks()).get(other?.Slot ?? 0);
+      const task = (await currentTasks()).get(other?.Slot ?? 0);
       return task?.ID !== other?.ID && task?.Status.State === "running";
     });
-    expect((await wantedTasks()).get(lost.Slot)?.ID).toBe(lost.ID);
+    expect((await currentTasks()).get(lost.Slot)?.ID).toBe(lost.ID);
     await away.startDockerd();
     await away.startAgent();
     await nodeIs("h3", "Ready");
-    expect(await placesOf(3)).toEqual(homes);
-    const back = (await wantedTasks()).get(lost.Slot);
+    expect(await waitForPlacements(3)).toEqual(homes);
+    const back = (await currentTasks()).get(lost.Slot);
     expect([back?.ID, containerOf(back)]).toEqual([lost.ID, containerOf(lost)]);
     const running = await away.engine("ps", "--no-trunc", "--format", "{{.ID}}");
     expect(running.split("\n")).toContain(containerOf(lost));
@@ -184,22 +184,23 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
 
   test("a slot whose node is drained waits with an explanation, and restarts when the node is active again", async () => {
     const id = await lab.host(2).docker("info", "--format", "{{.Swarm.NodeID}}");
-    const { Slot = 0 } = [...(await wantedTasks()).values()].find((one) => one.NodeID === id) ?? {};
+    const { Slot = 0 } =
+      [...(await currentTasks()).values()].find((one) => one.NodeID === id) ?? {};
     await docker("node", "update", "--availability", "drain", "h2");
     const said = await waitFor("the slot to wait", async () => {
-      const err = errOf(await wantedTasks(), Slot);
+      const err = errOf(await currentTasks(), Slot);
       return err.includes("is pinned to") ? err : undefined;
     });
     expect(said).toStartWith(
       `slot ${Slot} is pinned to node h2, which is drained: activate it, or move the slot to another node (`,
     );
-    expect((await wantedTasks()).size).toBe(3);
+    expect((await currentTasks()).size).toBe(3);
     const other = String((Slot % 3) + 1);
     expect(await refusalOf("move", "db", other, "--node", "h2")).toContain(
       "cannot move to h2: its availability is drain",
     );
     await docker("node", "update", "--availability", "active", "h2");
-    expect(await placesOf(3)).toEqual(homes);
+    expect(await waitForPlacements(3)).toEqual(homes);
     expect(await inSlot(Slot, "cat", "/data/identity")).toBe(`${Slot} on h2`);
   });
 
@@ -209,8 +210,8 @@ describeLab("stateful services", { hosts: 3, agents: true }, (made) => {
     await lab.host(1).run(["shoal", "slots", "move", "db", String(slot), "--node", "h1"]);
     const address = homes[slot]?.split(" ")[1];
     homes = { ...homes, [slot]: `${id} ${address}` };
-    await waitFor("the slot on h1", async () => (await wantedTasks()).get(slot)?.NodeID === id);
-    expect(await placesOf(3)).toEqual(homes);
+    await waitFor("the slot on h1", async () => (await currentTasks()).get(slot)?.NodeID === id);
+    expect(await waitForPlacements(3)).toEqual(homes);
     expect(await inSlot(slot, "hostname")).toBe(`db-${slot}`);
     // The slot gets a new volume, because data is not moved.
     expect(await inSlot(slot, "cat", "/data/identity")).toBe(`${slot} on h1`);

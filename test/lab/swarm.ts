@@ -1,6 +1,6 @@
 /** Forms the swarm that most lab tests start with. */
 import type { Lab } from "../../scripts/lab/lab.ts";
-import { promised } from "../fixtures/pace.ts";
+import { scaledForLoad } from "../fixtures/pace.ts";
 
 /** The default heartbeat period. */
 const HEARTBEAT_MS = 1_000;
@@ -20,7 +20,7 @@ let chosenMs: number | undefined;
  * Returns the heartbeat period of `heartbeatFlags`. It is chosen once, so that it stays the same for a whole test file.
  */
 export function heartbeatMs(): number {
-  chosenMs ??= Math.min(Math.ceil(promised(HEARTBEAT_MS) / 1_000) * 1_000, HEARTBEAT_MS_MAX);
+  chosenMs ??= Math.min(Math.ceil(scaledForLoad(HEARTBEAT_MS) / 1_000) * 1_000, HEARTBEAT_MS_MAX);
   return chosenMs;
 }
 
@@ -28,8 +28,8 @@ export function heartbeatMs(): number {
  * Scales a deadline that includes failure detection. `ms` is the deadline with the default heartbeat on an idle
  * machine.
  */
-export function promisedSilence(ms: number): number {
-  return Math.max(promised(ms), (ms * heartbeatMs()) / HEARTBEAT_MS);
+export function scaledDetectionMs(ms: number): number {
+  return Math.max(scaledForLoad(ms), (ms * heartbeatMs()) / HEARTBEAT_MS);
 }
 
 /** Initialises a swarm on host 1 and joins the following hosts with the given roles. */

@@ -16,7 +16,7 @@ const RUN_MS = 25 * 60_000;
  * Runs the file and declares its results as tests. Await it at the top level, because the names are known only after
  * the run.
  */
-export async function describeUmlRows(options: {
+export async function describeUmlTests(options: {
   title: string;
   /** The test file, relative to the repository root. */
   file: string;

@@ -10,7 +10,7 @@ const create = (name: string, ...rest: string[]) =>
   lab
     .host(1)
     .docker("service", "create", "--detach", "--no-resolve-image", "--name", name, ...rest);
-const untilSaid = (ref: string, text: string | RegExp, host = 1) =>
+const waitForExplanation = (ref: string, text: string | RegExp, host = 1) =>
   waitFor(`"${text}" of ${ref}`, async () => {
     const said = await why(host, ref);
     if (typeof text === "string" ? said.includes(text) : text.test(said)) return said;
@@ -37,14 +37,16 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
   });
 
   test("lists each node's reasons for a pending task on either manager, and the suggested fix works", async () => {
-    const said = await untilSaid("zoned", "no suitable node", 2);
+    const said = await waitForExplanation("zoned", "no suitable node", 2);
     expect(said).toMatch(/h1 +constraint +node\.labels\.zone==a: it has none/);
     expect(said).toMatch(/h2 +ready +its availability is drain +docker node update --availability/);
     const fix = /Closest match is h1: (docker node update --label-add zone=a h1)\./.exec(said)?.[1];
     expect(await why(1, "zoned")).toContain(fix ?? "?");
     await lab.host(1).run((fix ?? "").split(" "));
-    await untilSaid("zoned", "1 of 1 tasks of zoned running");
-    expect(await untilSaid("huge", "memory:")).toMatch(/free of \d+ MiB +reserve \d+ MiB or less/);
+    await waitForExplanation("zoned", "1 of 1 tasks of zoned running");
+    expect(await waitForExplanation("huge", "memory:")).toMatch(
+      /free of \d+ MiB +reserve \d+ MiB or less/,
+    );
   });
 
   test("an OOM kill names the limit in service ps, shoal why and the event log", async () => {
@@ -53,7 +55,7 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
     const flags = ["--limit-memory", "16m", "--restart-delay", "1s"];
     await create("hungry", ...flags, "lab:latest", ...grow);
     const text = "OOM killed (limit 16 MiB)";
-    const said = await untilSaid("hungry", `${text}: task: non-zero exit (137)`);
+    const said = await waitForExplanation("hungry", `${text}: task: non-zero exit (137)`);
     expect(said).toContain("docker service update --limit-memory SIZE hungry");
     expect(await lab.host(1).docker("service", "ps", "hungry")).toContain(text);
     await waitFor("the event", async () =>
@@ -63,10 +65,15 @@ describeLab("shoal why", { hosts: 2, agents: true }, (made) => {
   });
 
   test("shows the latest errors of a service and of a single task", async () => {
-    const said = await untilSaid("broken", /broken\.1\.\w+ +h1 +failed .*non-zero exit \(3\)/);
+    const said = await waitForExplanation(
+      "broken",
+      /broken\.1\.\w+ +h1 +failed .*non-zero exit \(3\)/,
+    );
     const task = /FAILED[^\n]*\n(broken\.1\.\w+)/.exec(said)?.[1] ?? "";
-    expect(await untilSaid(task, "It was replaced by")).toContain(`${task} has failed on h1`);
-    await untilSaid("absent", /rejected .*No such image: absent:1/);
+    expect(await waitForExplanation(task, "It was replaced by")).toContain(
+      `${task} has failed on h1`,
+    );
+    await waitForExplanation("absent", /rejected .*No such image: absent:1/);
     const unknown = await lab.host(1).tryRun(["shoal", "why", "nobody"]);
     expect([unknown.code, unknown.stderr]).toEqual([
       1,

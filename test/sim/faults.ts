@@ -76,7 +76,7 @@ export function drawFaults(random: Random): Faults {
   if (profile < 0.4) return { ...faults, ...drawTurmoil(random) };
   if (profile < 0.65) return { ...faults, ...drawRaces(random) };
   if (profile < 0.8) return { ...faults, ...drawSuccession(random) };
-  return { ...faults, ...drawComing(random) };
+  return { ...faults, ...drawMembershipChurn(random) };
 }
 
 /** A profile of constant elections, attacked at their most delicate moments, to provoke rare interleavings. */
@@ -152,7 +152,7 @@ function drawSuccession(random: Random): Partial<Faults> {
 }
 
 /** A profile of constant membership changes, some with wiped disks, and frequent log compaction. */
-function drawComing(random: Random): Partial<Faults> {
+function drawMembershipChurn(random: Random): Partial<Faults> {
   const chance = (probability: number) => random.next() < probability;
   const whole = (min: number, max: number) => min + Math.floor(random.next() * (max - min + 1));
   return {

@@ -7,7 +7,7 @@ import type { Message } from "../../core/raft/messages.ts";
 import type { Raft, StoredRaft } from "../../core/raft/raft.ts";
 import type { Random } from "../../core/random.ts";
 
-export function messageOfFormer(past: StoredRaft, target: Raft, random: Random): Message {
+export function formerMemberMessage(past: StoredRaft, target: Raft, random: Random): Message {
   const term = Math.max(past.hardState.term, target.term) + 1 + Math.floor(random.next() * 3);
   const { log } = target;
   const last = { index: lastIndex(log), term: lastTerm(log) };

@@ -3,14 +3,14 @@
  * chosen step of the loop, and restarts from its disk.
  */
 import { createHost, type Host, hasWork, pushInput, runTurn } from "../../core/raft/host.ts";
-import type { HostInput, HostPorts } from "../../core/raft/host.ts";
+import type { HostInput, HostDeps } from "../../core/raft/host.ts";
 import {
-  isCommitUntold,
-  type RaftAnswer,
+  needsCommitNotice,
+  type RaftResponse,
   type Rejection,
   type StoredRaft,
 } from "../../core/raft/raft.ts";
-import { NOBODY_NAMED } from "../../core/raft/peer-filter.ts";
+import { NO_KNOWN_MANAGERS } from "../../core/raft/peer-filter.ts";
 import type { NamedManagers, RaftStatus } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
 import type { Disk } from "./disk.ts";
@@ -72,7 +72,7 @@ export type SimNode = {
 
 export type NodeEvents = {
   send(from: string, to: string, frame: Uint8Array, extraDelayMs: number): void;
-  answer(node: SimNode, answer: RaftAnswer): void;
+  answer(node: SimNode, answer: RaftResponse): void;
   /** Called after anything that may have changed the node. */
   observe(node: SimNode): void;
   applied(node: SimNode): void;
@@ -102,7 +102,7 @@ export function createNode(id: string, disk: Disk, tickMs: number): SimNode {
     seenCommit: 0,
     toldLeader: false,
     candidateTerm: 0,
-    named: NOBODY_NAMED,
+    named: NO_KNOWN_MANAGERS,
     past: undefined,
   };
 }
@@ -212,7 +212,7 @@ function turn(node: SimNode, host: Host, context: NodeContext): void {
   node.busyUntilMs = world.nowMs + node.turnMs;
   // The real worker sends a commit notice if no append follows. Here, that happens half of the time.
   const { life } = node;
-  if (isCommitUntold(host.raft, host.raft.log.commitIndex) && context.random.next() < 0.5) {
+  if (needsCommitNotice(host.raft, host.raft.log.commitIndex) && context.random.next() < 0.5) {
     world.schedule(1, () => {
       if (node.life === life) input(node, context, { type: "commit-notice" });
     });
@@ -224,7 +224,7 @@ function crashPoint(node: SimNode, point: CrashPoint): void {
   if (node.crashAt === point) throw new SimulatedCrash(point);
 }
 
-function createPorts(node: SimNode, context: NodeContext): HostPorts {
+function createPorts(node: SimNode, context: NodeContext): HostDeps {
   const { world, random, faults, events } = context;
   const { life } = node;
   let lastReportMs = 0;

@@ -5,7 +5,7 @@
 import { configurationOf, decodeConfiguration, findMember } from "../../core/raft/configuration.ts";
 import { encodeConfiguration } from "../../core/raft/configuration.ts";
 import { encodeFrame } from "../../core/raft/codec.ts";
-import { type Raft, type RaftAnswer, raftStatus } from "../../core/raft/raft.ts";
+import { type Raft, type RaftResponse, raftStatus } from "../../core/raft/raft.ts";
 import { hasJoined } from "../../core/raft/peer-filter.ts";
 import type { MembershipChange } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
@@ -18,7 +18,7 @@ import { memberships } from "./checkers/memberships.ts";
 import { stateEquality } from "./checkers/state-equality.ts";
 import { createDisk } from "./disk.ts";
 import { drawFaults, type Faults } from "./faults.ts";
-import { messageOfFormer } from "./formers.ts";
+import { formerMemberMessage } from "./formers.ts";
 import { createNetwork, type Network } from "./network.ts";
 import {
   CRASH_POINTS,
@@ -194,7 +194,7 @@ function build(options: SimulationOptions): Simulation {
   const nodes = ids.map((id) =>
     createNode(id, createDisk(), TICK_MS * (1 + (random.next() - 0.5) * faults.tickSkew)),
   );
-  foundCluster(nodes.slice(0, nodeCount));
+  bootstrapCluster(nodes.slice(0, nodeCount));
   const committed = committedLog(report);
   const sim: Simulation = {
     world,
@@ -239,7 +239,7 @@ function build(options: SimulationOptions): Simulation {
 }
 
 /** Bootstraps the cluster by giving all nodes the same committed first entry. */
-function foundCluster(nodes: readonly SimNode[]): void {
+function bootstrapCluster(nodes: readonly SimNode[]): void {
   const configuration = configurationOf(
     nodes.map(({ id }) => ({ nodeId: id, addr: `${id}:1`, isLearner: false, addedAtIndex: 1 })),
   );
@@ -342,7 +342,7 @@ function read(sim: Simulation, node: SimNode, isLast = false): void {
   input(node, sim.context, { type: "read-index", requestId });
 }
 
-function onAnswer(sim: Simulation, node: SimNode, answer: RaftAnswer): void {
+function onAnswer(sim: Simulation, node: SimNode, answer: RaftResponse): void {
   const request = sim.requests.get(answer.requestId);
   if (!request) {
     violate(sim, "answers", `${node.id} answers request ${answer.requestId} twice`);
@@ -490,7 +490,7 @@ function letFormerSpeak(sim: Simulation): void {
     if (!raft || removedAt === undefined || former.past === undefined || sim.isCalm) return;
     const knownAt = hasJoined(raft) ? raft.log.commitIndex : target.named.asOf;
     if (knownAt < removedAt) return;
-    const frame = encodeFrame([messageOfFormer(past, raft, random)]);
+    const frame = encodeFrame([formerMemberMessage(past, raft, random)]);
     input(target, context, { type: "peer-frame", from: former.id, frame });
   });
 }

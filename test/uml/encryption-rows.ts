@@ -20,7 +20,14 @@ import {
 } from "../../net/mesh/plan/names.ts";
 import { addIpv6, CLIENT6, labItems6, six, UNDERLAY6 } from "../net/mesh/ipv6-lab.ts";
 import { expectIsolation } from "../net/mesh/isolation.ts";
-import { eventually, type Lab, labUp, namespaceOf, NODES, pingPatience } from "../net/mesh/lab.ts";
+import {
+  eventually,
+  type Lab,
+  labUp,
+  namespaceOf,
+  NODES,
+  pingTimeoutOption,
+} from "../net/mesh/lab.ts";
 import { CLIENT, networkId, UNDERLAY } from "../net/mesh/lab-state.ts";
 import type { WireCounts } from "./sniff.ts";
 
@@ -60,7 +67,7 @@ function itemsFor(node: number): AssignmentItem[] {
   return items;
 }
 
-function tell(): void {
+function broadcastAssignments(): void {
   for (const [node, mesh] of lab.meshes) {
     mesh.assignments({ isComplete: true, put: itemsFor(node), removed: [] });
   }
@@ -78,11 +85,11 @@ const outbound = async (node: number) =>
   (await associations(node)).filter(({ source }) => source === UNDERLAY(node));
 
 /** Maps every key that a node has ever sent with to its security association. */
-const everSent = new Map<string, string>();
-async function noteSent(): Promise<void> {
+const usedOutboundKeys = new Map<string, string>();
+async function recordOutboundKeys(): Promise<void> {
   for (const node of NODES) {
     for (const { key, source, target, spi } of await outbound(node)) {
-      everSent.set(key, `${source} ${target} ${spi}`);
+      usedOutboundKeys.set(key, `${source} ${target} ${spi}`);
     }
   }
 }
@@ -96,12 +103,12 @@ const both = () =>
 const ALL_ANSWER = `web3 10.101.0.11, web3 10.101.0.12, web3 ${six("10.101.0.12")}`;
 
 async function ping(from: string, address: string): Promise<string> {
-  const { code } = await lab.inside(from, ["ping", "-c1", pingPatience(), address]);
+  const { code } = await lab.inside(from, ["ping", "-c1", pingTimeoutOption(), address]);
   return code === 0 ? "answered" : "no answer";
 }
 
 /** Asserts that each probe returns its expected response. */
-async function expectAnswers(rows: [string, Promise<string>, string][]): Promise<void> {
+async function expectResponses(rows: [string, Promise<string>, string][]): Promise<void> {
   const seen = await Promise.all(rows.map(([, probe]) => probe));
   const wrong = rows.flatMap(([name, , wanted], place) =>
     seen[place] === wanted ? [] : [`${name}: got "${seen[place]}", want "${wanted}"`],
@@ -139,12 +146,12 @@ describe("encrypted networks in the kernel", () => {
       onEncryption: (node, encryption) => {
         told.set(node, encryption);
         // Like a real manager, broadcast the new state after a short delay.
-        setTimeout(tell, 20);
+        setTimeout(broadcastAssignments, 20);
       },
     });
     outside = await addIpv6(lab);
     await Promise.all(NODES.map((node) => lab.startNode(node, false)));
-    tell();
+    broadcastAssignments();
     await eventually(ALL_ANSWER, both);
     await settled();
   });
@@ -164,12 +171,12 @@ describe("encrypted networks in the kernel", () => {
   test("a drift check right after setup finds nothing to repair", async () => {
     await lab.meshes.get(1)?.check();
     expect(lab.meshes.get(1)?.status()).toMatchObject({ backend: "iptables", repairs: {} });
-    await noteSent();
-    expect(everSent.size).toBe(6);
+    await recordOutboundKeys();
+    expect(usedOutboundKeys.size).toBe(6);
   });
 
   test("tasks are reachable from tasks, VIPs, hosts and external clients, with the source address preserved", async () => {
-    await expectAnswers([
+    await expectResponses([
       ["task", lab.tcp("cA1", "10.101.0.23", 80), "web3 10.101.0.11"],
       ["udp", lab.udp("cA1", "10.101.0.23", 9000), "web3 10.101.0.11"],
       ["service address", lab.spread(6, () => lab.tcp("cA1", WEB_VIP, 80)), "web1:2 web2:2 web3:2"],
@@ -187,7 +194,7 @@ describe("encrypted networks in the kernel", () => {
   test("over IPv6, tasks are reachable from tasks, VIPs, hosts and external clients, with the source address preserved", async () => {
     const [A1, FAR] = [six("10.101.0.11"), six("10.101.0.33")];
     const vip = () => lab.tcp("cA1", six(WEB_VIP), 80);
-    await expectAnswers([
+    await expectResponses([
       ["task", lab.tcp("cA1", six("10.101.0.23"), 80), `web3 ${A1}`],
       ["udp", lab.udp("cA1", six("10.101.0.23"), 9000), `web3 ${A1}`],
       ["service address", lab.spread(6, vip), "web1:2 web2:2 web3:2"],
@@ -281,7 +288,7 @@ describe("encrypted networks in the kernel", () => {
         `route replace ${six(task)}/128 via ${gateway6} dev evil onlink src ${source6}`,
       ];
       await lab.inside("rtr", ["ip", "-batch", "-"], lines.join("\n"));
-      const ping = ["ping", "-c2", "-i0.2", pingPatience(), "-I"];
+      const ping = ["ping", "-c2", "-i0.2", pingTimeoutOption(), "-I"];
       await Promise.all([
         lab.inside("rtr", [...ping, source, task]),
         lab.inside("rtr", [...ping, source6, six(task)]),
@@ -310,13 +317,13 @@ describe("encrypted networks in the kernel", () => {
       "ip xfrm state flush",
     ];
     const repairs = () => lab.meshes.get(2)?.status().repairs["ipsec"] ?? 0;
-    await noteSent();
+    await recordOutboundKeys();
     const counts = await onWire(async () => {
       for (const damage of damages) {
         const before = repairs();
         await lab.inside("h2", damage.split(" "));
         const pings = ["10.101.0.33", six("10.101.0.33")].map((address) =>
-          lab.inside("cAB2", ["ping", "-c3", "-i0.2", pingPatience(), address]),
+          lab.inside("cAB2", ["ping", "-c3", "-i0.2", pingTimeoutOption(), address]),
         );
         for (const { stdout } of await Promise.all(pings)) {
           expect([damage, stdout]).toEqual([damage, expect.stringContaining(" 0 received")]);
@@ -331,7 +338,7 @@ describe("encrypted networks in the kernel", () => {
     // The node now sends with new keys, and does not recreate the deleted associations.
     const now = await outbound(2);
     expect(now).toHaveLength(2);
-    expect(now.filter(({ key }) => everSent.has(key))).toEqual([]);
+    expect(now.filter(({ key }) => usedOutboundKeys.has(key))).toEqual([]);
     expect(told.get(2)?.generations).toHaveLength(2);
   });
 
@@ -360,7 +367,7 @@ describe("encrypted networks in the kernel", () => {
     expect(rule).toBe(2);
     // Deleting an address also clears it from every route that uses it as the source.
     expect(route).toBeGreaterThanOrEqual(2);
-    await expectAnswers([
+    await expectResponses([
       ["task", lab.tcp("cA1", far, 80), `far3 ${six("10.101.0.11")}`],
       ["outside", lab.tcp("cli", UNDERLAY6(1), 8081), `far3 ${CLIENT6}`],
       ["host", lab.tcp("h1", far, 80), `far3 ${meshAddress6("10.255.255.1")}`],
@@ -377,13 +384,13 @@ describe("encrypted networks in the kernel", () => {
     const next = keyOf("k2");
     if (!old) throw new Error("no key");
     keys = [old, next];
-    tell();
+    broadcastAssignments();
     const ids = () => Promise.resolve(NODES.map((node) => told.get(node)?.keyIds.join()).join(" "));
     expect(await eventually("k1,k2 k1,k2 k1,k2", ids)).toBe("k1,k2 k1,k2 k1,k2");
     await settled();
     expect(await stream.echo()).toBe("line 2");
     keys = [next];
-    tell();
+    broadcastAssignments();
     expect(await eventually("k2 k2 k2", ids)).toBe("k2 k2 k2");
     expect(await stream.echo()).toBe("line 3");
     expect(await stream.echo()).toBe("line 4");
@@ -397,7 +404,7 @@ describe("encrypted networks in the kernel", () => {
     expect(Number(sent) - Number(received)).toBeLessThanOrEqual(1);
     const used = await outbound(1);
     expect(used).toHaveLength(2);
-    expect(used.filter(({ key }) => everSent.has(key))).toEqual([]);
+    expect(used.filter(({ key }) => usedOutboundKeys.has(key))).toEqual([]);
   });
 
   test("a restarted agent keeps the existing security associations, even without managers", async () => {
@@ -408,7 +415,7 @@ describe("encrypted networks in the kernel", () => {
     await mesh.settled();
     expect(await both()).toBe(ALL_ANSWER);
     expect(await associations(1)).toEqual(before);
-    tell();
+    broadcastAssignments();
     await settled();
     expect(await associations(1)).toEqual(before);
     expect(told.get(1)?.generations).toEqual(generations);
@@ -416,17 +423,17 @@ describe("encrypted networks in the kernel", () => {
   });
 
   test("a rebooted node sends with keys that were never used before", async () => {
-    await noteSent();
+    await recordOutboundKeys();
     await lab.meshes.get(1)?.stop();
     await lab.inside("h1", ["ip", "xfrm", "state", "flush"]);
     await lab.inside("h1", ["ip", "xfrm", "policy", "flush"]);
     await lab.inside("h1", ["ip", "link", "del", "shmeshe"]);
     await lab.startNode(1, false);
-    tell();
+    broadcastAssignments();
     expect(await eventually(ALL_ANSWER, both)).toBe(ALL_ANSWER);
     const sent = await outbound(1);
     expect(sent).toHaveLength(2);
-    expect(sent.filter(({ key }) => everSent.has(key))).toEqual([]);
+    expect(sent.filter(({ key }) => usedOutboundKeys.has(key))).toEqual([]);
   });
 
   test("each source reaches exactly the destinations of the isolation matrix", () =>
@@ -434,7 +441,7 @@ describe("encrypted networks in the kernel", () => {
 
   test("nodes whose index exceeds the firewall mark range reach each other and masquerade forwarded clients", async () => {
     before = 5_000;
-    tell();
+    broadcastAssignments();
     await settled();
     const spis = async () => {
       const all = await Promise.all(NODES.map(associations));
@@ -443,7 +450,7 @@ describe("encrypted networks in the kernel", () => {
     expect(await eventually("true", spis)).toBe("true");
     expect(await eventually(ALL_ANSWER, both)).toBe(ALL_ANSWER);
     const counts = await onWire(() =>
-      expectAnswers([
+      expectResponses([
         ["published port", lab.tcp("cli", UNDERLAY(1), 8081), "far3 10.255.255.1"],
         ["node without the network", lab.tcp("cli", UNDERLAY(1), 8082), "solo3 10.255.255.1"],
         ["the task's node", lab.tcp("cli", UNDERLAY(3), 8081), `far3 ${CLIENT}`],
@@ -459,7 +466,7 @@ describe("encrypted networks in the kernel", () => {
     isEncrypting = false;
     keys = [];
     await lab.inside("h1", ["ip", "xfrm", "policy", "add", ...FOREIGN_POLICY.split(" ")]);
-    tell();
+    broadcastAssignments();
     const policiesLeft = async () => {
       const listed = NODES.map((node) => lab.inside(`h${node}`, ["ip", "xfrm", "policy", "list"]));
       const texts = await Promise.all(listed);

@@ -1,10 +1,13 @@
-import type { ApiCertificateEnd } from "../../node/lifecycle/node-api.ts";
+import type { ApiCertificateExpiry } from "../../node/lifecycle/node-api.ts";
 
 /** Warnings start this long before expiry, because API certificates are not renewed automatically. */
 const WARNING_PERIOD_MS = 30 * 86_400_000;
 
 /** Returns a warning if the API's TLS certificate has expired or expires soon. */
-export function certificateEndWarning(end: ApiCertificateEnd, nowMs: number): string | undefined {
+export function certificateExpiryWarning(
+  end: ApiCertificateExpiry,
+  nowMs: number,
+): string | undefined {
   if (end.notAfterMs - nowMs > WARNING_PERIOD_MS) return undefined;
   const verb = end.notAfterMs > nowMs ? "expires" : "expired";
   const day = new Date(end.notAfterMs).toISOString().slice(0, 10);

@@ -9,8 +9,8 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { TASK_ID_LABEL, TASK_NAME_LABEL } from "../../host/engine-labels.ts";
 import type { EngineStream } from "../../engine/stream.ts";
 import type { ClusterEvent } from "../../manager/cluster-events.ts";
-import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
-import { type Caller, isOfStacks } from "../../specs/access.ts";
+import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
+import { type Caller, isInStackScope } from "../../specs/access.ts";
 
 const SERVICE_ID_LABEL = "com.docker.swarm.service.id";
 /** Longer events are dropped, because an event must be buffered whole before it can be checked. */
@@ -19,7 +19,7 @@ const LF = 0x0a;
 /** Begins each record of application/json-seq (RFC 7464). */
 const RECORD_SEPARATOR = 0x1e;
 
-type Ports = Pick<ApiPorts, "logs">;
+type Ports = Pick<ApiDeps, "logs">;
 
 /** Returns whether a limited user may see a container of the local engine. */
 export function isVisibleContainer(
@@ -32,7 +32,7 @@ export function isVisibleContainer(
   const name = labels[TASK_NAME_LABEL];
   const isTask = labels[TASK_ID_LABEL] !== undefined && name !== undefined;
   if (!isTask || !names.some((one) => one === name || one === `/${name}`)) return false;
-  return !stacks || isOfStacks((serviceLabelsOf(ports, labels) ?? labels)[STACK_LABEL], stacks);
+  return !stacks || isInStackScope((serviceLabelsOf(ports, labels) ?? labels)[STACK_LABEL], stacks);
 }
 
 /**
@@ -53,7 +53,7 @@ function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
 
 /** Nodes and shared networks are visible to every user. */
 export function isVisibleEvent({ type, stack }: ClusterEvent, stacks: Caller["stacks"]): boolean {
-  return type === "node" || (type === "network" && stack === "") || isOfStacks(stack, stacks);
+  return type === "node" || (type === "network" && stack === "") || isInStackScope(stack, stacks);
 }
 
 const containerEventSchema = z.looseObject({

@@ -9,14 +9,14 @@
 import type { RequestHead } from "../../../net/http/framing.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { createRecent } from "../../host/recent.ts";
-import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
-import { hostReachOf } from "../../specs/validate/host-privileges.ts";
+import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
+import { findHostPrivilege } from "../../specs/validate/host-privileges.ts";
 import {
   type Access,
   type Caller,
   isAtLeast,
   isLimited,
-  refusalFor,
+  roleDeniedMessage,
   roleName,
 } from "../../specs/access.ts";
 import {
@@ -26,12 +26,12 @@ import {
   withTarget,
 } from "../remote/container-calls.ts";
 import { findById, findByName, type FoundContainer } from "../remote/find-container.ts";
-import { ownView } from "./stack-scope.ts";
+import { scopedView } from "./stack-scope.ts";
 import { routedPath, upstreamOf } from "../request/paths.ts";
 import type { UpstreamName } from "../request/proxy-routes.ts";
 import { readExecId } from "../remote/remote-containers.ts";
-import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
-import type { Visits } from "../remote/audit.ts";
+import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
+import type { ContainerAudit } from "../remote/audit.ts";
 
 /** Number of recent exec instances whose creator is remembered. */
 const EXECS_MAX = 10_000;
@@ -39,20 +39,23 @@ const EXECS_MAX = 10_000;
 /** Inspections of the local engine's own objects. `docker inspect NAME` tries each kind until one is not a 404. */
 const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))$/;
 
-type Choose = NonNullable<FrontUpstreams["choose"]>;
+type Choose = NonNullable<ProxyUpstreams["choose"]>;
 
 /** Dependencies for locating task containers and recording audit events. */
-export type LimitPorts = { node: Pick<ApiPorts, "logs" | "note">; visits: Visits };
+export type EnforcerDeps = {
+  node: Pick<ApiDeps, "logs" | "writeEventLog">;
+  visits: ContainerAudit;
+};
 
 /**
  * Returns a function that builds the proxy configuration for a user. Without `ports`, limited users cannot access any
  * container.
  */
-export function createLimits(
-  upstreams: FrontUpstreams,
+export function createRoleEnforcer(
+  upstreams: ProxyUpstreams,
   requiredRole: (request: RequestHead) => Promise<Access>,
-  ports?: LimitPorts,
-): (caller: Caller) => FrontUpstreams {
+  ports?: EnforcerDeps,
+): (caller: Caller) => ProxyUpstreams {
   /** Maps exec IDs to their creators. Knowing an ID is not enough to use it, because every viewer can see the IDs. */
   const execs = createRecent<string>(EXECS_MAX);
 
@@ -61,7 +64,7 @@ export function createLimits(
     found: FoundContainer | undefined,
     call: ContainerCall,
     [request, client, head, readBody]: Parameters<Choose>,
-  ): Promise<Refusal | Route> => {
+  ): Promise<ProxyRejection | Forwarding> => {
     const target = found ? targetOf({ ...call, ref: found.containerId }, request.target) : "";
     const sent = found ? withTarget(head, target) : head;
     const asked = found ? { ...request, target } : request;
@@ -74,22 +77,24 @@ export function createLimits(
     call: ContainerCall,
     args: Parameters<Choose>,
     isLook: boolean,
-  ): Promise<Refusal | Route> => {
+  ): Promise<ProxyRejection | Forwarding> => {
     const [request, client, , readBody] = args;
     if (call.kind === "exec") {
       if (execs.get(call.ref) === JSON.stringify(caller)) return pass(undefined, call, args);
       return { status: 404, message: `No such exec instance: ${call.ref}` };
     }
-    const place = ports?.node.logs.readLocal((view) => placeOf(view, call.ref, caller, isLook));
+    const place = ports?.node.logs.readLocal((view) =>
+      findAccessibleContainer(view, call.ref, caller, isLook),
+    );
     if (!place) return noSuchContainer(call.ref);
     if ("status" in place) return place;
     const isExec = call.rest === "/exec";
     if (isExec) {
-      const refusal = await refuseRights(caller, readBody);
+      const refusal = await rejectPrivilegedExec(caller, readBody);
       if (refusal) return refusal;
     }
     const entry = ports?.visits({ method: request.method, call, client }, place.found);
-    if (entry) ports?.node.note(entry);
+    if (entry) ports?.node.writeEventLog(entry);
     const way = await pass(place.found, call, args);
     if (!isExec || "status" in way) return way;
     return {
@@ -108,7 +113,7 @@ export function createLimits(
       const [request] = args;
       if (isAmbiguous(request.target)) return AMBIGUOUS_PATH;
       const needed = await requiredRole(request);
-      if (!isAtLeast(caller.access, needed)) return refuseRoute(caller, request, needed);
+      if (!isAtLeast(caller.access, needed)) return rejectRoute(caller, request, needed);
       // HEAD is granted with GET, and its status alone would show that a container exists.
       const method = request.method === "HEAD" ? "GET" : request.method;
       const call = containerCall(method, request.target);
@@ -119,7 +124,7 @@ export function createLimits(
   };
 }
 
-const AMBIGUOUS_PATH: Refusal = {
+const AMBIGUOUS_PATH: ProxyRejection = {
   status: 400,
   message: "Invalid request path: it contains a backslash or an escaped slash. Use plain slashes",
 };
@@ -141,7 +146,11 @@ function filteringUpstream({ method, target }: RequestHead): UpstreamName {
   return upstreamOf(method, target, true) === "streams" ? "streams" : "inner";
 }
 
-function refuseRoute(caller: Caller, { method, target }: RequestHead, needed: Access): Refusal {
+function rejectRoute(
+  caller: Caller,
+  { method, target }: RequestHead,
+  needed: Access,
+): ProxyRejection {
   const path = routedPath(target);
   const match = method === "GET" ? ENGINE_INSPECTION.exec(path) : null;
   if (!match) return forbid(caller, `${method} ${path}`, needed);
@@ -152,36 +161,36 @@ function refuseRoute(caller: Caller, { method, target }: RequestHead, needed: Ac
   };
 }
 
-function forbid(caller: Caller, action: string, needed: Access): Refusal {
-  return { status: 403, message: refusalFor(caller, action, needed) };
+function forbid(caller: Caller, action: string, needed: Access): ProxyRejection {
+  return { status: 403, message: roleDeniedMessage(caller, action, needed) };
 }
 
-function noSuchContainer(ref: string, hint?: string): Refusal {
+function noSuchContainer(ref: string, hint?: string): ProxyRejection {
   return { status: 404, message: `No such container: ${ref}${hint ? `: ${hint}` : ""}` };
 }
 
 /** Finds the container among the tasks that the caller can see. */
-function placeOf(
+function findAccessibleContainer(
   all: ClusterView,
   ref: string,
   caller: Caller,
   isLook: boolean,
-): { found: FoundContainer } | Refusal {
-  const view = ownView(all, caller.stacks);
+): { found: FoundContainer } | ProxyRejection {
+  const view = scopedView(all, caller.stacks);
   const finding = findByName(view, ref) ?? findById(view, ref);
   if (!finding || "hint" in finding) return noSuchContainer(ref, finding?.hint);
   const task = view.task(finding.found.taskId);
   if (!task) return noSuchContainer(ref);
-  const reach = isLook ? undefined : hostReachOf(all, task.spec);
+  const reach = isLook ? undefined : findHostPrivilege(all, task.spec);
   if (reach === undefined) return finding;
   return forbid(caller, `entering a container with host access (${reach})`, "all");
 }
 
 /** Rejects `docker exec --privileged`, which amounts to root on the host. */
-async function refuseRights(
+async function rejectPrivilegedExec(
   caller: Caller,
   readBody: () => Promise<string | undefined>,
-): Promise<Refusal | undefined> {
+): Promise<ProxyRejection | undefined> {
   const body = await readBody();
   if (body === undefined) {
     return {

@@ -13,8 +13,8 @@ import type { TaskSpec } from "../../../core/objects/task.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { configIdsOf, networkIdsOf, secretIdsOf } from "../../../core/store/claims.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { isOfStacks } from "../../specs/access.ts";
-import { hostReachOf, volumesOf } from "../../specs/validate/host-privileges.ts";
+import { isInStackScope } from "../../specs/access.ts";
+import { findHostPrivilege, volumesOf } from "../../specs/validate/host-privileges.ts";
 
 export type Scope = {
   view: ClusterView;
@@ -63,7 +63,7 @@ export function foreignUseProblem(
       | undefined;
     const stack = used?.spec.Labels?.[STACK_LABEL];
     // Networks that belong to no stack are shared.
-    if (isOfStacks(stack, stacks) || (kind === "network" && stack === undefined)) continue;
+    if (isInStackScope(stack, stacks) || (kind === "network" && stack === undefined)) continue;
     return `it uses ${kind} ${used?.spec.Name ?? id}, which is not in your stacks`;
   }
   return dependencyProblem(scope, spec, kept) ?? volumeProblem(scope, spec, kept);
@@ -86,7 +86,7 @@ function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) 
     if (known.includes(serviceName)) return false;
     const other = view.serviceByName(serviceName);
     return other
-      ? !isOfStacks(other.spec.Labels?.[STACK_LABEL], stacks)
+      ? !isInStackScope(other.spec.Labels?.[STACK_LABEL], stacks)
       : reservedNameProblem(scope, serviceName) !== undefined;
   });
   return foreign && `it depends on service ${foreign.serviceName}, which is not in your stacks`;
@@ -118,8 +118,8 @@ function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): str
   const granted = new Set([
     ...view
       .services()
-      .filter((one) => isOfStacks(one.spec.Labels?.[STACK_LABEL], stacks))
-      .filter((one) => hostReachOf(view, one.spec.TaskTemplate) === undefined)
+      .filter((one) => isInStackScope(one.spec.Labels?.[STACK_LABEL], stacks))
+      .filter((one) => findHostPrivilege(view, one.spec.TaskTemplate) === undefined)
       .flatMap((one) => volumeMountsOf(one.spec.TaskTemplate))
       .filter(({ name }) => !name.includes("{{"))
       .map(({ key }) => key),
@@ -162,7 +162,7 @@ function fixedPart(name: string): string {
 
 /** Returns the volumes that services outside the scope mount, or would mount after a rollback. */
 function foreignVolumes({ view, stacks }: Scope): string[] {
-  const isForeign = (labels?: Labels) => !isOfStacks(labels?.[STACK_LABEL], stacks);
+  const isForeign = (labels?: Labels) => !isInStackScope(labels?.[STACK_LABEL], stacks);
   const specs = [
     ...view.services().flatMap(({ spec, previousSpec }) => [spec, previousSpec ?? spec]),
     ...view.stacks().flatMap(({ revisions }) => revisions.flatMap(({ model }) => model.services)),

@@ -8,17 +8,17 @@ import type { Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { JournalEntry } from "../../event-log/entry.ts";
-import { type Caller, isOfStacks } from "../../specs/access.ts";
+import type { EventLogEntry } from "../../event-log/entry.ts";
+import { type Caller, isInStackScope } from "../../specs/access.ts";
 import { findService, findTask } from "../../specs/request/lookup.ts";
-import { currentCaller, isOwnStack } from "../request/caller.ts";
+import { currentCaller, isStackInScope } from "../request/caller.ts";
 
-export function isOwnService({ spec }: Pick<Service, "spec">): boolean {
-  return isOwnStack(spec.Labels?.[STACK_LABEL]);
+export function isServiceInScope({ spec }: Pick<Service, "spec">): boolean {
+  return isStackInScope(spec.Labels?.[STACK_LABEL]);
 }
 
-export function isOwnTask({ serviceLabels }: Pick<Task, "serviceLabels">): boolean {
-  return isOwnStack(serviceLabels[STACK_LABEL]);
+export function isTaskInScope({ serviceLabels }: Pick<Task, "serviceLabels">): boolean {
+  return isStackInScope(serviceLabels[STACK_LABEL]);
 }
 
 /** Networks that belong to no stack are shared by all users. */
@@ -27,11 +27,11 @@ export function isVisibleNetwork(
   stacks = currentCaller()?.stacks,
 ): boolean {
   const stack = labels?.[STACK_LABEL];
-  return stack === undefined || isOfStacks(stack, stacks);
+  return stack === undefined || isInStackScope(stack, stacks);
 }
 
 /** Returns the view without the services, tasks, networks, secrets and configs outside the caller's stacks. */
-export function ownView(
+export function scopedView(
   view: ClusterView,
   stacks: Caller["stacks"] = currentCaller()?.stacks,
 ): ClusterView {
@@ -41,8 +41,8 @@ export function ownView(
     (object: T | undefined) =>
       object !== undefined && isOwn(object) ? object : undefined;
   const isOwn = ({ spec }: { spec: { Labels?: Labels } }) =>
-    isOfStacks(spec.Labels?.[STACK_LABEL], stacks);
-  const isTask = (task: Task) => isOfStacks(task.serviceLabels[STACK_LABEL], stacks);
+    isInStackScope(spec.Labels?.[STACK_LABEL], stacks);
+  const isTask = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
   const isNetwork = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
   const own = <T extends Parameters<typeof isOwn>[0]>(object?: T) => only<T>(isOwn)(object);
   return {
@@ -67,21 +67,21 @@ export function ownView(
 }
 
 /** @throws {ClusterError} not-found; invalid-argument when ambiguous */
-export function findOwnService(view: ClusterView, ref: string): Service {
-  return findService(ownView(view), ref);
+export function findScopedService(view: ClusterView, ref: string): Service {
+  return findService(scopedView(view), ref);
 }
 
-/** @throws {ClusterError} as findOwnService */
-export function findOwnTask(view: ClusterView, ref: string): Task {
-  return findTask(ownView(view), ref);
+/** @throws {ClusterError} as findScopedService */
+export function findScopedTask(view: ClusterView, ref: string): Task {
+  return findTask(scopedView(view), ref);
 }
 
 /** Returns whether the caller may see an event log entry. An entry with no stack whose service is gone stays hidden. */
-export function isOwnEntry(view: ClusterView, entry: JournalEntry): boolean {
+export function isEntryInScope(view: ClusterView, entry: EventLogEntry): boolean {
   const { type, id, name, stack } = entry;
   if (!currentCaller()?.stacks || type === "node") return true;
-  if (stack !== undefined) return isOwnStack(stack);
-  if (type === "stack") return isOwnStack(name);
+  if (stack !== undefined) return isStackInScope(stack);
+  if (type === "stack") return isStackInScope(name);
   const service = view.service(id);
-  return service !== undefined && isOwnService(service);
+  return service !== undefined && isServiceInScope(service);
 }

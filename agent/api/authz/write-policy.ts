@@ -10,16 +10,16 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
 import type { StoreAction, TableName } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { hostReachOf } from "../../specs/validate/host-privileges.ts";
-import { withWords } from "../../specs/render/render.ts";
+import { findHostPrivilege } from "../../specs/validate/host-privileges.ts";
+import { withEnumDefaults } from "../../specs/render/render.ts";
 import { diffFields, type FieldChange } from "../../stacks/diff.ts";
 import {
   type Access,
   type Caller,
   isAtLeast,
-  isOfStacks,
-  refusalFor,
-  scopeRefusalFor,
+  isInStackScope,
+  roleDeniedMessage,
+  scopeDeniedMessage,
 } from "../../specs/access.ts";
 import { foreignUseProblem, reservedNameProblem, type Scope } from "./stack-ownership.ts";
 
@@ -35,7 +35,7 @@ const UNORDERED: ReadonlySet<string> = new Set([
   "CapabilityDrop",
   "Constraints",
 ]);
-const DOING: Record<StoreAction["type"], string> = {
+const ACTION_VERBS: Record<StoreAction["type"], string> = {
   create: "creating",
   update: "updating",
   remove: "removing",
@@ -43,7 +43,7 @@ const DOING: Record<StoreAction["type"], string> = {
 };
 
 /** Spec fields that only scale or restart a service, which the operator role may change. */
-const RUN_FIELDS =
+const OPERATOR_FIELDS =
   /^(?:Mode\.(?:Replicated\.Replicas|ReplicatedJob\.(?:MaxConcurrent|TotalCompletions))|TaskTemplate\.(?:ForceUpdate|ContainerSpec\.PullOptions(?:\..*)?))$/;
 
 /** The fields that all cluster objects share. */
@@ -59,7 +59,7 @@ type Step = {
 };
 
 /** @throws {ClusterError} forbidden if an action needs a higher role or leaves the caller's stacks. */
-export function refuseBeyond(
+export function authorizeActions(
   view: ClusterView,
   actions: readonly StoreAction[],
   caller: Caller,
@@ -68,10 +68,10 @@ export function refuseBeyond(
   for (const step of actions.map((action) => stepOf(view, action))) {
     const { type, table, name, service } = step;
     const kind = service ? kindOf(service) : "change";
-    const action = `${kind === "rollback" ? "rolling back" : DOING[type]} ${table} ${name}`;
+    const action = `${kind === "rollback" ? "rolling back" : ACTION_VERBS[type]} ${table} ${name}`;
     const requireRole = (needed: Access, detail = "") => {
       if (isAtLeast(caller.access, needed)) return;
-      throw new ClusterError("forbidden", refusalFor(caller, `${action}${detail}`, needed));
+      throw new ClusterError("forbidden", roleDeniedMessage(caller, `${action}${detail}`, needed));
     };
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
@@ -83,12 +83,12 @@ export function refuseBeyond(
     if (problem !== undefined) {
       throw new ClusterError(
         "forbidden",
-        scopeRefusalFor(caller, `cannot ${type} ${table} ${name}: ${problem}`),
+        scopeDeniedMessage(caller, `cannot ${type} ${table} ${name}: ${problem}`),
       );
     }
     const reach =
       checked &&
-      hostReachOf(
+      findHostPrivilege(
         view,
         kept ? addedTo(kept.TaskTemplate, checked.TaskTemplate) : checked.TaskTemplate,
       );
@@ -135,14 +135,14 @@ function objectOf(view: ClusterView, table: TableName, id: string): Named | unde
  */
 function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
   if (!before || before.spec === spec) return "change";
-  if (changesOf(before.spec, spec).every(({ path }) => RUN_FIELDS.test(path))) return "scale";
+  if (changesOf(before.spec, spec).every(({ path }) => OPERATOR_FIELDS.test(path))) return "scale";
   const { previousSpec } = before;
   return previousSpec && changesOf(previousSpec, spec).length === 0 ? "rollback" : "change";
 }
 
 /** Diffs normalized specs, because clients send a spec back with defaults filled in and lists reordered. */
 function changesOf(from: ServiceSpec, to: ServiceSpec): FieldChange[] {
-  return diffFields(normalized(withWords(from)), normalized(withWords(to)));
+  return diffFields(normalized(withEnumDefaults(from)), normalized(withEnumDefaults(to)));
 }
 
 /** Sorts keys and unordered lists, and drops the `false` and `null` fields that Go clients omit. */
@@ -191,8 +191,8 @@ function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
 function ownerProblem(scope: Scope, { table, name, before, after }: Step): string | undefined {
   const { stacks } = scope;
   if (table === "node" || !after) return "this is unavailable to stack-scoped users";
-  if (before && !isOfStacks(stackOf(table, before), stacks)) return "it is not in your stacks";
-  if (!isOfStacks(stackOf(table, after), stacks)) {
+  if (before && !isInStackScope(stackOf(table, before), stacks)) return "it is not in your stacks";
+  if (!isInStackScope(stackOf(table, after), stacks)) {
     return `its label ${STACK_LABEL} must name one of your stacks`;
   }
   return before || table === "stack" ? undefined : reservedNameProblem(scope, name);

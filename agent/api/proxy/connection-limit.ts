@@ -11,22 +11,22 @@ export type ClientLimits = { connectionsMax: number; headTimeoutMs: number };
  * Tracks the clients of one listener. At the limit, the client that has been idle longest is disconnected, so idle
  * connections cannot lock others out. If no client is idle, the new one is rejected.
  */
-export type ClientRoom = {
+export type ConnectionLimiter = {
   headTimeoutMs: number;
   /** Registers a new client. Returns false if the limit is reached and no client is idle. */
-  enter(client: net.Socket): boolean;
+  admit(client: net.Socket): boolean;
   /** Records whether the client is between requests. */
   setIdle(client: net.Socket, isIdle: boolean): void;
 };
 
-export function createClientRoom(limits: Partial<ClientLimits> = {}): ClientRoom {
+export function createConnectionLimiter(limits: Partial<ClientLimits> = {}): ConnectionLimiter {
   const { connectionsMax = CONNECTIONS_MAX, headTimeoutMs = HEAD_TIMEOUT_MS } = limits;
   const clients = new Set<net.Socket>();
   /** Idle clients, longest idle first. */
   const idle = new Set<net.Socket>();
   return {
     headTimeoutMs,
-    enter: (client) => {
+    admit: (client) => {
       clients.add(client);
       client.on("close", () => {
         clients.delete(client);

@@ -23,25 +23,25 @@ import {
 } from "../../../net/http/framing.ts";
 import type { Caller } from "../../specs/access.ts";
 import { withCaller } from "../request/caller.ts";
-import { type AnswerReader, createAnswerReader } from "./response-reader.ts";
-import type { ClientRoom } from "./connection-limit.ts";
+import { type ResponseReader, createResponseReader } from "./response-reader.ts";
+import type { ConnectionLimiter } from "./connection-limit.ts";
 import { canHijack, isFollowing, upstreamOf } from "../request/paths.ts";
 import type { UpstreamName } from "../request/proxy-routes.ts";
-import { createUpstreamLines, type UpstreamLines } from "./upstreams.ts";
+import { createUpstreamConnections, type UpstreamConnections } from "./upstreams.ts";
 import { ClientInput } from "./client-input.ts";
 
 /** How long a rejected client may keep sending before it is disconnected. */
-const REFUSED_LINGER_MS = 5_000;
+const REJECTED_LINGER_MS = 5_000;
 /** Largest request body that the proxy buffers to decide how to handle the request. */
 const READ_BODY_BYTES_MAX = 64 * 1024;
 /** Maximum retries of a request whose upstream closed without responding. */
 const RETRIES_MAX = 5;
 
 /** An error response that the proxy sends itself, without contacting an upstream. */
-export type Refusal = { status: number; message: string };
+export type ProxyRejection = { status: number; message: string };
 
 /** Describes how to forward a request that is rewritten or that goes to another node or a container port. */
-export type Route = {
+export type Forwarding = {
   upstream: UpstreamKey;
   /** The request line and headers to send instead of the original ones. */
   head: Uint8Array;
@@ -54,7 +54,7 @@ export type Route = {
 type UpstreamKey = UpstreamName | `node ${string}` | `port ${string}`;
 
 /** The servers behind a proxy, and the hooks that choose between them. */
-export type FrontUpstreams = {
+export type ProxyUpstreams = {
   /** Socket of shoal's API server (inner-server.ts). */
   innerSocketPath: string;
   /** Socket of the server for streaming responses (stream-server.ts). Defaults to `innerSocketPath`. */
@@ -75,7 +75,7 @@ export type FrontUpstreams = {
     client: net.Socket,
     head: Uint8Array,
     readBody: () => Promise<string | undefined>,
-  ): Promise<UpstreamName | Refusal | Route> | undefined;
+  ): Promise<UpstreamName | ProxyRejection | Forwarding> | undefined;
 };
 
 /** One request and its response. */
@@ -86,7 +86,7 @@ type Exchange = {
   retry?: () => void;
   upstream: net.Socket;
   mayHijack: boolean;
-  response: AnswerReader;
+  response: ResponseReader;
   hasResponseBegun: boolean;
   isRequestDone: boolean;
   isResponseDone: boolean;
@@ -110,8 +110,8 @@ export type ServedClient = {
 /** Proxies one client connection until it closes. */
 export function serveClient(
   client: net.Socket,
-  options: FrontUpstreams,
-  room: ClientRoom,
+  options: ProxyUpstreams,
+  room: ConnectionLimiter,
 ): ServedClient {
   const connection = new ClientConnection(client, options, room);
   connection.start();
@@ -120,10 +120,10 @@ export function serveClient(
 
 class ClientConnection implements ServedClient {
   readonly #client: net.Socket;
-  readonly #options: FrontUpstreams;
-  readonly #limit: ClientRoom;
+  readonly #options: ProxyUpstreams;
+  readonly #limit: ConnectionLimiter;
   readonly #input: ClientInput;
-  readonly #upstreams: UpstreamLines;
+  readonly #upstreams: UpstreamConnections;
   readonly #heads = createHeadReader();
   #stage: Stage = "head";
   #requestBody: BodyScanner | undefined;
@@ -133,12 +133,12 @@ class ClientConnection implements ServedClient {
   /** Runs while a request head is incomplete. */
   #headTimer: Timer | undefined;
 
-  constructor(client: net.Socket, options: FrontUpstreams, limit: ClientRoom) {
+  constructor(client: net.Socket, options: ProxyUpstreams, limit: ConnectionLimiter) {
     this.#client = client;
     this.#options = options;
     this.#limit = limit;
     this.#input = new ClientInput(client);
-    this.#upstreams = createUpstreamLines(options, {
+    this.#upstreams = createUpstreamConnections(options, {
       onData: (upstream, bytes) => this.#onUpstreamData(upstream, bytes),
       onDrain: () => {
         if (this.#stage !== "waiting") this.#input.resume();
@@ -174,7 +174,7 @@ class ClientConnection implements ServedClient {
       this.#upstreams.destroy();
       this.#exchange?.upstream.destroy();
     });
-    if (this.#limit.enter(client)) this.#limit.setIdle(client, true);
+    if (this.#limit.admit(client)) this.#limit.setIdle(client, true);
     else this.#reject(503, "Too many connections: all have requests in flight. Try again later");
   }
 
@@ -277,7 +277,7 @@ class ClientConnection implements ServedClient {
       return;
     }
     this.#limit.setIdle(this.#client, false);
-    this.#upstreams.wake();
+    this.#upstreams.stopIdleTimer();
     this.#dispatch(head, request, 0);
   }
 
@@ -302,8 +302,8 @@ class ClientConnection implements ServedClient {
         this.#reject(choice.status, choice.message);
         return;
       }
-      const route: Route = typeof choice === "string" ? { upstream: choice, head } : choice;
-      const upstream = await this.#upstreams.reach(route, isChoosing);
+      const route: Forwarding = typeof choice === "string" ? { upstream: choice, head } : choice;
+      const upstream = await this.#upstreams.connect(route, isChoosing);
       if (!upstream) return;
       route.watch?.(upstream);
       this.#forward(route.head, request, upstream, mayRetry ? retry : undefined);
@@ -331,7 +331,7 @@ class ClientConnection implements ServedClient {
       isEndless: this.#upstreams.isTo("streams", upstream) && isFollowing(request.target),
       upstream,
       mayHijack,
-      response: createAnswerReader(request.method, mayHijack),
+      response: createResponseReader(request.method, mayHijack),
       hasResponseBegun: false,
       isRequestDone: false,
       isResponseDone: false,
@@ -405,7 +405,7 @@ class ClientConnection implements ServedClient {
   #finishIfDone(): void {
     if (!this.#exchange?.isRequestDone || !this.#exchange.isResponseDone) return;
     this.#exchange = undefined;
-    this.#upstreams.rest();
+    this.#upstreams.startIdleTimer();
     this.#limit.setIdle(this.#client, true);
     if (this.#isRetiring) {
       this.#endClient();
@@ -423,7 +423,7 @@ class ClientConnection implements ServedClient {
     this.#exchange = undefined;
     this.#upstreams.destroy();
     this.#endClient(errorResponse(status, message));
-    const timer = setTimeout(() => this.#client.destroy(), REFUSED_LINGER_MS);
+    const timer = setTimeout(() => this.#client.destroy(), REJECTED_LINGER_MS);
     this.#client.once("close", () => clearTimeout(timer));
   }
 

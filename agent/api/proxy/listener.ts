@@ -4,20 +4,20 @@ import { lstat, readFile, rmdir, unlink } from "node:fs/promises";
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { connectTo, destroyWhenGone, fdOf, isAlive, peerPidOf } from "../../host/socket-peer.ts";
-import { type ClientLimits, createClientRoom } from "./connection-limit.ts";
-import { type FrontUpstreams, type ServedClient, serveClient } from "./connection.ts";
+import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
+import { type ProxyUpstreams, type ServedClient, serveClient } from "./connection.ts";
 
 /** Like dockerd's socket, only the owner and the group may connect. */
 const SOCKET_MODE = 0o660;
 /** Grace period for in-flight requests when the listener closes. */
-const LAST_ANSWERS_MS = 1_000;
+const SHUTDOWN_GRACE_MS = 1_000;
 
-export type FrontOptions = FrontUpstreams & {
+export type ApiProxyOptions = ProxyUpstreams & {
   socketPath: string;
   limits?: Partial<ClientLimits>;
 };
 
-export type Front = {
+export type ApiProxy = {
   server: net.Server;
   clientCount(): number;
   /** Closes all connections, after a short grace period for in-flight requests. */
@@ -25,9 +25,9 @@ export type Front = {
 };
 
 /** Creates the proxy. The caller must make the returned `server` listen. */
-export function createFront(options: FrontUpstreams, limits?: Partial<ClientLimits>): Front {
+export function createApiProxy(options: ProxyUpstreams, limits?: Partial<ClientLimits>): ApiProxy {
   const clients = new Map<net.Socket, ServedClient>();
-  const room = createClientRoom(limits);
+  const room = createConnectionLimiter(limits);
   const server = net.createServer({ allowHalfOpen: true }, (client) => {
     client.on("close", () => clients.delete(client));
     destroyWhenGone(client);
@@ -41,7 +41,7 @@ export function createFront(options: FrontUpstreams, limits?: Partial<ClientLimi
       for (const served of clients.values()) served.retire();
       const timer = setTimeout(() => {
         for (const client of clients.keys()) client.destroy();
-      }, LAST_ANSWERS_MS);
+      }, SHUTDOWN_GRACE_MS);
       await closed;
       clearTimeout(timer);
     },
@@ -53,12 +53,12 @@ export function createFront(options: FrontUpstreams, limits?: Partial<ClientLimi
  * can keep the socket open after this one exits.
  * @throws {ClusterError} in-use if another process serves the path, or the path is not a socket.
  */
-export async function startFront(
-  options: FrontOptions,
+export async function startApiProxy(
+  options: ApiProxyOptions,
 ): Promise<{ fd: number | undefined; close(): Promise<void> }> {
   await removeStaleSocket(options.socketPath);
   const gid = process.getuid?.() === 0 ? await dockerGroupId() : undefined;
-  const front = createFront(options, options.limits);
+  const front = createApiProxy(options, options.limits);
   await new Promise<void>((resolve, reject) => {
     front.server.once("error", reject);
     front.server.listen(options.socketPath, resolve);

@@ -7,7 +7,7 @@ import {
   parseResponseHead,
 } from "../../../net/http/framing.ts";
 
-export type AnswerReader = {
+export type ResponseReader = {
   /**
    * Consumes response bytes. Call it only while it returns `open`. `endless-head` means the headers exceed the limit.
    */
@@ -15,7 +15,7 @@ export type AnswerReader = {
 };
 
 /** `mayHijack`: treat a response without a length as the start of a bidirectional raw stream. */
-export function createAnswerReader(method: string, mayHijack: boolean): AnswerReader {
+export function createResponseReader(method: string, mayHijack: boolean): ResponseReader {
   const heads = createHeadReader();
   let body: BodyScanner | undefined;
   return {

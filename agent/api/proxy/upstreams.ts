@@ -4,30 +4,30 @@
  */
 import net from "node:net";
 import type { UpstreamName } from "../request/proxy-routes.ts";
-import type { FrontUpstreams, Route } from "./connection.ts";
+import type { ProxyUpstreams, Forwarding } from "./connection.ts";
 
-type Key = Route["upstream"];
+type Key = Forwarding["upstream"];
 
 /** Idle timeout of a connection to another node or a container port. */
-const REST_MS = 30_000;
+const REMOTE_IDLE_TIMEOUT_MS = 30_000;
 
-export type UpstreamLines = {
+export type UpstreamConnections = {
   /** Returns the connection to a local server, connecting if needed. */
   to(name: UpstreamName): net.Socket;
   /** Returns the connection for a route. Returns undefined if `isWanted` is false by the time it is established. */
-  reach(route: Route, isWanted: () => boolean): Promise<net.Socket | undefined>;
+  connect(route: Forwarding, isWanted: () => boolean): Promise<net.Socket | undefined>;
   /** Returns whether `upstream` is the open connection to the named server. */
   isTo(name: UpstreamName, upstream: net.Socket): boolean;
   /** Starts the idle timeout after a response, because connections to other nodes are limited in number. */
-  rest(): void;
+  startIdleTimer(): void;
   /** Cancels the idle timeout when a new request begins. */
-  wake(): void;
+  stopIdleTimer(): void;
   /** Resumes reading from all upstreams after back-pressure. */
   resume(): void;
   destroy(): void;
 };
 
-export type LineEvents = {
+export type UpstreamEvents = {
   onData(upstream: net.Socket, bytes: Uint8Array): void;
   /** An upstream can accept writes again. */
   onDrain(): void;
@@ -38,16 +38,16 @@ export type LineEvents = {
 };
 
 /** Creates the connection set. Connections are opened on first use. */
-export function createUpstreamLines(
-  options: FrontUpstreams,
-  events: LineEvents,
-  restMs = REST_MS,
-): UpstreamLines {
+export function createUpstreamConnections(
+  options: ProxyUpstreams,
+  events: UpstreamEvents,
+  restMs = REMOTE_IDLE_TIMEOUT_MS,
+): UpstreamConnections {
   const lines = new Map<Key, net.Socket>();
   let restTimer: Timer | undefined;
   const dropElsewhere = () => {
     for (const [name, line] of lines) {
-      if (isHere(name)) continue;
+      if (isLocalUpstream(name)) continue;
       lines.delete(name);
       line.destroy();
     }
@@ -72,7 +72,7 @@ export function createUpstreamLines(
     });
     upstream.on("error", (error: NodeJS.ErrnoException) => {
       forget();
-      const server = isHere(name) ? { name, path: pathOf(name) } : undefined;
+      const server = isLocalUpstream(name) ? { name, path: pathOf(name) } : undefined;
       events.onError(upstream, upstreamProblem(server, error));
     });
     upstream.on("close", () => {
@@ -86,10 +86,10 @@ export function createUpstreamLines(
 
   return {
     to,
-    reach: async ({ upstream: name, open }, isWanted) => {
+    connect: async ({ upstream: name, open }, isWanted) => {
       const existing = lines.get(name);
       if (existing) return existing;
-      if (isHere(name)) return to(name);
+      if (isLocalUpstream(name)) return to(name);
       const made = await open?.();
       if (!made || !isWanted()) {
         made?.destroy();
@@ -99,12 +99,12 @@ export function createUpstreamLines(
       dropElsewhere();
       return adopt(name, made);
     },
-    rest: () => {
+    startIdleTimer: () => {
       clearTimeout(restTimer);
-      const isElsewhere = [...lines.keys()].some((name) => !isHere(name));
+      const isElsewhere = [...lines.keys()].some((name) => !isLocalUpstream(name));
       if (isElsewhere) restTimer = setTimeout(dropElsewhere, restMs).unref();
     },
-    wake: () => clearTimeout(restTimer),
+    stopIdleTimer: () => clearTimeout(restTimer),
     isTo: (name, upstream) => lines.get(name) === upstream,
     resume: () => {
       for (const upstream of lines.values()) upstream.resume();
@@ -117,7 +117,7 @@ export function createUpstreamLines(
   };
 }
 
-function isHere(name: Key): name is UpstreamName {
+function isLocalUpstream(name: Key): name is UpstreamName {
   return name === "engine" || name === "inner" || name === "streams";
 }
 

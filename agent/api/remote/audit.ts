@@ -8,46 +8,47 @@ import { TLSSocket } from "node:tls";
 import { certificateOf } from "../../../net/rpc/tls.ts";
 import { createRecent } from "../../host/recent.ts";
 import { peerUidOf } from "../../host/socket-peer.ts";
-import { type JournalEntry, READS } from "../../event-log/entry.ts";
+import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../event-log/entry.ts";
 import { callerOfCertificate } from "../request/user-certificate.ts";
 import type { ContainerCall } from "./container-calls.ts";
 import type { FoundContainer } from "./find-container.ts";
 
 /** Identical events within this period are recorded once, so that a monitoring tool cannot flood the event log. */
 const PERIOD_MS = 600_000;
-const VISITS_MAX = 10_000;
+const RECENT_EVENTS_MAX = 10_000;
 const USERS_MAX = 100;
 const PASSWD = "/etc/passwd";
 
 /** Returns the audit event for a container request, or undefined if none should be recorded. */
-export type Visits = (
+export type ContainerAudit = (
   visit: { method: string; call: ContainerCall; client: net.Socket },
   found: FoundContainer,
-) => JournalEntry | undefined;
+) => EventLogEntry | undefined;
 
-export function createVisits(nowMs: () => number): Visits {
-  const told = createRecent<number>(VISITS_MAX);
+export function createContainerAudit(nowMs: () => number): ContainerAudit {
+  const told = createRecent<number>(RECENT_EVENTS_MAX);
   return ({ method, call, client }, { serviceId, name }) => {
-    const text = deedOf(method, call);
+    const text = auditTextOf(method, call);
     if (text === undefined) return undefined;
     const by = nameOfClient(client);
     const atMs = nowMs();
     const key = `${name} ${text} ${by}`;
     const isKnown = atMs - (told.get(key) ?? Number.NEGATIVE_INFINITY) < PERIOD_MS;
     // Each read extends the period, so continuous polling of a log is recorded only once.
-    if (!isKnown || text === READS.log || text === READS.files) told.set(key, atMs);
+    if (!isKnown || text === READ_ACCESS_TEXTS.log || text === READ_ACCESS_TEXTS.files)
+      told.set(key, atMs);
     if (isKnown) return undefined;
     return { atMs, type: "task", id: serviceId, name, text, by };
   };
 }
 
-function deedOf(method: string, { kind, rest }: ContainerCall): string | undefined {
+function auditTextOf(method: string, { kind, rest }: ContainerCall): string | undefined {
   if (kind === "forward") return `connection forwarded to port ${rest.slice(1)}`;
   if (rest === "/exec") return "exec session started";
   if (rest.startsWith("/attach")) return "attach session started";
-  if (rest === "/logs") return READS.log;
+  if (rest === "/logs") return READ_ACCESS_TEXTS.log;
   if (rest !== "/archive" || method === "HEAD") return undefined;
-  return method === "PUT" ? "files copied into its container" : READS.files;
+  return method === "PUT" ? "files copied into its container" : READ_ACCESS_TEXTS.files;
 }
 
 /** Returns the name in the client's certificate or, on the Unix socket, the user of the client process. */

@@ -4,11 +4,11 @@ import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { Engine } from "../../engine/client.ts";
 import { checkShape } from "../../host/shape.ts";
-import type { Route } from "../proxy/connection.ts";
+import type { Forwarding } from "../proxy/connection.ts";
 
 /** Connect timeout per container address. It is short because the container is on this host. */
 const CONNECT_TIMEOUT_MS = 3_000;
-const AGREED = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
+const UPGRADE_RESPONSE = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n";
 
 const containerSchema = z.looseObject({
   State: z.looseObject({ Running: z.boolean() }),
@@ -19,7 +19,7 @@ const containerSchema = z.looseObject({
 });
 
 /** Returns a route that responds with 101 and then relays raw bytes. The container never sees the HTTP headers. */
-export function portRoute(engine: Engine, container: string, port: number): Route {
+export function portRoute(engine: Engine, container: string, port: number): Forwarding {
   return {
     upstream: `port ${container}:${port}`,
     head: new Uint8Array(0),
@@ -34,7 +34,7 @@ export function portRoute(engine: Engine, container: string, port: number): Rout
       for (const host of addressesOf(found)) {
         try {
           const socket = await connect(host, port);
-          socket.unshift(Buffer.from(AGREED));
+          socket.unshift(Buffer.from(UPGRADE_RESPONSE));
           return socket;
         } catch (error) {
           reason = reasonOf(error);

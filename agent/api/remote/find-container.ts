@@ -4,7 +4,7 @@
  */
 import type { NodeId } from "../../../core/ids.ts";
 import { shownSlot, type Task, taskName } from "../../../core/objects/task.ts";
-import { isWanted as isWantedSoon } from "../../../core/placement/slot.ts";
+import { shouldRun as isWantedSoon } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName, namesOf } from "../../specs/request/lookup.ts";
 
@@ -55,7 +55,7 @@ export function findById(view: ClusterView, ref: string): Finding {
 }
 
 /** Returns the current or most recent task for a name such as `web.2`, whether or not it has a container. */
-export function findByPlace(view: ClusterView, ref: string): Task | undefined {
+export function findTaskBySlotName(view: ClusterView, ref: string): Task | undefined {
   const [serviceName = "", place = "", ...more] = ref.split(".");
   const service = more.length === 0 ? view.serviceByName(serviceName) : undefined;
   const tasks = service ? view.tasksByService(service.id) : [];
@@ -66,7 +66,7 @@ export function findByPlace(view: ClusterView, ref: string): Task | undefined {
 }
 
 /** Finds a container of the given node by full container name or ID prefix. Scans only that node's tasks. */
-export function findHere(
+export function findOnNode(
   view: ClusterView,
   ref: string,
   nodeId: NodeId,

@@ -9,7 +9,7 @@ import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { createEngine } from "../../engine/client.ts";
 import { createRecent } from "../../host/recent.ts";
-import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import {
   type ContainerCall,
   containerCall,
@@ -18,27 +18,27 @@ import {
   withTarget,
 } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
-import { findById, findByName, findHere, type FoundContainer } from "./find-container.ts";
-import { nodeProgramCall } from "./upgrade.ts";
-import { createVisits, nameOfClient } from "./audit.ts";
-import type { FrontUpstreams, Refusal, Route } from "../proxy/connection.ts";
+import { findById, findByName, findOnNode, type FoundContainer } from "./find-container.ts";
+import { parseNodeUpgradeRequest } from "./upgrade.ts";
+import { createContainerAudit, nameOfClient } from "./audit.ts";
+import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
 
 /** Size of each cache of exec and container locations. */
 const KNOWN_MAX = 10_000;
 /** Maximum number of response bytes that are searched for the ID of a new exec instance. */
-const ANSWER_BYTES_MAX = 16_384;
+const EXEC_RESPONSE_BYTES_MAX = 16_384;
 /** Matches a possible container ID. Shorter strings are probably names, so they go to the local engine. */
 const ID = /^[0-9a-f]{4,64}$/;
 /** Length of IDs as Docker prints them. Shorter prefixes are not cached: a local container may later get that name. */
-const SHOWN_ID_LENGTH = 12;
+const SHORT_ID_LENGTH = 12;
 
 /**
  * Returns the proxy's routing hook for container and upgrade requests on a manager. It returns undefined for others.
  */
-export function createReach(
-  ports: ApiPorts,
-  visits = createVisits(() => ports.nowMs()),
-): NonNullable<FrontUpstreams["choose"]> {
+export function createRemoteRouter(
+  ports: ApiDeps,
+  visits = createContainerAudit(() => ports.nowMs()),
+): NonNullable<ProxyUpstreams["choose"]> {
   const engine = createEngine(ports.engineSocket, () => ports.nowMs());
   const nodesOfExecs = createRecent<{ id: string; label: string }>(KNOWN_MAX);
   const idsHere = createRecent<true>(KNOWN_MAX);
@@ -57,7 +57,7 @@ export function createReach(
     }
   };
 
-  const routeTo = (node: { id: string; label: string }, head: Uint8Array): Route => ({
+  const routeTo = (node: { id: string; label: string }, head: Uint8Array): Forwarding => ({
     upstream: `node ${node.id}`,
     head,
     open: async () => {
@@ -71,7 +71,7 @@ export function createReach(
   });
 
   /** Routes the request to this node. */
-  const stay = (call: ContainerCall, ref: string, head: Uint8Array): Route =>
+  const stay = (call: ContainerCall, ref: string, head: Uint8Array): Forwarding =>
     call.kind === "forward"
       ? portRoute(engine, encodeURIComponent(ref), Number(call.rest.slice(1)))
       : { upstream: localUpstreamOf(call), head };
@@ -81,7 +81,7 @@ export function createReach(
     call: ContainerCall,
     target: string,
     head: Uint8Array,
-  ): Route => {
+  ): Forwarding => {
     const rewritten = withTarget(head, targetOf({ ...call, ref: containerId }, target));
     if (nodeId === ports.localNode().nodeId) return stay(call, containerId, rewritten);
     const node = { id: nodeId, label: `${name} on node ${nodeName}` };
@@ -97,14 +97,14 @@ export function createReach(
     { call, ...visit }: { call: ContainerCall; method: string; client: net.Socket },
     target: string,
     head: Uint8Array,
-  ): Promise<Refusal | Route> => {
+  ): Promise<ProxyRejection | Forwarding> => {
     const { ref } = call;
-    const visited = (found: FoundContainer): Refusal | Route => {
+    const visited = (found: FoundContainer): ProxyRejection | Forwarding => {
       if (call.rest === "/wait" && isRemovedElsewhere(ports, found)) {
         return { status: 404, message: `No such container: ${ref}` };
       }
       const entry = visits({ call, ...visit }, found);
-      if (entry) ports.note(entry);
+      if (entry) ports.writeEventLog(entry);
       return leadTo(found, call, target, head);
     };
     const known = foundById.get(ref);
@@ -115,8 +115,8 @@ export function createReach(
     if (await isHere(ref)) {
       // Access to a task's container is audited even if the container is local.
       const { nodeId = "" } = ports.localNode();
-      const isWhole = ref.length >= SHOWN_ID_LENGTH;
-      const own = isWhole && ports.logs.readLocal((view) => findHere(view, ref, nodeId));
+      const isWhole = ref.length >= SHORT_ID_LENGTH;
+      const own = isWhole && ports.logs.readLocal((view) => findOnNode(view, ref, nodeId));
       if (own) {
         if (mayBeId) foundById.set(ref, own);
         return visited(own);
@@ -129,12 +129,12 @@ export function createReach(
     if ("hint" in finding) {
       return { status: 404, message: `No such container: ${ref}: ${finding.hint}` };
     }
-    if (!named && ref.length >= SHOWN_ID_LENGTH) foundById.set(ref, finding.found);
+    if (!named && ref.length >= SHORT_ID_LENGTH) foundById.set(ref, finding.found);
     return visited(finding.found);
   };
 
   /** Routes an upgrade request to the given node, which may be this one. */
-  const toProgram = (nodeId: string, target: string, head: Uint8Array): Route => {
+  const toProgram = (nodeId: string, target: string, head: Uint8Array): Forwarding => {
     const rewritten = withTarget(head, target);
     if (nodeId === ports.localNode().nodeId) return { upstream: "inner", head: rewritten };
     return routeTo({ id: nodeId, label: `node ${nodeId}` }, rewritten);
@@ -143,7 +143,7 @@ export function createReach(
   const noteExchange = (nodeId: string, client: net.Socket) => {
     const name = ports.logs.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
     const text = "shoal upgrade requested";
-    ports.note({
+    ports.writeEventLog({
       atMs: ports.nowMs(),
       type: "node",
       id: nodeId,
@@ -154,7 +154,7 @@ export function createReach(
   };
 
   return ({ method, target }, client, head) => {
-    const asked = nodeProgramCall(target);
+    const asked = parseNodeUpgradeRequest(target);
     if (asked && ports.localNode().isManager) {
       if (asked.isExchange) noteExchange(asked.nodeId, client);
       return Promise.resolve(toProgram(asked.nodeId, asked.target, head));
@@ -174,7 +174,7 @@ export function createReach(
  * Swarm does not know other nodes' containers. Terraform relies on that: after removing a service it waits for each
  * container, accepts "No such container", and fails if the wait outlasts the stop grace period.
  */
-function isRemovedElsewhere(ports: ApiPorts, { nodeId, serviceId }: FoundContainer): boolean {
+function isRemovedElsewhere(ports: ApiDeps, { nodeId, serviceId }: FoundContainer): boolean {
   if (nodeId === ports.localNode().nodeId) return false;
   return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
 }
@@ -192,7 +192,7 @@ export function readExecId(upstream: net.Socket, take: (id: string) => void): vo
     text += Buffer.from(bytes).toString("latin1");
     const id = /"Id":\s*"([0-9a-f]{64})"/.exec(text)?.[1];
     if (id !== undefined) take(id);
-    if (id !== undefined || text.length > ANSWER_BYTES_MAX) upstream.off("data", onData);
+    if (id !== undefined || text.length > EXEC_RESPONSE_BYTES_MAX) upstream.off("data", onData);
   };
   // Run before the listener that forwards the bytes, because the client may use the ID immediately.
   upstream.prependListener("data", onData);

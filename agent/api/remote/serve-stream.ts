@@ -11,16 +11,16 @@ import { isOlder } from "../../engine/api-version.ts";
 import type { Logger } from "../../host/logger.ts";
 import { containerCall, localUpstreamOf, targetOf, withTarget } from "./container-calls.ts";
 import { portRoute } from "./container-port.ts";
-import { isProgramCall } from "./upgrade.ts";
-import { createClientRoom } from "../proxy/connection-limit.ts";
-import { type Refusal, type Route, serveClient } from "../proxy/connection.ts";
+import { isUpgradeRequest } from "./upgrade.ts";
+import { createConnectionLimiter } from "../proxy/connection-limit.ts";
+import { type ProxyRejection, type Forwarding, serveClient } from "../proxy/connection.ts";
 import { splitVersion } from "../request/paths.ts";
 
 /** Maximum number of streams from all managers together. At the limit, an idle stream is closed to admit a new one. */
-const LINES_MAX = 1_000;
-const WHOLE_ID = /^[0-9a-f]{64}$/;
+const STREAMS_MAX = 1_000;
+const FULL_ID = /^[0-9a-f]{64}$/;
 
-export function createLineServer(options: {
+export function createForwardedRequestServer(options: {
   engineSocket: string;
   /** Socket of this node's API server. */
   innerSocketPath: string;
@@ -28,16 +28,16 @@ export function createLineServer(options: {
 }): (line: net.Socket) => void {
   const { engineSocket, innerSocketPath, log } = options;
   const engine = createEngine(engineSocket, () => Date.now());
-  const room = createClientRoom({ connectionsMax: LINES_MAX });
+  const room = createConnectionLimiter({ connectionsMax: STREAMS_MAX });
 
   const choose = async (
     { method, target }: RequestHead,
     line: net.Socket,
     head: Uint8Array,
-  ): Promise<Refusal | Route> => {
-    if (isProgramCall(target)) return { upstream: "inner", head };
+  ): Promise<ProxyRejection | Forwarding> => {
+    if (isUpgradeRequest(target)) return { upstream: "inner", head };
     const call = containerCall(method, target);
-    if (!call || !WHOLE_ID.test(call.ref)) {
+    if (!call || !FULL_ID.test(call.ref)) {
       return { status: 403, message: `"${method} ${target}" ${PEER_ERROR_TEXTS.routeNotServed}` };
     }
     // Log requests that act on a container, but not reads.
@@ -48,7 +48,7 @@ export function createLineServer(options: {
       );
     }
     if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));
-    const version = fitVersion(splitVersion(target).version, await versionOf());
+    const version = clampApiVersion(splitVersion(target).version, await versionOf());
     return {
       upstream: localUpstreamOf(call),
       head: withTarget(head, targetOf(call, target, version)),
@@ -71,7 +71,7 @@ export function createLineServer(options: {
 /**
  * Clamps the API version to this engine's range. The client negotiated it with the manager's engine, which may differ.
  */
-export function fitVersion(
+export function clampApiVersion(
   asked: string | undefined,
   engine: Pick<EngineVersion, "ApiVersion" | "MinAPIVersion"> | undefined,
 ): string | undefined {

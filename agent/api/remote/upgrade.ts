@@ -1,18 +1,18 @@
 /** Recognizes the upgrade requests (../routes/upgrade.ts) that a manager forwards to other nodes. */
 import { routedPath } from "../request/paths.ts";
 
-const PROGRAM = /^\/shoal\/v1\/program(?:\/exchange|\/patches\/[0-9a-f]{64})?$/;
-const OF_NODE = /^\/shoal\/v1\/nodes\/([^/]+)(\/program(?:\/.*)?)$/;
+const UPGRADE_PATH = /^\/shoal\/v1\/program(?:\/exchange|\/patches\/[0-9a-f]{64})?$/;
+const NODE_UPGRADE_PATH = /^\/shoal\/v1\/nodes\/([^/]+)(\/program(?:\/.*)?)$/;
 
-export function isProgramCall(target: string): boolean {
-  return PROGRAM.test(routedPath(target));
+export function isUpgradeRequest(target: string): boolean {
+  return UPGRADE_PATH.test(routedPath(target));
 }
 
 /** Parses /shoal/v1/nodes/{id}/program requests into the node ID and the target to send to that node. */
-export function nodeProgramCall(
+export function parseNodeUpgradeRequest(
   target: string,
 ): { nodeId: string; target: string; isExchange: boolean } | undefined {
-  const [, nodeId, rest] = OF_NODE.exec(routedPath(target)) ?? [];
+  const [, nodeId, rest] = NODE_UPGRADE_PATH.exec(routedPath(target)) ?? [];
   if (nodeId === undefined || rest === undefined) return undefined;
   const query = target.indexOf("?");
   return {

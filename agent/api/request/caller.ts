@@ -9,13 +9,13 @@ import {
   ACCESSES,
   type Caller,
   isLimited,
-  isOfStacks,
-  refusalFor,
-  scopeRefusalFor,
+  isInStackScope,
+  roleDeniedMessage,
+  scopeDeniedMessage,
 } from "../../specs/access.ts";
 
 export const CALLER_HEADER = "shoal-caller";
-const OWN_FIELD = /^shoal-caller[ \t]*:/i;
+const CALLER_HEADER_LINE = /^shoal-caller[ \t]*:/i;
 
 const callerSchema = z.strictObject({
   name: z.string(),
@@ -30,7 +30,7 @@ export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8A
     .split("\r\n");
   const [request = "", ...fields] = lines;
   const own = caller ? [`${CALLER_HEADER}: ${encodeURIComponent(JSON.stringify(caller))}`] : [];
-  const kept = fields.filter((line) => !OWN_FIELD.test(line));
+  const kept = fields.filter((line) => !CALLER_HEADER_LINE.test(line));
   return Buffer.from([request, ...own, ...kept].join("\r\n"), "latin1");
 }
 
@@ -52,22 +52,25 @@ export function currentCaller(): Caller | undefined {
  * Requires the admin role for an action that does not pass through the write policy.
  * @throws {ClusterError} forbidden
  */
-export function refuseLimited(what: string): void {
+export function requireAdmin(what: string): void {
   const caller = currentCaller();
   if (!caller || !isLimited(caller)) return;
-  throw new ClusterError("forbidden", refusalFor(caller, what, "all"));
+  throw new ClusterError("forbidden", roleDeniedMessage(caller, what, "all"));
 }
 
 /** Returns whether the caller may see the objects of this stack. */
-export function isOwnStack(stack: string | undefined): boolean {
-  return isOfStacks(stack, currentCaller()?.stacks);
+export function isStackInScope(stack: string | undefined): boolean {
+  return isInStackScope(stack, currentCaller()?.stacks);
 }
 
 /** @throws {ClusterError} forbidden if the stack is outside the caller's scope. */
-export function requireOwnStack(stack: string | undefined): void {
+export function requireStackInScope(stack: string | undefined): void {
   const caller = currentCaller();
-  if (!caller || isOwnStack(stack)) return;
-  throw new ClusterError("forbidden", scopeRefusalFor(caller, `you cannot access stack ${stack}`));
+  if (!caller || isStackInScope(stack)) return;
+  throw new ClusterError(
+    "forbidden",
+    scopeDeniedMessage(caller, `you cannot access stack ${stack}`),
+  );
 }
 
 function readCaller(field: string): Caller {

@@ -2,7 +2,7 @@ import type { Context } from "hono";
 import type { StatusCode } from "hono/utils/http-status";
 
 /** Relays an engine response with its status, content type, redirect location and body. */
-export function passOn(c: Context, answer: Response): Response {
+export function relayResponse(c: Context, answer: Response): Response {
   for (const name of ["content-type", "location"]) {
     const value = answer.headers.get(name);
     if (value !== null) c.header(name, value);

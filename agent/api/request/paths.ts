@@ -26,7 +26,7 @@ export function splitVersion(target: string): { version?: string; path: string }
   // Some clients send an absolute URL. Only its path matters.
   const withoutOrigin = target.replace(/^https?:\/\/[^/?]*/, "");
   const end = withoutOrigin.search(/[?#]/);
-  const path = plainPath(end === -1 ? withoutOrigin : withoutOrigin.slice(0, end));
+  const path = normalizePath(end === -1 ? withoutOrigin : withoutOrigin.slice(0, end));
   const match = /^\/v([0-9.]+)(\/.*)?$/.exec(path);
   if (match?.[1] === undefined) return { path };
   return { version: match[1], path: match[2] ?? "/" };
@@ -43,7 +43,7 @@ export function versionPrefix(target: string): string {
  * `//swarm/init` or `/%73warm/init` would reach the engine and start its own swarm mode.
  * Source: RFC 3986 §6.2.2; Go, path.Clean.
  */
-function plainPath(path: string): string {
+function normalizePath(path: string): string {
   const written = path.replace(/%[0-9a-fA-F]{2}/g, (escape) => {
     const char = String.fromCharCode(Number.parseInt(escape.slice(1), 16));
     return /[\w.~-]/.test(char) ? char : escape;
@@ -62,7 +62,7 @@ function plainPath(path: string): string {
 export function routedPath(target: string): string {
   const { path } = splitVersion(target);
   try {
-    return plainPath(decodeURIComponent(path));
+    return normalizePath(decodeURIComponent(path));
   } catch (error) {
     // The escapes are not valid UTF-8, so no object has this name.
     if (error instanceof URIError) return path;

@@ -16,7 +16,7 @@ const ORGANISATION = "shoal-api-";
  * Appended to the role, so that an agent that does not know stack scopes rejects the certificate instead of granting
  * all stacks.
  */
-const OF_STACKS = "-of-stacks";
+const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const NAME_LENGTH_MAX = 64;
 
@@ -25,12 +25,12 @@ const NAME_LENGTH_MAX = 64;
  * roles rejects the user instead of granting full access. The organization is never a valid cluster ID, so no cluster
  * accepts the certificate as a node's.
  */
-export function certificateOfAccess(
+export function certificateFieldsFor(
   access: Access,
   stacks: readonly string[] = [],
 ): { about: Record<string, string>; uris: string[] } {
   if (access === "all") return { about: {}, uris: [] };
-  const limit = `${ORGANISATION}${access}${stacks.length === 0 ? "" : OF_STACKS}`;
+  const limit = `${ORGANISATION}${access}${stacks.length === 0 ? "" : STACK_SCOPED_SUFFIX}`;
   return {
     about: { O: limit, OU: ROLE_UNITS.worker },
     uris: stacks.map((stack) => `${STACK_URI}${stack}`),
@@ -50,7 +50,7 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
     return identityOf(certificate) || stacks.length > 0 ? undefined : { name, access: "all" };
   }
   const access = ACCESSES.find(
-    (one) => certificateOfAccess(one, stacks).about["O"] === limit && more.length === 0,
+    (one) => certificateFieldsFor(one, stacks).about["O"] === limit && more.length === 0,
   );
   return access && { name, access, ...(stacks.length === 0 ? {} : { stacks }) };
 }

@@ -18,7 +18,7 @@ import { isNdotsOption } from "../../specs/render/resolv-conf.ts";
 import { resolverFields, withResolvConf } from "./closed-resolver.ts";
 import type { ApiContext } from "./context.ts";
 import { engineNetworkNames } from "./engine-networks.ts";
-import { passOn } from "../request/pass-on.ts";
+import { relayResponse } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
@@ -105,7 +105,7 @@ export const ATTACH_ROUTES = [
         throw new ClusterError("invalid-argument", error.message);
       }
       if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
-        return settled(context, ids, forward(context, c, text), false);
+        return settleAttachments(context, ids, forward(context, c, text), false);
       }
       const next = {
         ...body,
@@ -113,7 +113,7 @@ export const ATTACH_ROUTES = [
         HostConfig: host,
         NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
       };
-      return settled(context, ids, forward(context, c, JSON.stringify(next)));
+      return settleAttachments(context, ids, forward(context, c, JSON.stringify(next)));
     },
   }),
 
@@ -124,7 +124,8 @@ export const ATTACH_ROUTES = [
       const body = readOrUndefined(text, connectSchema);
       const ref = c.req.param("id");
       const network = body && !BUILT_IN.has(ref) ? await clusterRef(context, ref) : undefined;
-      if (!body || network === undefined) return settled(context, [], forward(context, c, text));
+      if (!body || network === undefined)
+        return settleAttachments(context, [], forward(context, c, text));
       const name = await containerName(context, body.Container);
       const given =
         name === undefined
@@ -133,7 +134,11 @@ export const ATTACH_ROUTES = [
       if (!given) return forward(context, c, text);
       const next = { ...body, EndpointConfig: given.endpoint };
       const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(given.networkName)}/connect`;
-      return settled(context, [given.id], forward(context, c, JSON.stringify(next), path));
+      return settleAttachments(
+        context,
+        [given.id],
+        forward(context, c, JSON.stringify(next), path),
+      );
     },
   }),
 
@@ -146,7 +151,7 @@ export const ATTACH_ROUTES = [
         ? [ref]
         : await engineNetworkNames(context.engine, [ref]);
       const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(name)}/disconnect`;
-      return settled(context, [], forward(context, c, await c.req.text(), path));
+      return settleAttachments(context, [], forward(context, c, await c.req.text(), path));
     },
   }),
 ];
@@ -286,7 +291,7 @@ async function containerName(context: ApiContext, ref: string): Promise<string |
 /**
  * Reports whether the engine used the addresses, and updates the DNS thread before the client can start the container.
  */
-async function settled(
+async function settleAttachments(
   context: ApiContext,
   ids: readonly string[],
   answer: Promise<Response>,
@@ -307,7 +312,7 @@ async function forward(
   context: ApiContext,
   c: Context,
   body: string,
-  path = splitPath(c),
+  path = requestPath(c),
 ): Promise<Response> {
   const headers = { "content-type": c.req.header("content-type") ?? "application/json" };
   const query = new URL(c.req.url).search;
@@ -317,10 +322,10 @@ async function forward(
     headers,
     timeoutMs: CREATE_TIMEOUT_MS,
   });
-  return passOn(c, answer);
+  return relayResponse(c, answer);
 }
 
 /** Returns the path including the client's API version, which determines how the engine reads the body. */
-function splitPath(c: Context): string {
+function requestPath(c: Context): string {
   return new URL(c.req.url).pathname;
 }

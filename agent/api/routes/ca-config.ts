@@ -17,7 +17,7 @@ import { makeJoinToken } from "../../../net/pki/join-token.ts";
 import { decodeCertificates, encodePem } from "../../../net/pki/pem.ts";
 import { tlsInfo } from "../../../net/pki/read.ts";
 import { sealRoot, sealRotation } from "../../sealing/cluster-secrets.ts";
-import { proveRoot } from "../../node/certificates/prove-root.ts";
+import { verifyRootCa } from "../../node/certificates/prove-root.ts";
 import type { Vault } from "../../sealing/vault.ts";
 import { controlError } from "../../specs/request/problem.ts";
 
@@ -26,20 +26,20 @@ const EXTERNAL_CAS_MAX = 16;
 const REPLACED_MAX = 2;
 
 /** The CAConfig field of a request. */
-export type CaWish = {
+export type CaConfigRequest = {
   ForceRotate?: number;
-  ExternalCAs?: ExternalCaWish[];
+  ExternalCAs?: ExternalCaRequest[];
   SigningCACert?: string;
   SigningCAKey?: string;
 };
-type ExternalCaWish = {
+type ExternalCaRequest = {
   Protocol?: string;
   URL?: string;
   Options?: Record<string, string>;
   CACert?: string;
 };
 
-export type CaPorts = {
+export type CaDeps = {
   vault: Vault;
   random: Random;
   nowMs(): number;
@@ -60,7 +60,7 @@ export type CaChange = {
  * @throws {ClusterError} invalid-argument for an unknown protocol, a URL that is not HTTPS, or an invalid root
  * certificate.
  */
-export function externalCas(wanted: readonly ExternalCaWish[] | undefined): ExternalCa[] {
+export function externalCas(wanted: readonly ExternalCaRequest[] | undefined): ExternalCa[] {
   const refuse = (message: string) => new ClusterError("invalid-argument", message);
   const entries = (wanted ?? []).map(({ Protocol = "", URL: url = "", Options, CACert = "" }) => {
     // An empty protocol means cfssl, as in Swarm.
@@ -98,7 +98,7 @@ function rootsIn(pem: string): string {
  * should sign, but `docker swarm ca` always sends the old entries back. Swarm keeps them and continues to use them.
  */
 export function keptExternalCas(
-  wanted: CaWish | undefined,
+  wanted: CaConfigRequest | undefined,
   entries: ExternalCa[],
   cluster: Cluster,
 ): ExternalCa[] {
@@ -115,10 +115,10 @@ function isSameList(a: readonly ExternalCa[], b: readonly ExternalCa[] | undefin
 
 /** Plans the CA change. @throws {ClusterError} invalid-argument or failed-precondition */
 export async function planCaChange(
-  wanted: CaWish | undefined,
+  wanted: CaConfigRequest | undefined,
   entries: ExternalCa[],
   cluster: Cluster,
-  ports: CaPorts,
+  ports: CaDeps,
 ): Promise<CaChange> {
   const { rootCa, caRotation, spec } = cluster;
   const certificate = wanted?.SigningCACert ?? "";
@@ -155,15 +155,15 @@ export async function planCaChange(
     return { set: {}, unset: [] };
   }
   if (certificate === "")
-    return begin(await createRootCa({ random: ports.random }), cluster, ports);
+    return beginRotation(await createRootCa({ random: ports.random }), cluster, ports);
 
   const root = readRootCa({ certificatePem: certificate, keyPem: key, nowMs: ports.nowMs() });
   if (key === "") await prove(root.certificatePem, "desired");
-  else await proveRoot(root);
+  else await verifyRootCa(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
     const next = sealRoot(ports.vault, root);
     // Some nodes may already have certificates from the other root, so rotate them back to this one.
-    if (caRotation?.isSigning) return begin(root, { ...cluster, rootCa: next }, ports);
+    if (caRotation?.isSigning) return beginRotation(root, { ...cluster, rootCa: next }, ports);
     return { set: { rootCa: next }, unset: caRotation ? ["caRotation"] : [] };
   }
   if (caRotation && isSamePem(root.certificatePem, caRotation.certificatePem)) {
@@ -173,11 +173,15 @@ export async function planCaChange(
   if (issuerOf(root.certificatePem) === issuerOf(rootCa.certificatePem)) {
     throw controlError("invalid-argument", "Cannot update to a cert with an identical key");
   }
-  return begin(root, cluster, ports);
+  return beginRotation(root, cluster, ports);
 }
 
 /** Starts a rotation to `root`, replacing any rotation in progress. */
-function begin(root: Cluster["rootCa"], cluster: Cluster, { vault, random }: CaPorts): CaChange {
+function beginRotation(
+  root: Cluster["rootCa"],
+  cluster: Cluster,
+  { vault, random }: CaDeps,
+): CaChange {
   const { caRotation, rootCa } = cluster;
   const before = caRotation ? (caRotation.replacedPem ?? "") + caRotation.certificatePem : "";
   const replaced = before === "" ? [] : decodeCertificates(before);

@@ -10,7 +10,7 @@ import { RESOLV_CONF, resolvConf } from "../../specs/render/resolv-conf.ts";
 import type { ApiContext } from "./context.ts";
 
 /** Affected engine versions, as [first affected, first fixed]. Source: moby, libnetwork/resolver.go, `proxyDNS`. */
-const SILENT_ENGINES = [
+const NON_FORWARDING_ENGINES = [
   ["23.0.11", "24"],
   ["25.0.5", "26.1.3"],
 ] as const;
@@ -52,7 +52,7 @@ export async function withResolvConf<T extends HostConfig>(
   };
   const isNeeded =
     !isChosen &&
-    isSilent((await engine.version()).Version) &&
+    isNonForwarding((await engine.version()).Version) &&
     (await Promise.all(networks.map(isInternal))).every(Boolean);
   if (!isNeeded) return Mounts ? { ...host, Mounts: mounts } : host;
   // List the engine's resolver first, because it knows the networks that the container joins later.
@@ -67,8 +67,10 @@ export async function withResolvConf<T extends HostConfig>(
 
 const networkSchema = z.looseObject({ Internal: z.boolean().default(false) });
 
-function isSilent(engineVersion: string): boolean {
+function isNonForwarding(engineVersion: string): boolean {
   // Strip distribution suffixes, as in Debian's 20.10.24+dfsg1.
   const version = /^[\d.]+/.exec(engineVersion)?.[0] ?? "";
-  return SILENT_ENGINES.some(([first, next]) => !isOlder(version, first) && isOlder(version, next));
+  return NON_FORWARDING_ENGINES.some(
+    ([first, next]) => !isOlder(version, first) && isOlder(version, next),
+  );
 }

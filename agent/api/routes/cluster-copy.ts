@@ -9,11 +9,11 @@ import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import type { Change } from "../../../core/store/action.ts";
 import type { ClusterView, TaskView } from "../../../core/store/view.ts";
-import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 
-const KEPT_MS = 60_000;
+const CACHE_IDLE_MS = 60_000;
 
-export type CopiedView = TaskView & Pick<ClusterView, "index" | "nodes" | "services">;
+export type CachedView = TaskView & Pick<ClusterView, "index" | "nodes" | "services">;
 
 type Copy = {
   index: number;
@@ -25,10 +25,10 @@ type Copy = {
 type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
 
 /** Returns a function that yields a view as fresh as `ports.read`. The view is valid until the next event-loop tick. */
-export function createClusterCopy(
-  ports: Pick<ApiPorts, "read" | "onChanges">,
-  keptMs = KEPT_MS,
-): () => Promise<CopiedView> {
+export function createClusterCache(
+  ports: Pick<ApiDeps, "read" | "onChanges">,
+  keptMs = CACHE_IDLE_MS,
+): () => Promise<CachedView> {
   let copy: Copy | undefined;
   let stop = (): void => undefined;
   let timer: Timer | undefined;
@@ -42,7 +42,7 @@ export function createClusterCopy(
       if (copy) return copy;
       const made = copyOf(view);
       stop = ports.onChanges((changes) => {
-        if (changes) takeChanges(made, changes);
+        if (changes) applyChanges(made, changes);
         else forget();
       });
       copy = made;
@@ -69,7 +69,7 @@ function copyOf(view: ClusterView): Copy {
   };
 }
 
-function takeChanges(copy: Copy, changes: readonly Change[]): void {
+function applyChanges(copy: Copy, changes: readonly Change[]): void {
   for (const change of changes) {
     // Skip changes that the initial snapshot already contains.
     if (change.index <= copy.index) continue;
@@ -97,7 +97,7 @@ function put<T extends { id: string }>(objects: Map<string, T>, object: T, isGon
   else objects.set(object.id, object);
 }
 
-function viewOf(copy: Copy): CopiedView {
+function viewOf(copy: Copy): CachedView {
   return {
     index: copy.index,
     node: (id) => copy.nodes.get(id),

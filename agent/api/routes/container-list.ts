@@ -9,7 +9,7 @@ import { checkShape } from "../../host/shape.ts";
 import type { ApiContext } from "./context.ts";
 import { createNetworkIdTranslator, engineNetworkNames } from "./engine-networks.ts";
 import { type Filters, parseAnyFilters } from "../../specs/request/filters.ts";
-import { passOn } from "../request/pass-on.ts";
+import { relayResponse } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
@@ -40,7 +40,7 @@ export const CONTAINER_LIST_ROUTES = [
       const { searchParams } = new URL(c.req.url);
       // Malformed filters are passed on, so that the engine reports the error.
       const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
-      const isTask = wantedKind(filters);
+      const isTask = parseIsTaskFilter(filters);
       const known = new Map(filters);
       if (isTask !== undefined) known.delete("is-task");
       if (isTask) known.set("label", [...(filters.get("label") ?? []), TASK_ID_LABEL]);
@@ -66,13 +66,13 @@ function readEngine({ engine }: ApiContext, target: string): Promise<Response> {
 
 /** Returns the engine's response with the cluster's network IDs. */
 async function respond(c: Context, context: ApiContext, response: Response): Promise<Response> {
-  if (response.status !== 200) return passOn(c, response);
+  if (response.status !== 200) return relayResponse(c, response);
   const body = await translatorOf(context)(response);
   return c.body(body, 200, { "Content-Type": "application/json" });
 }
 
 /** Returns the value of the `is-task` filter, or undefined if it is absent or invalid. */
-function wantedKind(filters: Filters): boolean | undefined {
+function parseIsTaskFilter(filters: Filters): boolean | undefined {
   const [word, ...more] = filters.get("is-task") ?? [];
   if (word === undefined || more.length > 0) return undefined;
   if (/^(?:1|true)$/i.test(word)) return true;

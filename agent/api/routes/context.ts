@@ -3,22 +3,22 @@ import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { Turns } from "../../host/serial-queue.ts";
+import type { SerialQueue } from "../../host/serial-queue.ts";
 import type { Engine } from "../../engine/client.ts";
-import type { ApiPorts } from "../../node/lifecycle/node-api.ts";
+import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
-import { refuseBeyond } from "../authz/write-policy.ts";
+import { authorizeActions } from "../authz/write-policy.ts";
 import { asControlError } from "../../specs/request/problem.ts";
 import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 
 export type ApiContext = {
-  ports: ApiPorts;
+  ports: ApiDeps;
   engine: Engine;
   /** Undefined if this agent cannot replace its own binary. */
   upgrade: HostUpgrade | undefined;
   /** Serializes changes that allocate a subnet. */
-  inTurn: Turns;
+  serialize: SerialQueue;
 };
 
 /** Returns the registry credentials (base64url JSON), or undefined if they are empty. Never log or show them. */
@@ -30,12 +30,12 @@ export function registryAuth(c: Context): string | undefined {
 
 /**
  * Authorizes the actions for the current caller and proposes them. Errors use the format of Swarm's control API.
- * @throws {ClusterError} forbidden, or any error of ApiPorts.propose
+ * @throws {ClusterError} forbidden, or any error of ApiDeps.propose
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
   if (caller && isLimited(caller)) {
-    await context.ports.read((view) => refuseBeyond(view, actions, caller));
+    await context.ports.read((view) => authorizeActions(view, actions, caller));
   }
   try {
     await context.ports.propose(actions, caller?.name);
@@ -45,14 +45,14 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
 }
 
 /** Maximum attempts at an update that races with the managers' own writes to the same object. */
-const SEQUENCE_TRIES_MAX = 5;
+const PROPOSE_ATTEMPTS_MAX = 5;
 
 /**
  * Builds an action from the current state and proposes it, retrying on version conflicts. A client's version stays
  * valid until the spec changes (spec-versions.ts), so a concurrent status write by a manager must not fail the request.
  * @throws {ClusterError} version-conflict if the spec was changed concurrently.
  */
-export async function proposeInSequence(
+export async function proposeWithRetry(
   context: ApiContext,
   make: () => Promise<StoreAction>,
 ): Promise<void> {
@@ -62,7 +62,7 @@ export async function proposeInSequence(
       return await propose(context, [action]);
     } catch (error) {
       const isConflict = error instanceof ClusterError && error.code === "version-conflict";
-      if (!isConflict || tries >= SEQUENCE_TRIES_MAX) throw error;
+      if (!isConflict || tries >= PROPOSE_ATTEMPTS_MAX) throw error;
     }
   }
 }

@@ -8,7 +8,7 @@ import { newId } from "../../../core/ids.ts";
 import type { Secret, SecretSpec } from "../../../core/objects/secret.ts";
 import { openSecret, sealSecret } from "../../sealing/vault.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { ownView } from "../authz/stack-scope.ts";
+import { scopedView } from "../authz/stack-scope.ts";
 import { propose } from "./context.ts";
 import {
   checkDataSpec,
@@ -46,7 +46,7 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       handler: async (c, { ports }) => {
         const filters = parseFilters(c.req.query("filters"), FILTERS);
         const found = await ports.read((view) =>
-          of.list(ownView(view)).filter((one) => matches(one, filters)),
+          of.list(scopedView(view)).filter((one) => matches(one, filters)),
         );
         return c.json(found.map((one) => of.render(one)));
       },
@@ -78,7 +78,7 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       role: "steer",
       scope: "object",
       handler: async (c, { ports }) => {
-        const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
+        const found = await ports.read((view) => of.find(scopedView(view), c.req.param("id")));
         return c.json(of.render(found));
       },
     }),
@@ -92,7 +92,7 @@ function dataRoutes(of: DataKind): ServedRoute[] {
         const { ports } = context;
         const version = parseVersion(kind, c.req.query("version"));
         const given = await readBody(c, dataSpecSchema);
-        const found = await ports.read((view) => of.find(ownView(view), c.req.param("id")));
+        const found = await ports.read((view) => of.find(scopedView(view), c.req.param("id")));
         const isOtherData =
           given.Data !== undefined &&
           decodeBase64(given.Data).compare(
@@ -117,7 +117,7 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       handler: async (c, context) => {
         const { ports } = context;
         const found = await ports.read((view) => {
-          const one = of.find(ownView(view), c.req.param("id"));
+          const one = of.find(scopedView(view), c.req.param("id"));
           const users = view.services().filter((service) => of.idsUsedBy(service).includes(one.id));
           if (users.length === 0) return one;
           const names = users.map((service) => service.spec.Name).join(", ");

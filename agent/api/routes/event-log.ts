@@ -1,11 +1,16 @@
 /** Routes that read this manager's event log (../../event-log), and reconstruct earlier cluster states from it. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { JournalEntry } from "../../event-log/entry.ts";
-import { lastingFacts, type NowObject, type PastCluster, pastOf } from "../../event-log/history.ts";
+import type { EventLogEntry } from "../../event-log/entry.ts";
+import {
+  lastingFacts,
+  type CurrentObject,
+  type HistoricalCluster,
+  objectsAt,
+} from "../../event-log/history.ts";
 import { describeNode, describeService } from "../../manager/cluster-events.ts";
 import { currentCaller } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
-import { isOwnEntry, isOwnService } from "../authz/stack-scope.ts";
+import { isEntryInScope, isServiceInScope } from "../authz/stack-scope.ts";
 import { parseTime } from "./events.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
@@ -41,7 +46,7 @@ export const EVENT_LOG_ROUTES = [
       const until = c.req.query("until");
       const untilMs = until ? readTime(ports, "until", until) : Number.POSITIVE_INFINITY;
       const about = c.req.query("about") || undefined;
-      const entries = await visibleEntries(ports, await ports.journal({ sinceMs, untilMs }));
+      const entries = await visibleEntries(ports, await ports.readEventLog({ sinceMs, untilMs }));
       const wanted = entries.filter(
         ({ id, name }) =>
           about === undefined || id === about || name === about || name.startsWith(`${about}.`),
@@ -70,13 +75,13 @@ export const EVENT_LOG_ROUTES = [
     },
     handler: async (c, { ports }) => {
       const atMs = readTime(ports, "time", c.req.param("time"));
-      const written = await ports.journal({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
+      const written = await ports.readEventLog({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
       const entries = await visibleEntries(ports, written);
       const { nodes, services } = await ports.read((view) => ({
         nodes: view.nodes().map((node) => nowObject(node.id, describeNode(node))),
         services: view
           .services()
-          .filter(isOwnService)
+          .filter(isServiceInScope)
           .map((service) => nowObject(service.id, describeService(service))),
       }));
       // Use the unfiltered log: its start also shows since when the caller's objects are known to be unchanged.
@@ -84,9 +89,9 @@ export const EVENT_LOG_ROUTES = [
       return c.json({
         atMs,
         ...(first ? { beginMs: first.atMs } : {}),
-        nodes: pastOf("node", atMs, { entries, now: nodes }),
-        services: pastOf("service", atMs, { entries, now: services }),
-      } satisfies PastCluster);
+        nodes: objectsAt("node", atMs, { entries, now: nodes }),
+        services: objectsAt("service", atMs, { entries, now: services }),
+      } satisfies HistoricalCluster);
     },
   }),
 ];
@@ -103,12 +108,15 @@ function readTime(ports: ApiContext["ports"], name: string, text: string): numbe
 /** Drops the entries of stacks that the caller may not see. */
 async function visibleEntries(
   ports: ApiContext["ports"],
-  entries: JournalEntry[],
-): Promise<JournalEntry[]> {
+  entries: EventLogEntry[],
+): Promise<EventLogEntry[]> {
   if (!currentCaller()?.stacks) return entries;
-  return ports.read((view) => entries.filter((entry) => isOwnEntry(view, entry)));
+  return ports.read((view) => entries.filter((entry) => isEntryInScope(view, entry)));
 }
 
-function nowObject(id: string, { name, told }: ReturnType<typeof describeNode>): NowObject {
+function nowObject(
+  id: string,
+  { name, tracked: told }: ReturnType<typeof describeNode>,
+): CurrentObject {
   return { id, name: name || id, facts: lastingFacts(told) };
 }

@@ -76,7 +76,9 @@ export const EVENT_ROUTES = [
           ? mergedBody({
               engine,
               onEnd,
-              past: ports.clusterEvents.past().filter(isSince(c.req.query("since"), ports.nowMs())),
+              past: ports.clusterEvents
+                .recent()
+                .filter(isSince(c.req.query("since"), ports.nowMs())),
               listen: (handler) => ports.clusterEvents.listen(handler),
               includes: (event) =>
                 isUntil(event) && matches(event, filters) && isVisibleEvent(event, caller?.stacks),

@@ -1,14 +1,17 @@
 /** Serves /_ping, /version and /info by adding cluster information to the engine's responses. */
 import type { Context } from "hono";
 import { z } from "zod";
-import { nodesInWave, WAVE_HOLD_MS } from "../../../core/dispatcher/absence.ts";
+import {
+  massDisconnectedNodes,
+  MASS_DISCONNECT_HOLD_MS,
+} from "../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { type Cluster, defaultClusterSpec } from "../../../core/objects/cluster.ts";
 import { clusterLevel, oldManagers, OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { checkShape } from "../../host/shape.ts";
 import type { ApiContext } from "./context.ts";
-import { certificateEndWarning } from "../authz/certificate-expiry.ts";
+import { certificateExpiryWarning } from "../authz/certificate-expiry.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import type { LocalNode } from "../../node/lifecycle/node-api.ts";
 import type { Json } from "../../specs/render/render.ts";
@@ -126,7 +129,7 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
 /** Warns about an expiring API certificate, on any node including workers and nodes outside a cluster. */
 function apiWarnings({ ports }: ApiContext): string[] {
   const { apiCertificate } = ports.localNode();
-  const text = apiCertificate && certificateEndWarning(apiCertificate, ports.nowMs());
+  const text = apiCertificate && certificateExpiryWarning(apiCertificate, ports.nowMs());
   return text === undefined ? [] : [`WARNING: ${text}`];
 }
 
@@ -157,7 +160,7 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
       const warnings = [
         ...(managers === 2 ? [TWO_MANAGERS] : []),
         ...(clusterLevel(view) < OWN_LEVEL ? [levelWarning(view)] : []),
-        ...silenceWarnings(view),
+        ...massDisconnectWarnings(view),
         ...(cluster ? raftWarnings(cluster) : []),
       ];
       return {
@@ -186,14 +189,14 @@ function levelWarning(view: ClusterView): string {
 }
 
 /** Warns during a mass disconnect, because rescheduling of the affected nodes' tasks is on hold. */
-function silenceWarnings(view: ClusterView): string[] {
-  const silent = nodesInWave(view);
+function massDisconnectWarnings(view: ClusterView): string[] {
+  const silent = massDisconnectedNodes(view);
   if (silent.length === 0) return [];
   const names = silent.slice(0, NAMES_MAX).map((node) => nodeName(node));
   if (silent.length > names.length) names.push("others");
   const what = `${silent.length} of ${view.nodes().length} nodes became unreachable at the same time (${names.join(", ")})`;
   return [
-    `WARNING: ${what}. The fault may be on the leader's side: check its network and load. Their tasks will not be rescheduled for ${WAVE_HOLD_MS / 1_000} s.`,
+    `WARNING: ${what}. The fault may be on the leader's side: check its network and load. Their tasks will not be rescheduled for ${MASS_DISCONNECT_HOLD_MS / 1_000} s.`,
   ];
 }
 const NAMES_MAX = 5;

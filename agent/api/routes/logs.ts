@@ -5,11 +5,11 @@
 import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
-import { collectLogs, type LogCollection, type LogWish } from "../../logs/collect.ts";
+import { collectLogs, type LogCollection, type LogRequest } from "../../logs/collect.ts";
 import { renderItems, type RenderOptions } from "../../logs/render.ts";
 import type { ApiContext } from "./context.ts";
 import { isTruthy } from "../../specs/request/go-values.ts";
-import { findOwnService, findOwnTask } from "../authz/stack-scope.ts";
+import { findScopedService, findScopedTask } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
 import { isOlder } from "../../engine/api-version.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
@@ -29,7 +29,7 @@ export const LOG_ROUTES = [
       const { ports } = context;
       const options = logOptions((name) => c.req.query(name));
       const target = await ports.read((view) => {
-        const { id, spec } = findOwnService(view, c.req.param("id"));
+        const { id, spec } = findScopedService(view, c.req.param("id"));
         return { id, isTty: isTtyOf(spec.TaskTemplate) };
       });
       return streamLogs(c, context, "service", target, options);
@@ -42,7 +42,7 @@ export const LOG_ROUTES = [
       const { ports } = context;
       const options = logOptions((name) => c.req.query(name));
       const target = await ports.read((view) => {
-        const { id, spec } = findOwnTask(view, c.req.param("id"));
+        const { id, spec } = findScopedTask(view, c.req.param("id"));
         return { id, isTty: isTtyOf(spec) };
       });
       return streamLogs(c, context, "task", target, options);
@@ -53,7 +53,7 @@ export const LOG_ROUTES = [
 async function streamLogs(
   c: Context,
   context: ApiContext,
-  kind: LogWish["kind"],
+  kind: LogRequest["kind"],
   target: { id: string; isTty: boolean },
   options: LogOptions,
 ): Promise<Response> {
@@ -99,7 +99,7 @@ function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   );
 }
 
-export type LogOptions = Omit<LogWish, "kind" | "id"> & Pick<RenderOptions, "timestamps">;
+export type LogOptions = Omit<LogRequest, "kind" | "id"> & Pick<RenderOptions, "timestamps">;
 
 /**
  * Parses the query of a log request.

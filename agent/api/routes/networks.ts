@@ -16,7 +16,7 @@ import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { LOCAL_CONFIG_LABEL } from "../../host/engine-labels.ts";
 import { parseBody } from "../../specs/request/body.ts";
 import { checkShape } from "../../host/shape.ts";
-import { refuseLimited } from "../request/caller.ts";
+import { requireAdmin } from "../request/caller.ts";
 import { type ApiContext, propose, readIfManager } from "./context.ts";
 import type { EngineRequest } from "../../engine/client.ts";
 import { isOlder } from "../../engine/api-version.ts";
@@ -40,11 +40,11 @@ import {
   checkNetworkRequest,
   isClusterNetwork,
   planNetwork,
-  refusePredefinedName,
+  rejectPredefinedName,
 } from "../../specs/validate/network-plan.ts";
 import { renderNetworkServices, renderPeers } from "./network-members.ts";
 import { isVisibleNetwork } from "../authz/stack-scope.ts";
-import { passOn } from "../request/pass-on.ts";
+import { relayResponse } from "../request/pass-on.ts";
 import { splitVersion, versionPrefix } from "../request/paths.ts";
 import { pruneNetworks } from "./prune-networks.ts";
 import { type Json, renderNetwork } from "../../specs/render/render.ts";
@@ -76,7 +76,7 @@ export const NETWORK_ROUTES = [
       const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
       const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
       // Relay the engine's error for filter values that it rejects.
-      if (answer.status !== 200) return passOn(c, answer);
+      if (answer.status !== 200) return relayResponse(c, answer);
       const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
       const cluster = await readIfManager(context, (view) =>
         view
@@ -84,7 +84,7 @@ export const NETWORK_ROUTES = [
           .filter((network) => !network.predefined && matches(view, network, filters))
           .map((network) => {
             const here = local.find((one) => clusterIdOf(one) === network.id);
-            return withFamilies(c, renderAny(network, here));
+            return withEnableIpv4(c, renderAny(network, here));
           }),
       );
       const own = local.filter((network) => clusterIdOf(network) === undefined);
@@ -100,21 +100,22 @@ export const NETWORK_ROUTES = [
       const text = await c.req.text();
       const request = parseBody(text, networkCreateSchema);
       if (!isClusterNetwork(request)) {
-        refuseLimited("creating a local network");
+        requireAdmin("creating a local network");
         const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
         if (taken && !taken.predefined) throw nameTaken(request.Name);
         const answer = await forward(context, c, "/networks/create", text);
-        const isAgain = answer.status === 409 && (await dropRemoved(context, request.Name));
+        const isAgain =
+          answer.status === 409 && (await removeLeftoverBridge(context, request.Name));
         return isAgain ? forward(context, c, "/networks/create", text) : answer;
       }
-      refusePredefinedName(request.Name);
+      rejectPredefinedName(request.Name);
       // As in Swarm, "not a manager" takes precedence over validation errors.
       await ports.read((view) => view.index);
       checkNetworkRequest(request);
       if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
       await refuseLocalName(context, request.Name);
       const id = newId(ports.random);
-      return context.inTurn(async () => {
+      return context.serialize(async () => {
         for (let tries = 1; ; tries += 1) {
           const object = await ports.read((view) => planNetwork(view, request, id));
           try {
@@ -147,7 +148,7 @@ export const NETWORK_ROUTES = [
           `${versionPrefix(c.req.url)}/networks/${found.network.Id}${query}`,
         );
         if (answer.status !== 200 || clusterIdOf(found.network) === undefined) {
-          return passOn(c, answer);
+          return relayResponse(c, answer);
         }
         return c.json(asSeenByWorker(checkShape(await answer.json(), engineNetworkSchema)));
       }
@@ -156,13 +157,13 @@ export const NETWORK_ROUTES = [
         const answer = bridge && (await engine.request(`/networks/${bridge.Id}`));
         const here =
           answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
-        return c.json(withFamilies(c, renderAny(found.network, here)));
+        return c.json(withEnableIpv4(c, renderAny(found.network, here)));
       }
       const status = await statusOf(context, c, found.network);
-      if (!bridge) return c.json({ ...withFamilies(c, renderNetwork(found.network)), ...status });
+      if (!bridge) return c.json({ ...withEnableIpv4(c, renderNetwork(found.network)), ...status });
       const containers = await localContainers(context, bridge.Id);
-      const shown = await renderHere(context, found.network, containers, isVerbose);
-      return c.json({ ...withFamilies(c, shown), ...status });
+      const shown = await renderWithLocalDetails(context, found.network, containers, isVerbose);
+      return c.json({ ...withEnableIpv4(c, shown), ...status });
     },
   }),
 
@@ -172,7 +173,7 @@ export const NETWORK_ROUTES = [
       const { ports } = context;
       const found = await findAny(context, c.req.param("id"), "");
       if (found.type === "local") {
-        refuseLimited("removing a local network");
+        requireAdmin("removing a local network");
         // Only managers may remove a cluster network. On a worker `read` throws, which protects the bridge.
         if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
         await refuseConfigInUse(context, found.network);
@@ -197,11 +198,11 @@ function renderAny(network: Network, here: EngineNetwork | undefined): Json {
 /**
  * From this API version on, clients treat a missing EnableIPv4 as false. Source: Docker Engine API, version history.
  */
-const IPV4_TOLD_SINCE = "1.48";
+const ENABLE_IPV4_SINCE = "1.48";
 
-function withFamilies(c: Context, shown: Json): Json {
+function withEnableIpv4(c: Context, shown: Json): Json {
   const { version } = splitVersion(c.req.url);
-  const isTold = version !== undefined && !isOlder(version, IPV4_TOLD_SINCE);
+  const isTold = version !== undefined && !isOlder(version, ENABLE_IPV4_SINCE);
   return isTold ? { EnableIPv4: true, ...shown } : shown;
 }
 
@@ -323,7 +324,7 @@ const containersSchema = z.record(z.string(), z.looseObject({ EndpointID: z.stri
 type LocalContainers = z.infer<typeof containersSchema>;
 
 /** Renders an overlay network that has a bridge on this node. As in Swarm, this adds containers, peers and services. */
-async function renderHere(
+async function renderWithLocalDetails(
   context: ApiContext,
   network: Network,
   containers: LocalContainers | null,
@@ -362,7 +363,7 @@ async function localContainers(
  * Removes the leftover bridge of a removed cluster network, which still occupies the name. Returns false if there is no
  * such bridge or containers are attached to it.
  */
-async function dropRemoved(context: ApiContext, name: string): Promise<boolean> {
+async function removeLeftoverBridge(context: ApiContext, name: string): Promise<boolean> {
   const local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));
   const bridge = local.find((network) => network.Name === name);
   const id = bridge && clusterIdOf(bridge);
@@ -455,5 +456,8 @@ async function forward(
     method: c.req.method === "DELETE" ? "DELETE" : "POST",
     ...(body === undefined ? {} : { body, headers: { "content-type": "application/json" } }),
   };
-  return passOn(c, await context.engine.request(`${versionPrefix(c.req.url)}${path}`, request));
+  return relayResponse(
+    c,
+    await context.engine.request(`${versionPrefix(c.req.url)}${path}`, request),
+  );
 }

@@ -8,7 +8,7 @@ import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { type ApiContext, proposeInSequence } from "./context.ts";
+import { type ApiContext, proposeWithRetry } from "./context.ts";
 import {
   type Filters,
   matchesExactly,
@@ -37,8 +37,8 @@ export const NODE_ROUTES = [
       const given = parseFilters(c.req.query("filters"), FILTERS);
       const filters = new Map([
         ...given,
-        ...wordsOf(given, "role", ["worker", "manager"]),
-        ...wordsOf(given, "membership", ["accepted", "pending"]),
+        ...enumFilterOf(given, "role", ["worker", "manager"]),
+        ...enumFilterOf(given, "membership", ["accepted", "pending"]),
       ]);
       const nodes = await ports.read((view) =>
         view.nodes().filter((node) => matches(node, filters)),
@@ -78,14 +78,14 @@ export const NODE_ROUTES = [
       const problem = absenceProblem(spec.Labels);
       if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
       let isOwnDemotion = false;
-      const proposed = proposeInSequence(context, async () => {
+      const proposed = proposeWithRetry(context, async () => {
         const node = await ports.read((view) => {
           const found = findNode(view, c.req.param("id"));
           if (found.spec.Role === "manager" && spec.Role === "worker")
             refuseLastManager(view, found);
           if (found.spec.Role === "worker" && spec.Role === "manager") {
             refuseOldManager(view, found);
-            refuseUnreached(found);
+            refuseManagerBehindNat(found);
           }
           requireLabels(view, spec.Labels, found.spec.Labels);
           return found;
@@ -113,7 +113,7 @@ export const NODE_ROUTES = [
     handler: async (c, context) => {
       const { ports } = context;
       const force = isTruthy(c.req.query("force"));
-      await proposeInSequence(context, async () => {
+      await proposeWithRetry(context, async () => {
         const node = await ports.read((view) => findNode(view, c.req.param("id")));
         if (
           node.role === "manager" ||
@@ -169,7 +169,11 @@ function matches(node: NodeObject, filters: Filters): boolean {
  * Validates a filter and lowercases its values, which are case-insensitive in Swarm. @throws {ClusterError}
  * invalid-argument
  */
-function wordsOf(filters: Filters, key: string, words: readonly string[]): [string, string[]][] {
+function enumFilterOf(
+  filters: Filters,
+  key: string,
+  words: readonly string[],
+): [string, string[]][] {
   const values = filters.get(key);
   if (!values) return [];
   const unknown = values.find((value) => !words.includes(value.toLowerCase()));
@@ -200,7 +204,7 @@ function refuseOldManager(view: ClusterView, node: NodeObject): void {
 }
 
 /** Rejects promoting a node behind NAT. Managers connect to each other, so it would never receive the Raft log. */
-function refuseUnreached({ description, dataPathAddr }: NodeObject): void {
+function refuseManagerBehindNat({ description, dataPathAddr }: NodeObject): void {
   if (!description?.behind || description.isLetThrough) return;
   const { Hostname, behind } = description;
   throw controlError(

@@ -9,21 +9,21 @@ import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isTaskDead, shownSlot, type Task } from "../../../core/objects/task.ts";
 import { diedByItself } from "../../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
-import { compareTasks, isWanted, slotKeyOf } from "../../../core/placement/slot.ts";
+import { compareTasks, shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { localVolumesOf } from "../../specs/validate/host-privileges.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import type {
-  Picture,
-  PictureBatch,
-  PictureBatchTask,
-  PictureFailure,
-  PictureNode,
-  PictureService,
-  PictureTask,
-  PictureUpdate,
+  Overview,
+  OverviewBatch,
+  OverviewBatchTask,
+  OverviewFailure,
+  OverviewNode,
+  OverviewService,
+  OverviewTask,
+  OverviewUpdate,
 } from "../../specs/overview.ts";
-import { type CopiedView, createClusterCopy } from "./cluster-copy.ts";
-import { isOwnService } from "../authz/stack-scope.ts";
+import { type CachedView, createClusterCache } from "./cluster-copy.ts";
+import { isServiceInScope } from "../authz/stack-scope.ts";
 import { json } from "./openapi.ts";
 import { perApp, route } from "./route.ts";
 
@@ -32,7 +32,7 @@ const FAILURES_MAX = 5;
 const BATCHES_MAX = 10;
 const BATCH_TASKS_MAX = 20;
 
-const clusterCopyOf = perApp(({ ports }) => createClusterCopy(ports));
+const clusterCacheOf = perApp(({ ports }) => createClusterCache(ports));
 
 export const OVERVIEW_ROUTES = [
   route({
@@ -52,21 +52,26 @@ export const OVERVIEW_ROUTES = [
     },
     handler: async (c, context) => {
       const known = c.req.header("if-none-match");
-      const view = await clusterCopyOf(context)();
+      const view = await clusterCacheOf(context)();
       const tag = `"${view.index}"`;
       c.header("ETag", tag);
-      return tag === known ? c.body(null, 304) : c.json(pictureOf(view));
+      return tag === known ? c.body(null, 304) : c.json(buildOverview(view));
     },
   }),
 ];
 
-export function pictureOf(view: CopiedView): Picture {
+export function buildOverview(view: CachedView): Overview {
   const nodes = view.nodes();
   const names = new Map(nodes.map((node) => [node.id, nodeName(node)]));
   const nameOf = (task: Task) =>
     `${task.serviceName}.${shownSlot(task) ?? names.get(task.nodeId ?? "") ?? "?"}`;
-  const picture: Picture = { index: view.index, nodes: nodes.map(nodeIn), services: [], tasks: [] };
-  for (const service of view.services().filter(isOwnService)) {
+  const picture: Overview = {
+    index: view.index,
+    nodes: nodes.map(summarizeNode),
+    services: [],
+    tasks: [],
+  };
+  for (const service of view.services().filter(isServiceInScope)) {
     const tasks = view.tasksByService(service.id);
     const failures = tasks
       .filter(
@@ -74,17 +79,17 @@ export function pictureOf(view: CopiedView): Picture {
       )
       .toSorted((one, other) => other.status.atMs - one.status.atMs)
       .slice(0, FAILURES_MAX)
-      .map((task) => failureIn(task, nameOf(task), names.get(task.nodeId ?? "") ?? ""));
-    picture.services.push({ ...serviceIn(service, view, tasks, nameOf), failures });
+      .map((task) => summarizeFailure(task, nameOf(task), names.get(task.nodeId ?? "") ?? ""));
+    picture.services.push({ ...summarizeService(service, view, tasks, nameOf), failures });
     for (const task of tasks) {
-      if (isWanted(task) || !isTaskDead(task.status.state))
-        picture.tasks.push(taskIn(task, nameOf(task)));
+      if (shouldRun(task) || !isTaskDead(task.status.state))
+        picture.tasks.push(summarizeTask(task, nameOf(task)));
     }
   }
   return picture;
 }
 
-function nodeIn(node: NodeObject): PictureNode {
+function summarizeNode(node: NodeObject): OverviewNode {
   const { description, spec, status } = node;
   return {
     id: node.id,
@@ -102,16 +107,16 @@ function nodeIn(node: NodeObject): PictureNode {
   };
 }
 
-function serviceIn(
+function summarizeService(
   service: Service,
-  view: CopiedView,
+  view: CachedView,
   tasks: readonly Task[],
   nameOf: (task: Task) => string,
-): Omit<PictureService, "failures"> {
+): Omit<OverviewService, "failures"> {
   const { spec, endpoint, previousSpec } = service;
   const status = serviceStatus(service, view);
   const stack = spec.Labels?.[STACK_LABEL];
-  const update = updateIn(service, tasks, status.DesiredTasks, nameOf);
+  const update = summarizeUpdate(service, tasks, status.DesiredTasks, nameOf);
   const localVolumes = localVolumesOf(spec.TaskTemplate);
   return {
     id: service.id,
@@ -132,16 +137,16 @@ function serviceIn(
   };
 }
 
-function updateIn(
+function summarizeUpdate(
   { updateStatus, specVersion }: Service,
   tasks: readonly Task[],
   total: number,
   nameOf: (task: Task) => string,
-): PictureUpdate | undefined {
+): OverviewUpdate | undefined {
   if (!updateStatus) return undefined;
   const { state, message, startedAtMs } = updateStatus;
   const made = tasks.filter((task) => task.specVersion === specVersion);
-  const updated = made.filter((task) => task.status.state === "running" && isWanted(task)).length;
+  const updated = made.filter((task) => task.status.state === "running" && shouldRun(task)).length;
   const told = { state, message, startedAtMs, updated, total };
   return state.endsWith("completed") ? told : { ...told, batches: batchesOf(made, nameOf) };
 }
@@ -150,7 +155,7 @@ function updateIn(
  * Groups the tasks that an update created (`made`) into batches. The first tasks of a batch's slots share a creation
  * time.
  */
-function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): PictureBatch[] {
+function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): OverviewBatch[] {
   const slots = [...Map.groupBy(made.toSorted(compareTasks), slotKeyOf).values()];
   const batches = Map.groupBy(slots, ([first]) => first?.createdAtMs ?? 0);
   return [...batches]
@@ -158,15 +163,15 @@ function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): Pictu
     .slice(0, BATCHES_MAX)
     .map(([atMs, begun]) => {
       const all = begun.flatMap((slot) => batchTaskOf(slot, nameOf));
-      const isBehind = ({ state }: PictureBatchTask) => state !== "running";
+      const isBehind = ({ state }: OverviewBatchTask) => state !== "running";
       const inOrder = [...all.filter(isBehind), ...all.filter((task) => !isBehind(task))];
       return { atMs, count: all.length, tasks: inOrder.slice(0, BATCH_TASKS_MAX) };
     });
 }
 
 /** Summarizes one slot of a batch. `slot` lists the slot's tasks, oldest first. */
-function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): PictureBatchTask[] {
-  const newest = slot.findLast(isWanted) ?? slot.at(-1);
+function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): OverviewBatchTask[] {
+  const newest = slot.findLast(shouldRun) ?? slot.at(-1);
   if (!newest) return [];
   const error = newest.status.err ?? slot.findLast(diedByItself)?.status.err;
   return [
@@ -179,7 +184,7 @@ function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): Pic
   ];
 }
 
-function taskIn(task: Task, name: string): PictureTask {
+function summarizeTask(task: Task, name: string): OverviewTask {
   const { nodeId, status } = task;
   return {
     id: task.id,
@@ -194,7 +199,7 @@ function taskIn(task: Task, name: string): PictureTask {
   };
 }
 
-function failureIn({ id, status }: Task, name: string, node: string): PictureFailure {
+function summarizeFailure({ id, status }: Task, name: string, node: string): OverviewFailure {
   const exitCode = status.container?.exitCode;
   return {
     taskId: id,

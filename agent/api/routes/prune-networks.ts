@@ -13,7 +13,7 @@ import { checkShape } from "../../host/shape.ts";
 import { type ApiContext, propose, readIfManager } from "./context.ts";
 import { parseTime } from "./events.ts";
 import { type Filters, matchesLabels, parseFilters } from "../../specs/request/filters.ts";
-import { passOn } from "../request/pass-on.ts";
+import { relayResponse } from "../request/pass-on.ts";
 
 const FILTERS = ["label", "label!", "until"] as const;
 
@@ -30,10 +30,10 @@ export async function pruneNetworks(context: ApiContext, c: Context): Promise<Re
   const text = c.req.query("filters");
   const filters = readFilters(text);
   // Forward invalid filters, so that the engine reports the error.
-  if (!filters) return passOn(c, await pruneEngine(context, text ?? ""));
+  if (!filters) return relayResponse(c, await pruneEngine(context, text ?? ""));
   const given = JSON.stringify({ ...Object.fromEntries(filters), "label!": [NETWORK_ID_LABEL] });
   const untilMs = untilOf(filters, context.ports.nowMs());
-  if (untilMs === undefined) return passOn(c, await pruneEngine(context, given));
+  if (untilMs === undefined) return relayResponse(c, await pruneEngine(context, given));
   const isWanted = (labels: Labels | undefined, createdAtMs: number) =>
     createdAtMs <= untilMs && matchesPruneLabels(filters, labels);
   const cluster = await pruneCluster(context, isWanted);
@@ -41,7 +41,7 @@ export async function pruneNetworks(context: ApiContext, c: Context): Promise<Re
   if (filters.has("label!")) local = await removeUnused(context, isWanted);
   else {
     const answer = await pruneEngine(context, given);
-    if (answer.status !== 200) return passOn(c, answer);
+    if (answer.status !== 200) return relayResponse(c, answer);
     local = checkShape(await answer.json(), answerSchema).NetworksDeleted ?? [];
   }
   const names = [...cluster, ...local];

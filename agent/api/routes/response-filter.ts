@@ -15,7 +15,7 @@ import { renderProblem } from "../../specs/request/problem.ts";
 import { currentCaller } from "../request/caller.ts";
 import { type ApiContext, readIfManager } from "./context.ts";
 import { isVisibleContainer } from "../authz/container-filter.ts";
-import { isVisibleNetwork, ownView } from "../authz/stack-scope.ts";
+import { isVisibleNetwork, scopedView } from "../authz/stack-scope.ts";
 
 const HIDDEN = "<hidden>";
 /** Matches a name or ID in free text. A trailing dot is treated as punctuation. */
@@ -32,7 +32,7 @@ const networkSchema = z.looseObject({
 });
 
 /** Returns the filtering middleware. It applies only to routes that are registered after it. */
-export function ownResponses(context: ApiContext): Hono {
+export function responseFilter(context: ApiContext): Hono {
   const app = new Hono();
   app.use(async (c, next) => {
     await next();
@@ -96,7 +96,7 @@ function replaceBody(c: Context, body: unknown): void {
 }
 
 function visibleMembers(all: ClusterView) {
-  const view = ownView(all);
+  const view = scopedView(all);
   return {
     containers: new Set(view.tasks().flatMap(({ status }) => status.container?.id ?? [])),
     services: new Set(view.services().map(({ spec }) => spec.Name)),
@@ -129,7 +129,7 @@ export function foreignNames(view: ClusterView): Set<string> {
       ),
       ...one.tasks().flatMap((task) => [task.id, task.serviceName, taskName(task)]),
     ]);
-  return namesIn(view).difference(namesIn(ownView(view)));
+  return namesIn(view).difference(namesIn(scopedView(view)));
 }
 
 /** Replaces foreign names, and names of their tasks such as `bank_db.1`. */
@@ -140,7 +140,10 @@ export function redact(text: string, foreign: ReadonlySet<string>): string {
 }
 
 /** Drops the findings that mention an object outside the caller's stacks. */
-export async function ownNetReport({ ports }: ApiContext, report: NetReport): Promise<NetReport> {
+export async function filterNetReport(
+  { ports }: ApiContext,
+  report: NetReport,
+): Promise<NetReport> {
   if (!currentCaller()?.stacks) return report;
   const foreign = await ports.read(foreignNames);
   const isOwn = ({ about, seen, fix = "" }: NetFinding) =>
@@ -153,13 +156,13 @@ export async function ownNetReport({ ports }: ApiContext, report: NetReport): Pr
 }
 
 /** Drops the connections to tasks outside the caller's stacks. */
-export async function ownConnections(
+export async function filterConnections(
   { ports }: ApiContext,
   nodes: NodeConnections[],
 ): Promise<NodeConnections[]> {
   if (!currentCaller()?.stacks) return nodes;
   return ports.read((all) => {
-    const view = ownView(all);
+    const view = scopedView(all);
     return nodes.map((node) => ({
       ...node,
       ports: node.ports.filter(({ taskId }) => view.task(taskId)),
@@ -170,7 +173,7 @@ export async function ownConnections(
 /**
  * Drops the metrics of services outside the caller's stacks. A worker does not know their stacks, so it drops them all.
  */
-export function ownMetrics({ ports }: ApiContext, text: string): string {
+export function filterMetrics({ ports }: ApiContext, text: string): string {
   if (!currentCaller()?.stacks) return text;
   let own = new Set<string>();
   try {

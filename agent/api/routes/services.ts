@@ -10,7 +10,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { keepShoalFields, resolveContainerOptions } from "../../specs/options/container-options.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { type ApiContext, propose, proposeInSequence, registryAuth } from "./context.ts";
+import { type ApiContext, propose, proposeWithRetry, registryAuth } from "./context.ts";
 import {
   type Filters,
   matchesExactly,
@@ -19,7 +19,7 @@ import {
   parseFilters,
 } from "../../specs/request/filters.ts";
 import { goTime, parseFlag, parseVersion } from "../../specs/request/go-values.ts";
-import { findOwnService, isOwnService } from "../authz/stack-scope.ts";
+import { findScopedService, isServiceInScope } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { CLIENT_PINS_SINCE, pinImage } from "./pin-image.ts";
@@ -29,7 +29,7 @@ import {
   createServiceAction,
   keptAuth,
   nextRun,
-  refuseFixedChanges,
+  rejectImmutableChanges,
   sameAuth,
   sealedAuth,
   seenVersion,
@@ -58,11 +58,11 @@ export const SERVICE_ROUTES = [
     scope: "filtered",
     handler: async (c, { ports }) => {
       const filters = parseFilters(c.req.query("filters"), FILTERS);
-      const withStatus = knows(c, "1.41") && parseFlag("status", c.req.query("status"));
+      const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
       const services = await ports.read((view) =>
         view
           .services()
-          .filter((service) => isOwnService(service) && matches(service, filters))
+          .filter((service) => isServiceInScope(service) && matches(service, filters))
           .map((service) => ({
             ...renderService(service, view, { insertDefaults: false }),
             ...(withStatus ? { ServiceStatus: serviceStatus(service, view) } : {}),
@@ -115,7 +115,7 @@ export const SERVICE_ROUTES = [
     handler: async (c, { ports }) => {
       const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
       const service = await ports.read((view) =>
-        renderService(findOwnService(view, c.req.param("id")), view, { insertDefaults }),
+        renderService(findScopedService(view, c.req.param("id")), view, { insertDefaults }),
       );
       return c.json(service);
     },
@@ -135,9 +135,9 @@ export const SERVICE_ROUTES = [
       }
       const ref = c.req.param("id");
       if (rollback === "previous") {
-        await proposeInSequence(context, () =>
+        await proposeWithRetry(context, () =>
           ports.read((view) =>
-            rollbackAction(view, findOwnService(view, ref), version, ports.nowMs()),
+            rollbackAction(view, findScopedService(view, ref), version, ports.nowMs()),
           ),
         );
         return c.json({ Warnings: null });
@@ -147,10 +147,10 @@ export const SERVICE_ROUTES = [
       const auth = sealedAuth(ports.vault, givenAuth);
       const authFrom = c.req.query("registryAuthFrom") || "spec";
       let notes: string[] = [];
-      await proposeInSequence(context, () =>
+      await proposeWithRetry(context, () =>
         readSpec(context, given, (view, spec) => {
-          const service = findOwnService(view, ref);
-          refuseFixedChanges(service.spec, spec);
+          const service = findScopedService(view, ref);
+          rejectImmutableChanges(service.spec, spec);
           const withKept = keepShoalFields(spec, service.spec);
           const kept = resolveContainerOptions(
             withAuth(
@@ -175,7 +175,7 @@ export const SERVICE_ROUTES = [
     scope: "object",
     handler: async (c, context) => {
       const { ports } = context;
-      const service = await ports.read((view) => findOwnService(view, c.req.param("id")));
+      const service = await ports.read((view) => findScopedService(view, c.req.param("id")));
       await propose(context, [{ type: "remove", table: "service", id: service.id }]);
       return c.body(null, 200);
     },
@@ -183,7 +183,7 @@ export const SERVICE_ROUTES = [
 ];
 
 /** Returns whether the client uses at least this API version. A path without a version means the newest. */
-function knows(c: Context, version: string): boolean {
+function clientSupports(c: Context, version: string): boolean {
   const spoken = splitVersion(c.req.url).version;
   return spoken === undefined || !isOlder(spoken, version);
 }
@@ -196,11 +196,11 @@ function knows(c: Context, version: string): boolean {
 async function readServiceSpec(c: Context): Promise<ParsedServiceSpec> {
   const spec = await readBody(c, serviceSpecSchema);
   const { ContainerSpec: container, Placement, Resources } = spec.TaskTemplate;
-  if (!knows(c, "1.40")) {
+  if (!clientSupports(c, "1.40")) {
     delete container?.Sysctls;
     delete Placement?.MaxReplicas;
   }
-  if (!knows(c, "1.41")) {
+  if (!clientSupports(c, "1.41")) {
     delete container?.CapabilityAdd;
     delete container?.CapabilityDrop;
     delete container?.Ulimits;
@@ -271,7 +271,8 @@ async function readPinnedSpec(context: ApiContext, c: Context) {
   const spec = normaliseServiceSpec(parsed);
   const warnings = droppedFieldWarnings(parsed);
   // Plugins are not images, so they are not pinned.
-  if (knows(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec) return { spec, warnings };
+  if (clientSupports(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec)
+    return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
 }

@@ -11,9 +11,9 @@ import { currentCaller } from "../request/caller.ts";
 import { whyReport } from "./why.ts";
 import {
   foreignNames,
-  ownConnections,
-  ownMetrics,
-  ownNetReport,
+  filterConnections,
+  filterMetrics,
+  filterNetReport,
   redact,
 } from "./response-filter.ts";
 import { isVisibleNetwork } from "../authz/stack-scope.ts";
@@ -143,7 +143,7 @@ export const SHOAL_ROUTES = [
         name: "default",
         text: "backup created",
       };
-      ports.note({ ...entry, by: currentCaller()?.name ?? "root" });
+      ports.writeEventLog({ ...entry, by: currentCaller()?.name ?? "root" });
       c.header("Content-Type", "application/octet-stream");
       c.header("Cache-Control", "no-store");
       return c.body(new Uint8Array(bytes));
@@ -321,7 +321,7 @@ export const SHOAL_ROUTES = [
     handler: async (c, context) => {
       const { ports } = context;
       const node = c.req.query("node");
-      return c.json(await ownNetReport(context, await ports.netDoctor(node ? { node } : {})));
+      return c.json(await filterNetReport(context, await ports.netDoctor(node ? { node } : {})));
     },
   }),
 
@@ -353,7 +353,9 @@ export const SHOAL_ROUTES = [
             free: freeCount(pool),
           })),
       );
-      const nodes = await orError(async () => ownConnections(context, await ports.connections()));
+      const nodes = await orError(async () =>
+        filterConnections(context, await ports.connections()),
+      );
       return c.json({
         networks,
         nodes: "value" in nodes ? nodes.value : [],
@@ -375,7 +377,7 @@ export const SHOAL_ROUTES = [
     handler: async (c, context) => {
       const { ports } = context;
       c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-      return c.body(ownMetrics(context, await ports.metrics()));
+      return c.body(filterMetrics(context, await ports.metrics()));
     },
   }),
 ];

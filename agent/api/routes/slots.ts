@@ -11,17 +11,17 @@ import {
   STATEFUL_LABEL,
 } from "../../../core/objects/stateful.ts";
 import { taskName } from "../../../core/objects/task.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { waitOf } from "../../../core/placement/start-order.ts";
-import { wantedSlots } from "../../../core/placement/stateful.ts";
+import { desiredSlots } from "../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../core/scheduler/home.ts";
 import { moveVerdicts } from "../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { proposeInSequence } from "./context.ts";
+import { proposeWithRetry } from "./context.ts";
 import { findNode, nodeName } from "../../specs/request/lookup.ts";
-import { findOwnService } from "../authz/stack-scope.ts";
+import { findScopedService } from "../authz/stack-scope.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
@@ -33,7 +33,7 @@ const moveSchema = z.strictObject({
 /** Maximum number of alternative nodes that an error suggests. */
 const NAMES_MAX = 3;
 
-export type SlotLine = {
+export type SlotInfo = {
   Slot: number;
   Name: string;
   /** The pinned node. Absent before the slot is first scheduled, and after it is unpinned. */
@@ -62,7 +62,7 @@ export const SLOT_ROUTES = [
       },
     },
     handler: async (c, { ports }) =>
-      c.json(await ports.read((view) => slotLines(view, findStateful(view, c.req.param("id"))))),
+      c.json(await ports.read((view) => listSlots(view, findStateful(view, c.req.param("id"))))),
   }),
 
   route({
@@ -94,13 +94,13 @@ export const SLOT_ROUTES = [
     handler: async (c, context) => {
       const { ports } = context;
       const { Node, Force } = await readBody(c, moveSchema);
-      await proposeInSequence(context, () =>
+      await proposeWithRetry(context, () =>
         ports.read((view) => {
           const service = findStateful(view, c.req.param("id"));
           const slot = parseSlot(service, c.req.param("slot"));
           const node = Node === "" ? undefined : findNode(view, Node);
-          if (!node) refuseGivingUp(view, service, slot);
-          if (!Force) refuseWithoutRoom(view, { service, slot, node, nowMs: ports.nowMs() });
+          if (!node) refuseUnpinning(view, service, slot);
+          if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: ports.nowMs() });
           return setSlots(service, moveSlot(service, slot, node?.id));
         }),
       );
@@ -126,7 +126,7 @@ export const SLOT_ROUTES = [
     },
     handler: async (c, context) => {
       const { ports } = context;
-      await proposeInSequence(context, () =>
+      await proposeWithRetry(context, () =>
         ports.read((view) => {
           const service = findStateful(view, c.req.param("id"));
           const slot = parseSlot(service, c.req.param("slot"));
@@ -144,7 +144,7 @@ function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>
 }
 
 function findStateful(view: ClusterView, ref: string): Service {
-  const service = findOwnService(view, ref);
+  const service = findScopedService(view, ref);
   if (isStateful(service.spec)) return service;
   throw new ClusterError(
     "invalid-argument",
@@ -153,8 +153,8 @@ function findStateful(view: ClusterView, ref: string): Service {
 }
 
 /** Rejects a move without a target node, unless the slot's task is unassigned or its node is down or drained. */
-function refuseGivingUp(view: ClusterView, service: Service, slot: number): void {
-  const task = view.tasksByService(service.id).find((one) => one.slot === slot && isWanted(one));
+function refuseUnpinning(view: ClusterView, service: Service, slot: number): void {
+  const task = view.tasksByService(service.id).find((one) => one.slot === slot && shouldRun(one));
   const node = view.node(task?.nodeId ?? "");
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
   throw new ClusterError(
@@ -166,7 +166,7 @@ function refuseGivingUp(view: ClusterView, service: Service, slot: number): void
 /**
  * Rejects a move if the replacement task could not start on `node` (or on any node), because a move stops the old task.
  */
-function refuseWithoutRoom(
+function refuseUnschedulableMove(
   view: ClusterView,
   wish: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
 ): void {
@@ -200,7 +200,7 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
   const tasks = view.tasksByService(service.id);
   const { Name } = service.spec;
   const what = `slot ${slot} of ${Name} cannot be forgotten`;
-  if (wantedSlots(service, tasks).has(slot)) {
+  if (desiredSlots(service, tasks).has(slot)) {
     throw new ClusterError(
       "failed-precondition",
       `${what}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
@@ -238,14 +238,14 @@ function noSlot(service: Service, text: string): ClusterError {
   );
 }
 
-function slotLines(view: ClusterView, service: Service): SlotLine[] {
+function listSlots(view: ClusterView, service: Service): SlotInfo[] {
   const replicas = replicasOf(service.spec) ?? 0;
   const used = Array.from({ length: replicas }, (_, index) => index + 1);
   const remembered = Object.keys(service.slots ?? {}).map(Number);
-  const tasks = view.tasksByService(service.id).filter(isWanted);
+  const tasks = view.tasksByService(service.id).filter(shouldRun);
   return [...new Set([...used, ...remembered])]
     .sort((a, b) => a - b)
-    .map((slot): SlotLine => {
+    .map((slot): SlotInfo => {
       const { nodeId, addresses = {} } = service.slots?.[slot] ?? {};
       const node = nodeId === undefined ? undefined : view.node(nodeId);
       const state = tasks.findLast((task) => task.slot === slot)?.status.state;

@@ -16,9 +16,9 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { planStack, type StackPlan, type StackWish } from "../../stacks/plan.ts";
 import { type StackState, stackStatus } from "../../stacks/status.ts";
-import { decodeText, NO_TEXT } from "../../stacks/text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
-import { isOwnStack } from "../request/caller.ts";
+import { isStackInScope } from "../request/caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { goTime, parseFlag } from "../../specs/request/go-values.ts";
 import { pinImage } from "./pin-image.ts";
@@ -32,7 +32,7 @@ import { route } from "./route.ts";
  */
 const DEPLOY_TRIES_MAX = 10;
 /** Error codes that a concurrent change can cause. If the cause is permanent, planning fails on the next attempt. */
-const OVERTAKEN: ReadonlySet<string> = new Set([
+const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   "version-conflict",
   "failed-precondition",
   "not-found",
@@ -47,8 +47,8 @@ const PINS_AT_ONCE = 8;
  * count.
  */
 const REQUEST_VALUES_MAX = 50_000;
-const RESOLVE_WORDS = ["always", "changed", "never"] as const;
-type ResolveImage = (typeof RESOLVE_WORDS)[number];
+const RESOLVE_MODES = ["always", "changed", "never"] as const;
+type ResolveImage = (typeof RESOLVE_MODES)[number];
 
 const requestSchema = z.strictObject({
   Files: z
@@ -58,7 +58,7 @@ const requestSchema = z.strictObject({
   Env: z.record(z.string(), z.string()).default({}),
   Contents: z.record(z.string(), z.base64()).default({}),
   Prune: z.boolean().default(true),
-  ResolveImage: z.enum(RESOLVE_WORDS).default("always"),
+  ResolveImage: z.enum(RESOLVE_MODES).default("always"),
   Token: z.string().default(""),
   /** X-Registry-Auth values, keyed by the registry as it appears in image names. */
   RegistryAuth: z.record(z.string(), z.string()).default({}),
@@ -69,7 +69,7 @@ type StackRequest = z.output<typeof requestSchema>;
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 /** Body of PUT /shoal/v1/stacks/{name} and of its plan. */
 export type StackRequestBody = z.input<typeof requestSchema>;
-type Wanted = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
+type DesiredStack = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
   /** The images of the revision being restored. If absent, images are resolved through their registries. */
   images?: ReadonlyMap<string, string>;
@@ -113,7 +113,7 @@ export const STACK_ROUTES = [
         await ports.read((view) =>
           view
             .stacks()
-            .filter(({ spec }) => isOwnStack(spec.Name))
+            .filter(({ spec }) => isStackInScope(spec.Name))
             .map((one) => summary(view, one)),
         ),
       ),
@@ -149,7 +149,7 @@ export const STACK_ROUTES = [
         await ports.read((view) => {
           const stack = findStack(view, c.req.param("name"));
           const found = findRevision(stack, c.req.param("number"));
-          return { ...revisionLine(found), Files: filesOf(found.files), Model: found.model };
+          return { ...summarizeRevision(found), Files: filesOf(found.files), Model: found.model };
         }),
       ),
   }),
@@ -231,7 +231,7 @@ export const STACK_ROUTES = [
       const { ports } = context;
       const name = c.req.param("name");
       const { RegistryAuth } = parseBody((await c.req.text()) || "{}", rollbackSchema);
-      const wanted = await ports.read((view): Wanted => {
+      const wanted = await ports.read((view): DesiredStack => {
         const stack = findStack(view, name);
         const found = findRevision(stack, c.req.query("revision") || previousOf(stack));
         const { files, model, number: repeats } = found;
@@ -266,7 +266,7 @@ export const STACK_ROUTES = [
     handler: async (c, context) => {
       const { ports } = context;
       const name = c.req.param("name");
-      await proposeUntilTaken(context, async () => async () => ({
+      await planAndPropose(context, async () => async () => ({
         actions: await ports.read((view) => removal(view, findStack(view, name))),
         answer: undefined,
       }));
@@ -284,7 +284,7 @@ async function readRequest(c: Context): Promise<StackRequest> {
   const prune = c.req.query("prune");
   const Text = decodeText(new Uint8Array(await c.req.arrayBuffer()));
   if (Text === undefined) {
-    throw new ClusterError("invalid-argument", `Cannot read the compose file: ${NO_TEXT}`);
+    throw new ClusterError("invalid-argument", `Cannot read the compose file: ${INVALID_ENCODING}`);
   }
   return parseBody(
     JSON.stringify({
@@ -301,7 +301,7 @@ async function fromFiles(
   { ports }: ApiContext,
   stack: string,
   request: StackRequest,
-): Promise<Wanted> {
+): Promise<DesiredStack> {
   const files = request.Files.map(({ Name: name, Text: text }) => ({ name, text }));
   const { model, warnings } = await ports.readCompose({
     stack,
@@ -368,7 +368,7 @@ type Images = Awaited<ReturnType<typeof resolveImages>>;
 async function makePlan(
   context: ApiContext,
   name: string,
-  wanted: Wanted,
+  wanted: DesiredStack,
   options: Options,
   images?: Images,
 ): Promise<StackPlan> {
@@ -382,7 +382,11 @@ async function makePlan(
   return { ...plan, warnings: [...wanted.warnings, ...found.warnings, ...plan.warnings] };
 }
 
-async function imagesOf(context: ApiContext, wanted: Wanted, options: Options): Promise<Images> {
+async function imagesOf(
+  context: ApiContext,
+  wanted: DesiredStack,
+  options: Options,
+): Promise<Images> {
   if (wanted.images) return { images: new Map(wanted.images), warnings: [] };
   return resolveImages(context, wanted.model, options.ResolveImage, authsOf(options));
 }
@@ -395,10 +399,10 @@ function authsOf({ RegistryAuth }: Options) {
 async function deploy(
   context: ApiContext,
   name: string,
-  wanted: Wanted,
+  wanted: DesiredStack,
   options: Options,
-): Promise<PlanAnswer> {
-  return proposeUntilTaken(context, async () => {
+): Promise<PlanResponse> {
+  return planAndPropose(context, async () => {
     const images = await imagesOf(context, wanted, options);
     return async () => {
       const plan = await makePlan(context, name, wanted, options, images);
@@ -417,19 +421,19 @@ async function deploy(
  * Plans and proposes a change, and starts again if a concurrent change gets in first. `prepare` may be slow and runs
  * concurrently. The function that it returns is serialized, so that concurrent deployments choose different subnets.
  */
-async function proposeUntilTaken<T>(
+async function planAndPropose<T>(
   context: ApiContext,
   prepare: () => Promise<() => Promise<{ actions: StoreAction[]; answer: T }>>,
 ): Promise<T> {
   for (let tries = 1; ; tries += 1) {
     const make = await prepare();
-    const outcome = await context.inTurn(async () => {
+    const outcome = await context.serialize(async () => {
       const { actions, answer } = await make();
       try {
         if (actions.length > 0) await propose(context, actions);
         return { answer };
       } catch (error) {
-        if (!(error instanceof ClusterError) || !OVERTAKEN.has(error.code)) throw error;
+        if (!(error instanceof ClusterError) || !RETRYABLE_CODES.has(error.code)) throw error;
         return { refusal: error };
       }
     });
@@ -528,7 +532,7 @@ export type StackDetails = StackSummary & {
   Secrets: string[];
   Configs: string[];
   Files: { Name: string; Text: string }[];
-  Revisions: RevisionLine[];
+  Revisions: RevisionSummary[];
 };
 
 function details(view: ClusterView, stack: Stack): StackDetails {
@@ -550,13 +554,13 @@ function details(view: ClusterView, stack: Stack): StackDetails {
     Secrets: names(newest?.model.secrets),
     Configs: names(newest?.model.configs),
     Files: filesOf(newest?.files ?? []),
-    Revisions: stack.revisions.map(revisionLine),
+    Revisions: stack.revisions.map(summarizeRevision),
   };
 }
 
-type RevisionLine = { Number: number; At: string; Services: number; Repeats?: number };
+type RevisionSummary = { Number: number; At: string; Services: number; Repeats?: number };
 
-function revisionLine({ number, atMs, model, repeats }: StackRevision): RevisionLine {
+function summarizeRevision({ number, atMs, model, repeats }: StackRevision): RevisionSummary {
   return {
     Number: number,
     At: goTime(atMs),
@@ -570,7 +574,7 @@ function filesOf(files: StackRevision["files"]): StackDetails["Files"] {
 }
 
 /** The response to a plan or a deployment, listing the changes. */
-export type PlanAnswer = {
+export type PlanResponse = {
   Revision: number;
   IsChange: boolean;
   Token: string;
@@ -584,7 +588,7 @@ export type PlanAnswer = {
   }[];
 };
 
-function renderPlan(plan: StackPlan): PlanAnswer {
+function renderPlan(plan: StackPlan): PlanResponse {
   return {
     Revision: plan.revision,
     IsChange: plan.isChange,

@@ -18,10 +18,10 @@ import {
 } from "../../sealing/cluster-secrets.ts";
 import { makeUnlockKey, parseUnlockKey } from "../../sealing/unlock-key.ts";
 import { readBody } from "../../specs/request/body.ts";
-import { type CaWish, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
-import { proposeInSequence } from "./context.ts";
+import { type CaConfigRequest, externalCas, keptExternalCas, planCaChange } from "./ca-config.ts";
+import { proposeWithRetry } from "./context.ts";
 import { isTruthy, parseGoBool, parseVersion } from "../../specs/request/go-values.ts";
-import type { ApiPorts, InitRequest, JoinRequest } from "../../node/lifecycle/node-api.ts";
+import type { ApiDeps, InitRequest, JoinRequest } from "../../node/lifecycle/node-api.ts";
 import { controlError } from "../../specs/request/problem.ts";
 import { type Json, renderCluster } from "../../specs/render/render.ts";
 import {
@@ -142,7 +142,7 @@ export const SWARM_ROUTES = [
       const rotateManager = flag("rotateManagerToken");
       const rotateUnlockKey = flag("rotateManagerUnlockKey");
       const parsed = await readBody(c, clusterSpecSchema);
-      await proposeInSequence(context, async () => {
+      await proposeWithRetry(context, async () => {
         const cluster = await ports.read((view) => view.cluster());
         if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
         const entries = keptExternalCas(
@@ -221,7 +221,7 @@ function chosen(availability: NodeAvailability | "" | undefined): {
  * data key.
  */
 function newUnlockKey(
-  { vault, nowMs }: Pick<ApiPorts, "vault" | "nowMs">,
+  { vault, nowMs }: Pick<ApiDeps, "vault" | "nowMs">,
   { dataKeys }: Cluster,
 ): Pick<Cluster, "unlockKey" | "dataKeys"> {
   const nextId = dataKeys?.nextId ?? vault.prepare(nowMs());
@@ -242,7 +242,7 @@ function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
   );
 }
 
-function refuseSigningCa(wanted: CaWish | undefined): void {
+function refuseSigningCa(wanted: CaConfigRequest | undefined): void {
   if (!wanted?.SigningCACert && !wanted?.SigningCAKey) return;
   throw new ClusterError(
     "not-implemented",

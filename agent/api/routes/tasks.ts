@@ -3,7 +3,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { TASK_STATE_ORDER, type Task, taskName } from "../../../core/objects/task.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { findOwnService, findOwnTask, isOwnTask } from "../authz/stack-scope.ts";
+import { findScopedService, findScopedTask, isTaskInScope } from "../authz/stack-scope.ts";
 import {
   type Filters,
   matchesExactly,
@@ -60,7 +60,7 @@ export const TASK_ROUTES = [
     scope: "object",
     handler: async (c, { ports }) => {
       const task = await ports.read((view) =>
-        renderTask(findOwnTask(view, c.req.param("id")), view),
+        renderTask(findScopedTask(view, c.req.param("id")), view),
       );
       return c.json(task);
     },
@@ -69,7 +69,7 @@ export const TASK_ROUTES = [
 
 /** @throws {ClusterError} not-found if a filter names an unknown service or node. */
 function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
-  const serviceIds = filters.get("service")?.map((ref) => findOwnService(view, ref).id);
+  const serviceIds = filters.get("service")?.map((ref) => findScopedService(view, ref).id);
   const nodeIds = filters.get("node")?.map((ref) => findNode(view, ref).id);
   let tasks: readonly Task[];
   if (serviceIds) {
@@ -81,7 +81,7 @@ function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
   return tasks.filter((task) => {
     if (nodeIds && !nodeIds.includes(task.nodeId ?? "")) return false;
     return (
-      isOwnTask(task) &&
+      isTaskInScope(task) &&
       matchesPrefix(filters, "id", task.id) &&
       matchesPrefix(filters, "name", taskName(task)) &&
       matchesLabels(filters, "label", task.serviceLabels) &&

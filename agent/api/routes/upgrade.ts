@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { checkShape } from "../../host/shape.ts";
-import type { Exchange, HostUpgrade } from "../../upgrade/host-upgrade.ts";
+import type { ActivateRequest, HostUpgrade } from "../../upgrade/host-upgrade.ts";
 import type { Context } from "hono";
 import type { ApiContext } from "./context.ts";
 import { json } from "./openapi.ts";
@@ -14,7 +14,7 @@ const exchangeSchema = z.object({
   sha256: digest,
   base: digest.exactOptional(),
   level: z.int().min(1),
-} satisfies { [K in keyof Exchange]: z.ZodType });
+} satisfies { [K in keyof ActivateRequest]: z.ZodType });
 
 export const UPGRADE_ROUTES = [
   route({
@@ -54,7 +54,7 @@ export const UPGRADE_ROUTES = [
       responses: { 200: json("received: the number of bytes received so far") },
     },
     handler: async (c, context) => {
-      const received = await upgradeOf(context).take({
+      const received = await upgradeOf(context).putChunk({
         id: checkShape(c.req.param("id"), digest),
         at: checkShape(Number(c.req.query("at")), z.int().min(0)),
         bytes: new Uint8Array(await c.req.arrayBuffer()),
@@ -79,7 +79,7 @@ export const UPGRADE_ROUTES = [
     },
     handler: async (c, context) => {
       const body: unknown = await c.req.json().catch(() => undefined);
-      await upgradeOf(context).exchange(checkShape(body, exchangeSchema));
+      await upgradeOf(context).activate(checkShape(body, exchangeSchema));
       return c.json({}, 202);
     },
   }),

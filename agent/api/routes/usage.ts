@@ -1,9 +1,9 @@
 /** Routes that report the resource usage of nodes and tasks, both current and for the last hours (../../usage). */
-import type { NodeUse, TaskUse } from "../../../net/rpc/methods.ts";
+import type { NodeUsage, TaskUsage } from "../../../net/rpc/methods.ts";
 import { findNode } from "../../specs/request/lookup.ts";
 import { currentCaller } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
-import { findOwnService, findOwnTask, isOwnTask } from "../authz/stack-scope.ts";
+import { findScopedService, findScopedTask, isTaskInScope } from "../authz/stack-scope.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
@@ -58,7 +58,7 @@ export const USAGE_ROUTES = [
       const { id: nodeId } = await ports.read((view) => findNode(view, c.req.param("id")));
       const [node] = await ports.use({ nodeId, past: "host" });
       const own = await visibleTasks(ports, node?.tasks ?? []);
-      return c.json({ ...answerOf(node, node?.host), tasks: own });
+      return c.json({ ...usageResponse(node, node?.host), tasks: own });
     },
   }),
 
@@ -73,12 +73,12 @@ export const USAGE_ROUTES = [
       responses: { 200: USAGE_HISTORY },
     },
     handler: async (c, { ports }) => {
-      const { id, nodeId } = await ports.read((view) => findOwnTask(view, c.req.param("id")));
+      const { id, nodeId } = await ports.read((view) => findScopedTask(view, c.req.param("id")));
       if (nodeId === undefined)
         return c.json({ past: [], problem: "the task is not assigned to a node yet" });
       const [node] = await ports.use({ nodeId, past: id });
       return c.json(
-        answerOf(
+        usageResponse(
           node,
           node?.tasks.find(({ taskId }) => taskId === id),
         ),
@@ -90,25 +90,25 @@ export const USAGE_ROUTES = [
 /** Drops the tasks that the caller may not see. */
 async function visibleTasks(
   ports: ApiContext["ports"],
-  tasks: readonly TaskUse[],
-): Promise<readonly TaskUse[]> {
+  tasks: readonly TaskUsage[],
+): Promise<readonly TaskUsage[]> {
   if (!currentCaller()?.stacks) return tasks;
   return ports.read((view) =>
     tasks.filter(({ taskId }) => {
       const task = view.task(taskId);
-      return task !== undefined && isOwnTask(task);
+      return task !== undefined && isTaskInScope(task);
     }),
   );
 }
 
-/** Keeps only the tasks of one service in each node's usage. @throws {ClusterError} as findOwnService */
+/** Keeps only the tasks of one service in each node's usage. @throws {ClusterError} as findScopedService */
 function onlyService(
   ports: ApiContext["ports"],
-  nodes: readonly NodeUse[],
+  nodes: readonly NodeUsage[],
   ref: string,
-): Promise<NodeUse[]> {
+): Promise<NodeUsage[]> {
   return ports.read((view) => {
-    const { id } = findOwnService(view, ref);
+    const { id } = findScopedService(view, ref);
     const taskIds = new Set(view.tasksByService(id).map((task) => task.id));
     return nodes.map((node) => ({
       ...node,
@@ -118,7 +118,7 @@ function onlyService(
 }
 
 /** Builds a usage response. `now` is omitted for a task that is not running or has only just started. */
-function answerOf(node: NodeUse | undefined, now: object | undefined) {
+function usageResponse(node: NodeUsage | undefined, now: object | undefined) {
   const { past = [], problem } = node ?? {};
   return { ...(now ? { now } : {}), past, ...(problem === undefined ? {} : { problem }) };
 }

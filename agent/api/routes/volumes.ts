@@ -5,7 +5,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseBody } from "../../specs/request/body.ts";
-import { passOn } from "../request/pass-on.ts";
+import { relayResponse } from "../request/pass-on.ts";
 import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
@@ -32,7 +32,7 @@ export const VOLUME_ROUTES = [
         headers: type === undefined ? {} : { "content-type": type },
         timeoutMs: CREATE_TIMEOUT_MS,
       });
-      return passOn(c, response);
+      return relayResponse(c, response);
     },
   }),
 ];

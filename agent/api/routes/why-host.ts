@@ -2,7 +2,7 @@
  * The `shoal why` notes for tasks on unreachable nodes, whose last reported state may still be "running". The notes say
  * when the tasks will be rescheduled and what the user can do. Pure.
  */
-import { WAVE_MESSAGE } from "../../../core/dispatcher/absence.ts";
+import { MASS_DISCONNECT_MESSAGE } from "../../../core/dispatcher/absence.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import {
   describeOutage,
@@ -19,19 +19,19 @@ import {
 } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../../../core/objects/task.ts";
 import {
-  staysWhenSilent,
+  staysOnDisconnect,
   stopsAfterMs,
   WHEN_SILENT_LABEL,
 } from "../../../core/objects/when-silent.ts";
-import { isAway } from "../../../core/placement/disconnected-tasks.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
-import { homeOf } from "../../../core/placement/stateful.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 
 /** Returns the task's node if it is unreachable or down. Returns undefined for unassigned and finished tasks. */
-export function silentHostOf(view: ClusterView, task: Task): NodeObject | undefined {
+export function unreachableNodeOf(view: ClusterView, task: Task): NodeObject | undefined {
   const { state } = task.status;
   if (isTaskDead(state) || !taskStateAtLeast(state, "assigned")) return undefined;
   const node = view.node(task.nodeId ?? "");
@@ -39,30 +39,32 @@ export function silentHostOf(view: ClusterView, task: Task): NodeObject | undefi
 }
 
 /** Describes the state of a node that is out of contact. */
-export function silenceOf({ status }: NodeObject): string {
+export function describeUnreachable({ status }: NodeObject): string {
   return status.state === "down" ? "down" : "unreachable";
 }
 
 /**
  * Returns one note per unreachable node that has some of the desired `tasks`, with the rescheduling rule that applies.
  */
-export function silentHostNotes(
+export function unreachableNodeNotes(
   view: ClusterView,
   service: Service,
   tasks: readonly Task[],
   nowMs: UnixMs,
 ): string[] {
-  const byHost = Map.groupBy(tasks, (task) => silentHostOf(view, task));
+  const byHost = Map.groupBy(tasks, (task) => unreachableNodeOf(view, task));
   return [...byHost].flatMap(([node, here]) => {
     const [first] = here;
     if (!node || !first) return [];
     const [what, are] =
       here.length === 1 ? ["1 task is", "it is"] : [`${here.length} tasks are`, "they are"];
-    const isHome = homeOf(view, service, first.slot, nowMs) === node.id;
+    const isHome = pinnedNodeOf(view, service, first.slot, nowMs) === node.id;
     const rule =
-      node.status.state === "down" ? ruleOf(service, node, isHome && first) : patienceWith(node);
+      node.status.state === "down"
+        ? describeReschedulingRule(service, node, isHome && first)
+        : describeDownTimeout(node);
     const end = rule ?? `${are} put back in service if the node returns`;
-    return [`${what} on ${nameOf(node)}, which is ${silenceOf(node)}: ${end}`];
+    return [`${what} on ${nameOf(node)}, which is ${describeUnreachable(node)}: ${end}`];
   });
 }
 
@@ -74,7 +76,7 @@ export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): st
     if (!node || !outage || !mayServe(node)) return [];
     const running = here.filter(({ status }) => status.state === "running" && !status.hasExited);
     const isHeld = (task: Task) =>
-      isWanted(task) && isTaskDead(task.status.state) && staysWhenSilent(task.serviceLabels);
+      shouldRun(task) && isTaskDead(task.status.state) && staysOnDisconnect(task.serviceLabels);
     return [
       [
         `On ${nameOf(node)}, the ${describeOutage(outage)}, so no task can start or stop there`,
@@ -93,17 +95,19 @@ export function delayOf(view: ClusterView, task: Task): string {
   const { serviceLabels: labels, serviceId, slot } = task;
   const isForSilence =
     stopsAfterMs(labels) !== undefined &&
-    view.tasksByService(serviceId).some((other) => other.slot === slot && isAway(view, other));
+    view
+      .tasksByService(serviceId)
+      .some((other) => other.slot === slot && isDisconnected(view, other));
   return isForSilence
     ? `its previous node may still be running the old task until then (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`
     : "waiting for the service's restart delay";
 }
 
 /** Explains when an unreachable node will be marked down. */
-function patienceWith({ spec, status }: NodeObject): string {
+function describeDownTimeout({ spec, status }: NodeObject): string {
   const label = spec.Labels[DOWN_AFTER_LABEL];
   const until =
-    status.message === WAVE_MESSAGE || label === undefined
+    status.message === MASS_DISCONNECT_MESSAGE || label === undefined
       ? "a minute, because many nodes became unreachable at once"
       : `${label} (node label ${DOWN_AFTER_LABEL})`;
   return `the node gets no traffic until it reconnects, and is marked down after ${until}`;
@@ -113,7 +117,11 @@ function patienceWith({ spec, status }: NodeObject): string {
  * Explains the rescheduling rule for tasks on a down node, or returns undefined if they are rescheduled at once.
  * `atHome` is a task whose slot is pinned to that node, if there is one.
  */
-function ruleOf({ spec }: Service, node: NodeObject, atHome: Task | false): string | undefined {
+function describeReschedulingRule(
+  { spec }: Service,
+  node: NodeObject,
+  atHome: Task | false,
+): string | undefined {
   const { Labels: labels = {}, Name: name, TaskTemplate: template } = spec;
   const host = nameOf(node);
   if (atHome) {
@@ -123,7 +131,7 @@ function ruleOf({ spec }: Service, node: NodeObject, atHome: Task | false): stri
       : `stateful tasks are not rescheduled (label ${STATEFUL_LABEL})`;
     return `${rule}. Start ${host}, or ${move}`;
   }
-  if (staysWhenSilent(labels)) {
+  if (staysOnDisconnect(labels)) {
     return `its tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay). Start ${host}, or if it is permanently lost, run docker node rm ${host}`;
   }
   if (stopsAfterMs(labels) !== undefined) {

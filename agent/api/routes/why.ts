@@ -9,25 +9,25 @@ import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
 import { replicasOf, type Service } from "../../../core/objects/service.ts";
 import { isOrdered, isStateful, ORDER_LABEL } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/disconnected-tasks.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { nextRunAtMs } from "../../../core/orchestrator/scheduled-runs.ts";
 import { waitOf } from "../../../core/placement/start-order.ts";
-import { imagineTask, type NodeVerdict, verdictsOn } from "../../../core/scheduler/why.ts";
+import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { ANY_PORT } from "../../reconciler/listening.ts";
 import { goTime } from "../../specs/request/go-values.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
-import { partedNetworks } from "../../specs/validate/partitioned-networks.ts";
-import { findByPlace } from "../remote/find-container.ts";
-import { findOwnService, findOwnTask, ownView } from "../authz/stack-scope.ts";
+import { partitionedNetworks } from "../../specs/validate/partitioned-networks.ts";
+import { findTaskBySlotName } from "../remote/find-container.ts";
+import { findScopedService, findScopedTask, scopedView } from "../authz/stack-scope.ts";
 import {
   delayOf,
   engineOutageNotes,
-  silenceOf,
-  silentHostNotes,
-  silentHostOf,
+  describeUnreachable,
+  unreachableNodeNotes,
+  unreachableNodeOf,
 } from "./why-host.ts";
 
 export type WhyReport = {
@@ -66,8 +66,8 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
   const tasks = task
     ? ofService.filter((one) => one.slot === task.slot && (task.slot > 0 || sameNode(one, task)))
     : ofService;
-  const alive = tasks.filter((one) => isWanted(one) && !isTaskDead(one.status.state));
-  const wanted = alive.filter((one) => !isAway(view, one));
+  const alive = tasks.filter((one) => shouldRun(one) && !isTaskDead(one.status.state));
+  const wanted = alive.filter((one) => !isDisconnected(view, one));
   const report: WhyReport = {
     kind: task ? "task" : "service",
     id: task?.id ?? service?.id ?? "",
@@ -75,18 +75,18 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
     summary: "",
     notes: [
       ...notesOf(view, service, wanted, nowMs),
-      ...(service ? silentHostNotes(view, service, alive, nowMs) : []),
+      ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? oomNotes(service, tasks) : []),
-      ...partedNotes(view, wanted),
+      ...partitionNotes(view, wanted),
     ],
     pending: [
       ...pendingGroups(view, wanted, nowMs),
-      ...(service && !task ? nodesLeftOut(view, service, wanted, nowMs) : []),
+      ...(service && !task ? ineligibleNodes(view, service, wanted, nowMs) : []),
     ],
     underWay: wanted
       .filter((one) => taskStateAtLeast(one.status.state, "assigned") && !isRunning(one))
-      .filter((one) => !silentHostOf(view, one))
+      .filter((one) => !unreachableNodeOf(view, one))
       .map((one) => ({
         task: taskName(one),
         node: nodeOf(view, one),
@@ -107,12 +107,12 @@ function serviceOrTask(
   ref: string,
 ): { service: Service; task?: undefined } | { service?: undefined; task: Task } {
   try {
-    return { service: findOwnService(view, ref) };
+    return { service: findScopedService(view, ref) };
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
   }
   try {
-    return { task: findOwnTask(view, findByPlace(ownView(view), ref)?.id ?? ref) };
+    return { task: findScopedTask(view, findTaskBySlotName(scopedView(view), ref)?.id ?? ref) };
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
     throw new ClusterError(
@@ -167,7 +167,7 @@ function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs
 }
 
 /** For a global service, lists the nodes that have no task because they are not eligible. */
-function nodesLeftOut(
+function ineligibleNodes(
   view: ClusterView,
   service: Service,
   wanted: readonly Task[],
@@ -176,7 +176,7 @@ function nodesLeftOut(
   const { Mode: mode, Name: name } = service.spec;
   if (!mode.Global && !mode.GlobalJob) return [];
   const served = new Set(wanted.map((task) => task.nodeId));
-  const nodes = verdictsOn(view, imagineTask(view, service, 0, nowMs), nowMs).filter(
+  const nodes = verdictsOn(view, hypotheticalTask(view, service, 0, nowMs), nowMs).filter(
     ({ nodeId, reasons }) => reasons.length > 0 && !served.has(nodeId),
   );
   if (nodes.length === 0) return [];
@@ -210,7 +210,7 @@ function notesOf(
   if (runsAtMs !== undefined) {
     notes.push(`The next run is at ${goTime(runsAtMs)} (label ${SCHEDULE_LABEL})`);
   }
-  const nextSlot = slotInTurn(service, wanted);
+  const nextSlot = nextWaitingSlot(service, wanted);
   if (nextSlot !== undefined) {
     notes.push(
       `Slot ${nextSlot} starts once all lower slots are running. Set the label ${ORDER_LABEL}=parallel to start them together`,
@@ -256,17 +256,17 @@ function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
 }
 
 /** Returns notes about partitions of the networks that these tasks use. */
-function partedNotes(view: ClusterView, wanted: readonly Task[]): string[] {
+function partitionNotes(view: ClusterView, wanted: readonly Task[]): string[] {
   const networks = new Set(
     wanted.flatMap((task) => task.networks ?? []).map((one) => one.networkId),
   );
-  return partedNetworks(view)
+  return partitionedNetworks(view)
     .filter(({ id }) => networks.has(id))
     .map(({ seen, fix }) => `${seen}: ${fix}`);
 }
 
 /** Returns the first slot of an ordered stateful service that is still waiting for lower slots to run. */
-function slotInTurn({ spec, slots }: Service, wanted: readonly Task[]): number | undefined {
+function nextWaitingSlot({ spec, slots }: Service, wanted: readonly Task[]): number | undefined {
   if (!isStateful(spec) || !isOrdered(spec.Labels)) return undefined;
   const replicas = replicasOf(spec) ?? 0;
   for (let number = 2; number <= replicas; number += 1) {
@@ -295,8 +295,8 @@ function failuresOf(view: ClusterView, tasks: readonly Task[]): WhyReport["failu
 
 function taskSummary(view: ClusterView, task: Task, wanted: readonly Task[]): string {
   const { state, err, message } = task.status;
-  const host = silentHostOf(view, task);
-  const silence = host ? `, which is ${silenceOf(host)}` : "";
+  const host = unreachableNodeOf(view, task);
+  const silence = host ? `, which is ${describeUnreachable(host)}` : "";
   const where = task.nodeId === undefined ? "" : ` on ${nodeOf(view, task)}${silence}`;
   const is = state === "failed" ? "has failed" : `${host ? "was" : "is"} ${state}`;
   const what = `${taskName(task)} ${is}${where}: ${err ?? message}`;

@@ -10,7 +10,7 @@ import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import { certificateOfAccess, STACK_NAME } from "../../api/request/user-certificate.ts";
+import { certificateFieldsFor, STACK_NAME } from "../../api/request/user-certificate.ts";
 import { type Access, ACCESSES, roleName } from "../../specs/access.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import {
@@ -89,7 +89,7 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
       ca,
       kind,
       names,
-      ...(kind === "client" ? certificateOfAccess(access, stacks) : {}),
+      ...(kind === "client" ? certificateFieldsFor(access, stacks) : {}),
       lifetimeMs,
       nowMs,
     });

@@ -37,7 +37,7 @@ export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<voi
   const bytes = secret === undefined ? plain : encodeBackup(backup, secret);
   const path = flags.output ?? defaultName(backup);
   if (isToStdout) await Bun.write(Bun.stdout, bytes);
-  else writeWhole(path, bytes);
+  else writeBackupAtomically(path, bytes);
   say(`${isToStdout ? "Backup" : path}: ${summary(backup)}, ${bytes.length} bytes.`);
   say(
     "The backup contains the cluster's CA key, join tokens and all secrets. Anyone who can read it can impersonate any node.",
@@ -84,7 +84,7 @@ function defaultName({ header }: Backup): string {
   return `shoal-${header.clusterId}-${time}.backup`;
 }
 
-function writeWhole(path: string, bytes: Uint8Array): void {
+function writeBackupAtomically(path: string, bytes: Uint8Array): void {
   const temporary = join(dirname(path), `.${basename(path)}.${process.pid}.tmp`);
   try {
     const file = openSync(temporary, "wx", 0o600);

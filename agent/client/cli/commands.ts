@@ -1,7 +1,7 @@
 /** Defines the client commands (status, why, stack, backup and so on). Each implementation is loaded on use. */
 import { type Command, Option } from "commander";
 import { ACCESSES, type Access, roleName } from "../../specs/access.ts";
-import { lastWord } from "./trailing-argument.ts";
+import { takeTrailingArgument } from "./trailing-argument.ts";
 import type { KeeperFlags } from "../../socket/keeper.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "../../host/default-paths.ts";
@@ -147,8 +147,8 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     .argument("<name>")
     .argument("<timeout in ms>")
     .action(async (server: string, name: string, timeoutMs: string) => {
-      const { printAsked } = await import("./net.ts");
-      await printAsked(server, name, Number(timeoutMs));
+      const { printDnsQuery } = await import("./net.ts");
+      await printDnsQuery(server, name, Number(timeoutMs));
     });
   withEndpoint(net.command("doctor"))
     .description("Check the network on every node and suggest fixes; exits with 1 on errors")
@@ -168,8 +168,8 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     .option("--dry-run", "Print the upgrade order without changing anything")
     .action((flags: UpgradeFlags, command: Command) =>
       runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
-        const { upgradeSite } = await import("./upgrade.ts");
-        await upgradeSite(api, flags);
+        const { upgradeCluster } = await import("./upgrade.ts");
+        await upgradeCluster(api, flags);
       }),
     );
 
@@ -219,7 +219,11 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
       ) =>
         orExit(async () => {
           const lists = [flags.stack ?? [], flags.host ?? []];
-          const dir = lastWord(given, lists.find((list) => list.length > 1) ?? [], "dir");
+          const dir = takeTrailingArgument(
+            given,
+            lists.find((list) => list.length > 1) ?? [],
+            "dir",
+          );
           const { makeApiCertificates } = await import("./api-certs.ts");
           await makeApiCertificates(dir, flags);
         }),
@@ -361,7 +365,7 @@ function addStackCommands(program: Command): void {
     .option("--json", "Print JSON")
     .action((given: string | undefined, flags: FileFlags & { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
-        const name = lastWord(given, flags.composeFile, "name");
+        const name = takeTrailingArgument(given, flags.composeFile, "name");
         const { planDeployment } = await import("./stack.ts");
         await planDeployment(api, name, flags);
       }),
@@ -380,7 +384,7 @@ function addStackCommands(program: Command): void {
         command: Command,
       ) =>
         runWithClient(command, "changes", async (api) => {
-          const name = lastWord(given, flags.composeFile, "name");
+          const name = takeTrailingArgument(given, flags.composeFile, "name");
           const { deployStack } = await import("./stack.ts");
           await deployStack(api, name, flags);
         }),

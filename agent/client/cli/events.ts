@@ -1,7 +1,7 @@
 /** `shoal events`: prints the cluster's event log. */
-import { type Facts, type JournalEntry, sentenceOf } from "../../event-log/entry.ts";
-import type { PastCluster, PastObject } from "../../event-log/history.ts";
-import { momentOf } from "../../specs/parse-time.ts";
+import { type Facts, type EventLogEntry, formatEntry } from "../../event-log/entry.ts";
+import type { HistoricalCluster, HistoricalObject } from "../../event-log/history.ts";
+import { resolveTimeOfDay } from "../../specs/parse-time.ts";
 import type { ClusterApi } from "../api-client.ts";
 import { print } from "./print.ts";
 import { table } from "./table.ts";
@@ -21,38 +21,41 @@ export async function printEvents(
 ): Promise<void> {
   const now = new Date();
   if (flags.at !== undefined) {
-    const path = `/shoal/v1/journal/at/${encodeURIComponent(momentOf(flags.at, now))}`;
-    const past = (await api.json(path)) as PastCluster;
+    const path = `/shoal/v1/journal/at/${encodeURIComponent(resolveTimeOfDay(flags.at, now))}`;
+    const past = (await api.json(path)) as HistoricalCluster;
     if (flags.json) process.stdout.write(`${JSON.stringify(past)}\n`);
-    else print(renderPast(past, name));
+    else print(renderHistory(past, name));
     return;
   }
-  const query = new URLSearchParams({ since: momentOf(flags.since, now) });
-  if (flags.until !== undefined) query.set("until", momentOf(flags.until, now));
+  const query = new URLSearchParams({ since: resolveTimeOfDay(flags.since, now) });
+  if (flags.until !== undefined) query.set("until", resolveTimeOfDay(flags.until, now));
   if (name !== undefined) query.set("about", name);
-  const entries = (await api.json(`/shoal/v1/journal?${query.toString()}`)) as JournalEntry[];
+  const entries = (await api.json(`/shoal/v1/journal?${query.toString()}`)) as EventLogEntry[];
   if (flags.json) process.stdout.write(`${JSON.stringify(entries)}\n`);
   else print(renderEvents(entries));
 }
 
-export function renderEvents(entries: readonly JournalEntry[]): string {
+export function renderEvents(entries: readonly EventLogEntry[]): string {
   if (entries.length === 0) return "No events.";
   const rows = entries.map((entry) => [
     localTime(entry.atMs),
     entry.type,
     entry.name,
-    sentenceOf(entry),
+    formatEntry(entry),
   ]);
   return table(["TIME", "TYPE", "NAME", "EVENT"], rows);
 }
 
 /** Renders the cluster's state at an earlier time. `name` restricts the output to one service or node. */
-export function renderPast({ atMs, beginMs, nodes, services }: PastCluster, name?: string): string {
+export function renderHistory(
+  { atMs, beginMs, nodes, services }: HistoricalCluster,
+  name?: string,
+): string {
   if (beginMs === undefined || atMs < beginMs) {
     const begin = beginMs === undefined ? "is empty" : `begins at ${localTime(beginMs)}`;
     return `No data for that time: this manager's event log ${begin}.`;
   }
-  const rowsOf = (type: string, objects: readonly PastObject[]) =>
+  const rowsOf = (type: string, objects: readonly HistoricalObject[]) =>
     objects
       .filter((one) => name === undefined || one.name === name || one.id === name)
       .map((one) => [type, one.name, ...factTexts(one)]);
@@ -62,7 +65,7 @@ export function renderPast({ atMs, beginMs, nodes, services }: PastCluster, name
     : table(["TYPE", "NAME", "THEN", "NOW"], rows);
 }
 
-function factTexts({ was, is }: PastObject): [string, string] {
+function factTexts({ was, is }: HistoricalObject): [string, string] {
   const text = (facts: Facts, names: readonly string[]) =>
     names.map((fact) => `${fact} ${facts[fact]?.replace(/@sha256:[0-9a-f]+$/, "")}`).join(", ");
   const names = Object.keys(was);

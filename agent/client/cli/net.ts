@@ -25,7 +25,11 @@ export async function runDoctor(
 }
 
 /** Runs one DNS query and prints the result. The doctor starts this in a container's network namespace. */
-export async function printAsked(server: string, name: string, timeoutMs: number): Promise<void> {
+export async function printDnsQuery(
+  server: string,
+  name: string,
+  timeoutMs: number,
+): Promise<void> {
   const outcome = await askDns(server, { type: "A", name }, timeoutMs);
   process.stdout.write(`${JSON.stringify(outcome)}\n`);
 }

@@ -1,5 +1,5 @@
 /** `shoal slots`: lists, moves and releases the slots of a stateful service. */
-import type { SlotLine } from "../../api/routes/slots.ts";
+import type { SlotInfo } from "../../api/routes/slots.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 import { table } from "./table.ts";
@@ -10,7 +10,7 @@ const slotPath = (service: string, slot: string) =>
 
 export async function listSlots(api: ApiClient, service: string): Promise<void> {
   const answer = await api.request(pathOf(service));
-  const slots = (await answer.json()) as SlotLine[];
+  const slots = (await answer.json()) as SlotInfo[];
   const rows = slots.map((one) => [
     one.Name,
     one.Node?.Hostname ?? "",

@@ -5,7 +5,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import type { StackModel } from "../../../core/objects/stack.ts";
 import type {
-  PlanAnswer,
+  PlanResponse,
   RollbackRequestBody,
   StackDetails,
   StackRequestBody,
@@ -13,7 +13,7 @@ import type {
 } from "../../api/routes/stacks.ts";
 import { plainText } from "../../host/plain-text.ts";
 import { neededContents, neededImages } from "../../stacks/compose/compose.ts";
-import { decodeText, NO_TEXT } from "../../stacks/text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
 import type { ApiClient } from "../api-client.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { print } from "./print.ts";
@@ -39,7 +39,7 @@ export async function planDeployment(
   name: string,
   flags: FileFlags & { json?: boolean },
 ): Promise<void> {
-  const answer = await send<PlanAnswer>(api, `${pathOf(name)}/plan`, "POST", requestOf(flags));
+  const answer = await send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", requestOf(flags));
   if (flags.json === true) process.stdout.write(`${JSON.stringify(answer, null, 2)}\n`);
   else print(renderPlan(answer));
 }
@@ -51,7 +51,7 @@ export async function deployStack(
 ): Promise<void> {
   waitSecondsOf(flags);
   const request = { ...requestOf(flags), Token: flags.token ?? "" };
-  const answer = await send<PlanAnswer>(api, pathOf(name), "PUT", request);
+  const answer = await send<PlanResponse>(api, pathOf(name), "PUT", request);
   print(renderPlan(answer, true));
   await untilSettled(api, name, flags);
 }
@@ -71,7 +71,7 @@ export async function rollBackStack(
     flags.withRegistryAuth === true
       ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
       : {};
-  const answer = await send<PlanAnswer>(api, path, "POST", body);
+  const answer = await send<PlanResponse>(api, path, "POST", body);
   print(renderPlan(answer, flags.plan !== true));
   if (flags.plan !== true) await untilSettled(api, name, flags);
 }
@@ -202,7 +202,7 @@ function readNamed(path: string): Buffer {
 function readText(path: string): string {
   const text = decodeText(readNamed(path));
   if (text !== undefined) return text;
-  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${NO_TEXT}`);
+  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
 }
 
 /** @throws {ClusterError} invalid-argument */
@@ -265,7 +265,7 @@ const VALUE_LENGTH_MAX = 80;
 const VALUE_HEAD_LENGTH = 20;
 
 /** Renders a plan, or with `isDone` the changes that a deployment applied. */
-export function renderPlan(answer: PlanAnswer, isDone = false): string {
+export function renderPlan(answer: PlanResponse, isDone = false): string {
   const lines = answer.Warnings.map((text) => `warning: ${text}`);
   for (const change of answer.Changes) {
     if (change.Action === "keep") continue;

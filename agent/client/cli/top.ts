@@ -1,10 +1,10 @@
 /** `shoal top`: a live terminal view of the cluster, with keys for logs, shells and actions. */
 import { emitKeypressEvents } from "node:readline";
 import { ClusterError } from "../../../core/errors.ts";
-import type { NodeUse } from "../../../net/rpc/methods.ts";
+import type { NodeUsage } from "../../../net/rpc/methods.ts";
 import { act } from "../console/actions.ts";
 import type { ClusterApi } from "../api-client.ts";
-import { nothingKnown, seenOf, takeUpdate } from "../console/cluster-state.ts";
+import { emptyClusterState, snapshotOfState, applyUpdate } from "../console/cluster-state.ts";
 import { openLog } from "../console/log-lines.ts";
 import { openShell } from "../console/shell.ts";
 import {
@@ -15,7 +15,7 @@ import {
   renderTop,
   rowsOf,
 } from "../console/top.ts";
-import { type UseSeen, useSeen } from "../console/usage.ts";
+import { type UsageIndex, indexUsage } from "../console/usage.ts";
 import { createWatch } from "../console/watch.ts";
 import { print } from "./print.ts";
 
@@ -30,29 +30,32 @@ type Key = { name?: string; ctrl?: boolean };
 export async function runTop(api: ClusterApi): Promise<void> {
   // Fail before switching to the alternate screen, so that a connection error stays visible.
   await api.json("/shoal/v1/picture");
-  const known = nothingKnown();
+  const known = emptyClusterState();
   const { stdin, stdout } = process;
   if (!stdin.isTTY || !stdout.isTTY) {
     const first = Promise.withResolvers<void>();
     const stop = createWatch(api).follow((update) => {
-      takeUpdate(known, update);
+      applyUpdate(known, update);
       if (known.cluster) first.resolve();
     });
     await first.promise;
     stop();
-    print(renderPlain(seenOf(known), Date.now()));
+    print(renderPlain(snapshotOfState(known), Date.now()));
     return;
   }
 
   let state = FIRST_STATE;
   /** Receives the keyboard input while a log or shell is open. */
   let guest: ((bytes: Uint8Array) => void) | undefined;
-  let uses: UseSeen | undefined;
-  const rows = () => rowsOf(state, seenOf(known), Date.now(), uses);
+  let uses: UsageIndex | undefined;
+  const rows = () => rowsOf(state, snapshotOfState(known), Date.now(), uses);
   const draw = () => {
     if (guest) return;
     const size = { rows: stdout.rows, columns: stdout.columns };
-    const lines = renderTop(state, rows(), seenOf(known), { failure: known.failure, size });
+    const lines = renderTop(state, rows(), snapshotOfState(known), {
+      failure: known.failure,
+      size,
+    });
     stdout.write(`\u001b[H${lines.map((line) => `${line}\u001b[K`).join("\r\n")}`);
   };
   const ended = Promise.withResolvers<void>();
@@ -73,7 +76,7 @@ export async function runTop(api: ClusterApi): Promise<void> {
   const onKey = (text: string | undefined, key: Key) => {
     if (guest) return;
     const name = key.ctrl && key.name === "c" ? "q" : (key.name ?? text ?? "");
-    const next = pressKey(state, name, rows(), seenOf(known));
+    const next = pressKey(state, name, rows(), snapshotOfState(known));
     state = next.state;
     draw();
     if (!next.effect) return;
@@ -93,7 +96,7 @@ export async function runTop(api: ClusterApi): Promise<void> {
   stdout.on("resize", draw);
   stdout.write(OWN_SCREEN);
   const stop = createWatch(api).follow((update) => {
-    takeUpdate(known, update);
+    applyUpdate(known, update);
     draw();
   });
   const lookAtUse = async () => {
@@ -111,9 +114,9 @@ export async function runTop(api: ClusterApi): Promise<void> {
 }
 
 /** Returns undefined if usage is unavailable. The rest of the screen already reports manager problems. */
-async function usesOf(api: ClusterApi): Promise<UseSeen | undefined> {
+async function usesOf(api: ClusterApi): Promise<UsageIndex | undefined> {
   try {
-    return useSeen((await api.json("/shoal/v1/use")) as NodeUse[]);
+    return indexUsage((await api.json("/shoal/v1/use")) as NodeUsage[]);
   } catch (error) {
     if (error instanceof ClusterError) return undefined;
     throw error;

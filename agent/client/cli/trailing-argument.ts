@@ -6,7 +6,11 @@ import { ClusterError } from "../../../core/errors.ts";
  * consumes all following words, and Docker users write the name last.
  * @throws {ClusterError} invalid-argument if the option has no spare value.
  */
-export function lastWord(given: string | undefined, values: string[], what: string): string {
+export function takeTrailingArgument(
+  given: string | undefined,
+  values: string[],
+  what: string,
+): string {
   if (given !== undefined) return given;
   const last = values.length > 1 ? values.pop() : undefined;
   if (last !== undefined) return last;

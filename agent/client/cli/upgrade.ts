@@ -6,19 +6,19 @@ import { readFile } from "node:fs/promises";
 import { resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { sha256, sha256OfFile } from "../../blobs/store.ts";
-import { type Carrier, createCarrier, type Program } from "../upgrade/upload.ts";
-import type { Exchange, ProgramReport } from "../../upgrade/host-upgrade.ts";
-import { createNodeCalls, type NodeCalls, NodeRefusal } from "../upgrade/node-calls.ts";
+import { type Uploader, createUploader, type BinaryFile } from "../upgrade/upload.ts";
+import type { ActivateRequest, BinaryReport } from "../../upgrade/host-upgrade.ts";
+import { createNodeCalls, type NodeCalls, NodeRejectedError } from "../upgrade/node-calls.ts";
 import { groupsOf, type Host, quorumProblem } from "../../upgrade/order.ts";
 import {
   architectureOf,
-  askVersion,
-  OWN_FILE,
+  readBinaryVersion,
+  RUNNING_BINARY,
   ownArchitecture,
   ownVersion,
 } from "../../upgrade/binary.ts";
 import type { ApiClient } from "../api-client.ts";
-import type { Picture } from "../../specs/overview.ts";
+import type { Overview } from "../../specs/overview.ts";
 import { print } from "./print.ts";
 import { table } from "./table.ts";
 
@@ -27,10 +27,10 @@ export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
 /** Covers the new binary's probation period, a rollback and a network outage of a few minutes. */
 const BACK_WITHIN_MS = 10 * 60_000;
 /** A problem that lasts this long is more than an agent restart, so it is reported. */
-const TROUBLE_TOLD_MS = 30_000;
+const REPORT_PROBLEM_AFTER_MS = 30_000;
 const LIST_TIMEOUT_MS = 30_000;
-const EXCHANGE_TIMEOUT_MS = 300_000;
-const EXCHANGE_TRIES_MAX = 10;
+const ACTIVATE_TIMEOUT_MS = 300_000;
+const ACTIVATE_TRIES_MAX = 10;
 const POLL_MS = 1_000;
 const PROGRESS_MS = 10_000;
 const SURVEYS_AT_ONCE = 8;
@@ -48,23 +48,23 @@ type ApiNode = {
 };
 type Node = Host & { state: string; isReachable: boolean };
 /** `obstacle` is the reason why the host is skipped. */
-type Surveyed = Node & { report?: ProgramReport; obstacle?: string };
+type Surveyed = Node & { report?: BinaryReport; obstacle?: string };
 
-type Site = {
+type UpgradeRun = {
   api: ApiClient;
   calls: NodeCalls;
-  program: Program;
+  program: BinaryFile;
   level: number;
   /** Autolock is on: restarted managers wait for the unlock key. */
   isLocking: boolean;
 };
 
 /** @throws {ClusterError} naming the first host that failed and the reason. Later hosts are not changed. */
-export async function upgradeSite(api: ApiClient, flags: UpgradeFlags): Promise<void> {
-  const program = await readProgram(flags.to);
+export async function upgradeCluster(api: ApiClient, flags: UpgradeFlags): Promise<void> {
+  const program = await readBinary(flags.to);
   const level = await clusterLevelOf(api);
   const nodes = chooseNodes(await listNodes(api), flags.only);
-  await checkHere(flags.to, program, level);
+  await checkBinaryLocally(flags.to, program, level);
   const calls = createNodeCalls(api);
   try {
     const isLocking = await isAutoLocked(api);
@@ -84,7 +84,7 @@ export async function upgradeSite(api: ApiClient, flags: UpgradeFlags): Promise<
   }
 }
 
-async function readProgram(path: string): Promise<Program> {
+async function readBinary(path: string): Promise<BinaryFile> {
   try {
     const bytes = await readFile(path);
     return { bytes, sha256: sha256(bytes) };
@@ -95,14 +95,18 @@ async function readProgram(path: string): Promise<Program> {
 }
 
 /** Checks the binary locally before any upload. A binary for another architecture is checked by its target hosts. */
-async function checkHere(path: string, { bytes }: Program, level: number): Promise<void> {
+async function checkBinaryLocally(
+  path: string,
+  { bytes }: BinaryFile,
+  level: number,
+): Promise<void> {
   const refuse = (why: string) => {
     throw new ClusterError("invalid-argument", `Cannot upgrade to "${path}": ${why}`);
   };
   const architecture = architectureOf(bytes);
   if (architecture === undefined) refuse("it is not a Linux binary for x86-64 or arm64");
   if (architecture !== ownArchitecture()) return;
-  const version = await askVersion(resolve(path)).catch((error: unknown) => {
+  const version = await readBinaryVersion(resolve(path)).catch((error: unknown) => {
     if (error instanceof ClusterError) return refuse(error.message);
     throw error;
   });
@@ -153,7 +157,10 @@ function chooseNodes(nodes: Node[], only: readonly string[] | undefined): Node[]
   return nodes.filter(({ id, name }) => only.includes(id) || only.includes(name));
 }
 
-async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Promise<Surveyed[]> {
+async function survey(
+  { api, calls, program }: UpgradeRun,
+  nodes: readonly Node[],
+): Promise<Surveyed[]> {
   const architecture = architectureOf(program.bytes);
   const withoutEngine = await nodesWithoutEngine(api, nodes);
   const look = async (node: Node): Promise<Surveyed> => {
@@ -167,7 +174,7 @@ async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Pr
       const obstacle = `skipped: needs a binary for ${report.architecture}; upgrade it separately with --only`;
       return { ...node, report, obstacle };
     } catch (error) {
-      const tooOld = error instanceof NodeRefusal ? error.tooOld : undefined;
+      const tooOld = error instanceof NodeRejectedError ? error.tooOld : undefined;
       if (tooOld === "here") {
         throw new ClusterError(
           "failed-precondition",
@@ -182,7 +189,7 @@ async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Pr
           obstacle: `${whose} shoal version is too old for a remote upgrade: ${BY_HAND}`,
         };
       }
-      if (error instanceof NodeRefusal || error instanceof ClusterError) {
+      if (error instanceof NodeRejectedError || error instanceof ClusterError) {
         return { ...node, obstacle: error.message };
       }
       throw error;
@@ -199,12 +206,12 @@ async function survey({ api, calls, program }: Site, nodes: readonly Node[]): Pr
 async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promise<Set<string>> {
   if (!nodes.some(({ state }) => state === "unknown")) return new Set();
   const signal = AbortSignal.timeout(LIST_TIMEOUT_MS);
-  const overview = (await (await api.request("/shoal/v1/picture", { signal })).json()) as Picture;
+  const overview = (await (await api.request("/shoal/v1/picture", { signal })).json()) as Overview;
   return new Set(overview.nodes.flatMap(({ id, isEngineDown }) => (isEngineDown ? [id] : [])));
 }
 
 /** Retries, because an unreachable host may just be restarting or changing its role. */
-async function firstReport(calls: NodeCalls, { id }: Node): Promise<ProgramReport> {
+async function firstReport(calls: NodeCalls, { id }: Node): Promise<BinaryReport> {
   for (let tries = 1; ; tries += 1) {
     try {
       return await calls.report(id);
@@ -215,12 +222,12 @@ async function firstReport(calls: NodeCalls, { id }: Node): Promise<ProgramRepor
   }
 }
 
-const isTrying = (report: ProgramReport | undefined) =>
+const isTrying = (report: BinaryReport | undefined) =>
   report?.trial !== undefined && report.trial.failure === undefined;
-const isDone = ({ report }: { report?: ProgramReport }, program: Program) =>
+const isDone = ({ report }: { report?: BinaryReport }, program: BinaryFile) =>
   report?.sha256 === program.sha256 && !isTrying(report);
 
-function planRows(hosts: Surveyed[], program: Program): string[][] {
+function planRows(hosts: Surveyed[], program: BinaryFile): string[][] {
   let step = 0;
   const rowOf = (host: Surveyed, what: string) => {
     const { name, role, isLeader, report } = host;
@@ -236,11 +243,11 @@ function planRows(hosts: Surveyed[], program: Program): string[][] {
   return [...steps, ...others.map((host) => rowOf(host, host.obstacle ?? "up to date"))];
 }
 
-async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void> {
+async function upgradeAll(site: UpgradeRun, hosts: readonly Surveyed[]): Promise<void> {
   const { calls, program } = site;
-  const carrier = createCarrier(calls, program, {
-    sha256: await sha256OfFile(OWN_FILE),
-    read: () => readFile(OWN_FILE),
+  const carrier = createUploader(calls, program, {
+    sha256: await sha256OfFile(RUNNING_BINARY),
+    read: () => readFile(RUNNING_BINARY),
   });
   const todo = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
   for (const group of groupsOf(todo)) {
@@ -250,7 +257,7 @@ async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void>
     for (const [index, outcome] of outcomes.entries()) {
       if (outcome.status === "fulfilled") continue;
       const { reason } = outcome;
-      if (!(reason instanceof ClusterError) && !(reason instanceof NodeRefusal)) throw reason;
+      if (!(reason instanceof ClusterError) && !(reason instanceof NodeRejectedError)) throw reason;
       throw new ClusterError(
         "failed-precondition",
         `Upgrade stopped at ${group[index]?.name}: ${reason.message}. The remaining hosts were not changed`,
@@ -259,31 +266,35 @@ async function upgradeAll(site: Site, hosts: readonly Surveyed[]): Promise<void>
   }
 }
 
-async function upgradeHost(site: Site, carrier: Carrier, host: Surveyed): Promise<void> {
+async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed): Promise<void> {
   const { program, level } = site;
   const { id, name, report } = host;
   if (!report) return;
-  let wish: Exchange | undefined;
+  let wish: ActivateRequest | undefined;
   // Skip the upload if an earlier, interrupted run already started this binary's probation period.
   if (!isTrying(report) || report.trial?.sha256 !== program.sha256) {
-    wish = { ...(await carrier.carry(id, report, progressOf(name))), level };
-    if (host.role === "manager") await mayLeave(site, host);
+    wish = { ...(await carrier.upload(id, report, progressOf(name))), level };
+    if (host.role === "manager") await waitForSpareQuorum(site, host);
     print(`${name}: starting the new binary`);
   }
   if (site.isLocking && host.role === "manager") {
     print(`${name}: will restart locked; run "docker swarm unlock" on it to continue`);
   }
-  await tryProgram(site, host, wish);
-  await untilIn(site, host);
+  await activateBinary(site, host, wish);
+  await waitUntilReady(site, host);
   print(`${name}: upgraded`);
 }
 
 /**
  * Activates the new binary and resolves once the host has committed the upgrade. The request or its response can be
  * lost on a poor link or when the agent restarts, so it is repeated if the host reports no upgrade in progress.
- * @throws {NodeRefusal} if the new binary failed.
+ * @throws {NodeRejectedError} if the new binary failed.
  */
-async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Exchange) {
+async function activateBinary(
+  { calls, program }: UpgradeRun,
+  host: Surveyed,
+  wish?: ActivateRequest,
+) {
   let tries = 0;
   await until(host, "the host did not come back", async () => {
     const report = await calls.report(host.id);
@@ -292,17 +303,17 @@ async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Excha
     const { trial } = report;
     const isNew = isTrying(host.report) || trial?.atMs !== host.report?.trial?.atMs;
     if (trial?.failure !== undefined && isNew) {
-      throw new NodeRefusal(
+      throw new NodeRejectedError(
         `the host rolled back because the new binary failed: ${trial.failure} (see "journalctl -u shoal" on that host)`,
       );
     }
     if (!wish) {
-      throw new NodeRefusal(
+      throw new NodeRejectedError(
         "the host still runs the old binary and did not report the result of the upgrade; run this command again",
       );
     }
-    if (tries >= EXCHANGE_TRIES_MAX) {
-      throw new NodeRefusal(
+    if (tries >= ACTIVATE_TRIES_MAX) {
+      throw new NodeRejectedError(
         `the host still runs the old binary after ${tries} activation requests`,
       );
     }
@@ -311,7 +322,7 @@ async function tryProgram({ calls, program }: Site, host: Surveyed, wish?: Excha
       method: "POST",
       path: "/exchange",
       body: Buffer.from(JSON.stringify(wish)),
-      timeoutMs: EXCHANGE_TIMEOUT_MS,
+      timeoutMs: ACTIVATE_TIMEOUT_MS,
     });
     return false;
   });
@@ -347,7 +358,7 @@ async function until(host: Node, what: string, isSo: () => Promise<boolean>): Pr
       if (!(error instanceof ClusterError)) throw error;
       trouble = error.message;
     }
-    if (trouble !== undefined && !told && performance.now() - startedMs > TROUBLE_TOLD_MS) {
+    if (trouble !== undefined && !told && performance.now() - startedMs > REPORT_PROBLEM_AFTER_MS) {
       told = trouble;
       print(`${host.name}: still waiting: ${trouble}`);
     }
@@ -358,7 +369,7 @@ async function until(host: Node, what: string, isSo: () => Promise<boolean>): Pr
 }
 
 /** Waits until the other managers can keep quorum while this manager restarts. */
-async function mayLeave({ api }: Site, host: Surveyed): Promise<void> {
+async function waitForSpareQuorum({ api }: UpgradeRun, host: Surveyed): Promise<void> {
   await until(host, "the other managers did not become reachable", async () => {
     const managers = (await listNodes(api)).filter(({ role }) => role === "manager");
     const problem = quorumProblem(managers, host.id);
@@ -367,7 +378,7 @@ async function mayLeave({ api }: Site, host: Surveyed): Promise<void> {
   });
 }
 
-async function untilIn({ api }: Site, host: Surveyed): Promise<void> {
+async function waitUntilReady({ api }: UpgradeRun, host: Surveyed): Promise<void> {
   await until(host, "the node did not become ready", async () => {
     const node = (await listNodes(api)).find(({ id }) => id === host.id);
     return node?.state === "ready" && (host.role === "worker" || node.isReachable);

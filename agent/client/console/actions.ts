@@ -3,7 +3,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ClusterApi } from "../api-client.ts";
 import type { StackRequestBody } from "../../api/routes/stacks.ts";
-import type { Action, StackWish } from "./messages.ts";
+import type { Action, StackForm } from "./messages.ts";
 
 const name = z.string().min(1).max(256);
 /** Maximum length of a Compose file in the console. `shoal stack deploy` accepts longer files. */
@@ -12,7 +12,7 @@ const wishFields = {
   text: z.string().min(1).max(TEXT_LENGTH_MAX),
   env: z.record(z.string(), z.string()),
 };
-const wishSchema = z.object(wishFields) satisfies z.ZodType<StackWish>;
+const wishSchema = z.object(wishFields) satisfies z.ZodType<StackForm>;
 const actionSchema = z.discriminatedUnion("do", [
   z.object({ do: z.literal("scale"), service: name, replicas: z.number().int().min(0) }),
   z.object({ do: z.literal("restart"), service: name }),
@@ -30,7 +30,7 @@ export function parseAction(body: unknown): Action {
 }
 
 /** @throws {ClusterError} invalid-argument */
-export function parseWish(body: unknown): StackWish {
+export function parseStackForm(body: unknown): StackForm {
   return parse(wishSchema, body);
 }
 
@@ -90,7 +90,7 @@ export async function act(api: ClusterApi, action: Action): Promise<void> {
 }
 
 /** Builds the request body for planning or deploying a stack. */
-export function requestOf({ text, env }: StackWish): StackRequestBody {
+export function requestOf({ text, env }: StackForm): StackRequestBody {
   return { Files: [{ Name: "compose.yaml", Text: text }], Env: env };
 }
 

@@ -2,11 +2,11 @@
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { outageRemedy } from "../../../core/objects/engine-outage.ts";
 import { majority } from "../../../core/raft/quorum.ts";
-import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
+import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 import type { ClusterState } from "./messages.ts";
-import { type Severity, silentHosts, STARTING_MS } from "./severity.ts";
+import { type Severity, unreachableHosts, STARTING_MS } from "./severity.ts";
 
-export type Need = {
+export type Alert = {
   /** Stable across updates for the same problem. */
   id: string;
   severity: Severity;
@@ -20,10 +20,10 @@ export type Need = {
   /** A suggested fix, in addition to those of `shoal why`. */
   help?: string;
 };
-export type Seen = {
-  nodes: readonly PictureNode[];
-  services: readonly PictureService[];
-  tasks: readonly PictureTask[];
+export type ClusterSnapshot = {
+  nodes: readonly OverviewNode[];
+  services: readonly OverviewService[];
+  tasks: readonly OverviewTask[];
   cluster: ClusterState | undefined;
 };
 
@@ -32,35 +32,35 @@ const FAILURES = 3;
 const FAILURES_WITHIN_MS = 600_000;
 const RANK: Record<Severity, number> = { bad: 0, warning: 1, good: 2 };
 
-export function needsOf(seen: Seen, nowMs: number): Need[] {
+export function alertsOf(seen: ClusterSnapshot, nowMs: number): Alert[] {
   const byService = Map.groupBy(seen.tasks, (task) => task.serviceId);
-  const silent = silentHosts(seen.nodes);
+  const silent = unreachableHosts(seen.nodes);
   const needs = [
-    ...managerNeeds(seen),
+    ...managerAlerts(seen),
     ...seen.services.flatMap((service) =>
-      serviceNeed(service, byService.get(service.id) ?? [], silent, nowMs),
+      serviceAlerts(service, byService.get(service.id) ?? [], silent, nowMs),
     ),
-    ...seen.nodes.flatMap((node) => nodeNeed(node, seen.tasks)),
-    ...fullNeeds(seen),
+    ...seen.nodes.flatMap((node) => nodeAlerts(node, seen.tasks)),
+    ...capacityAlerts(seen),
   ];
   // The sort is stable, so alerts of the same severity keep the order above.
   return needs.sort((one, other) => RANK[one.severity] - RANK[other.severity]);
 }
 
 /** Returns how many more managers can fail without losing quorum. Negative if quorum is already lost. */
-export function sparesOf({ managers }: ClusterState): number {
+export function toleratedFailures({ managers }: ClusterState): number {
   return managers.filter(({ isReachable }) => isReachable).length - majority(managers.length);
 }
 
-function managerNeeds({ cluster, nodes }: Seen): Need[] {
+function managerAlerts({ cluster, nodes }: ClusterSnapshot): Alert[] {
   if (!cluster) return [];
-  const needs: Need[] = cluster.troubles.map((why) => ({
+  const needs: Alert[] = cluster.troubles.map((why) => ({
     id: `trouble ${why}`,
     severity: "bad",
     title: "Manager problem",
     why,
   }));
-  const spares = sparesOf(cluster);
+  const spares = toleratedFailures(cluster);
   const { managers } = cluster;
   const names = managers
     .filter(({ isReachable }) => !isReachable)
@@ -81,7 +81,7 @@ function managerNeeds({ cluster, nodes }: Seen): Need[] {
 }
 
 /** Warns about nearly full disks and memory, which will soon affect every task on the host. */
-function fullNeeds({ cluster, nodes }: Seen): Need[] {
+function capacityAlerts({ cluster, nodes }: ClusterSnapshot): Alert[] {
   return (cluster?.full ?? []).flatMap(({ nodeId, what, share }) => {
     const node = nodes.find(({ id }) => id === nodeId);
     if (!node) return [];
@@ -104,11 +104,11 @@ function fullNeeds({ cluster, nodes }: Seen): Need[] {
   });
 }
 
-function silenceOf({ state }: PictureNode): string {
+function unreachableState({ state }: OverviewNode): string {
   return state === "down" ? "down" : "disconnected";
 }
 
-function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
+function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[] {
   if (node.isEngineDown) {
     return [
       {
@@ -148,7 +148,7 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
     {
       id: `node ${node.id}`,
       severity: isDown ? "bad" : "warning",
-      title: `${node.name} is ${silenceOf(node)}`,
+      title: `${node.name} is ${unreachableState(node)}`,
       why: node.message || "the node is not responding to the managers",
       node: node.id,
       help: isDown
@@ -163,11 +163,11 @@ function nodeNeed(node: PictureNode, tasks: readonly PictureTask[]): Need[] {
  * replacement.
  */
 function missingOf(
-  tasks: readonly PictureTask[],
-  silent: ReadonlyMap<string, PictureNode>,
-): { starting: PictureTask[]; unheard: PictureTask[] } {
+  tasks: readonly OverviewTask[],
+  silent: ReadonlyMap<string, OverviewNode>,
+): { starting: OverviewTask[]; unheard: OverviewTask[] } {
   const wanted = tasks.filter(({ desired }) => desired !== "shutdown" && desired !== "remove");
-  const isUnheard = ({ nodeId = "" }: PictureTask) => silent.has(nodeId);
+  const isUnheard = ({ nodeId = "" }: OverviewTask) => silent.has(nodeId);
   const heard = wanted.filter((task) => !isUnheard(task));
   const places = new Set(heard.map(({ name }) => name));
   return {
@@ -176,12 +176,12 @@ function missingOf(
   };
 }
 
-function serviceNeed(
-  service: PictureService,
-  tasks: readonly PictureTask[],
-  silent: ReadonlyMap<string, PictureNode>,
+function serviceAlerts(
+  service: OverviewService,
+  tasks: readonly OverviewTask[],
+  silent: ReadonlyMap<string, OverviewNode>,
   nowMs: number,
-): Need[] {
+): Alert[] {
   const { id, name, running, wanted, update } = service;
   const [last] = service.failures;
   const recent = service.failures.filter(({ atMs }) => nowMs - atMs < FAILURES_WITHIN_MS);
@@ -213,7 +213,7 @@ function serviceNeed(
     const [lost] = unheard;
     const host = silent.get(lost?.nodeId ?? "");
     if (lost && host && starting.length === 0) {
-      const why = `${lost.name} is on ${host.name}, which is ${silenceOf(host)}`;
+      const why = `${lost.name} is on ${host.name}, which is ${unreachableState(host)}`;
       return [{ id: about.id, service: id, node: host.id, ...rank, why }];
     }
     const waiting = starting.find(({ state }) => state === "pending" || state === "new");

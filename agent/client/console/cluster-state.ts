@@ -1,19 +1,19 @@
 /** The cluster state held by the browser or by `shoal top`, and how updates are applied to it. Pure. */
-import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
+import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 import type { ClusterState, Update } from "./messages.ts";
-import type { Seen } from "./alerts.ts";
-import { silentHosts } from "./severity.ts";
+import type { ClusterSnapshot } from "./alerts.ts";
+import { unreachableHosts } from "./severity.ts";
 
-export type Known = {
-  nodes: Map<string, PictureNode>;
-  services: Map<string, PictureService>;
-  tasks: Map<string, PictureTask>;
+export type ClusterCopyState = {
+  nodes: Map<string, OverviewNode>;
+  services: Map<string, OverviewService>;
+  tasks: Map<string, OverviewTask>;
   cluster: ClusterState | undefined;
   /** Why the displayed state may be stale. Empty if it is current. */
   failure: string;
 };
 
-export function nothingKnown(): Known {
+export function emptyClusterState(): ClusterCopyState {
   return {
     nodes: new Map(),
     services: new Map(),
@@ -23,7 +23,7 @@ export function nothingKnown(): Known {
   };
 }
 
-export function takeUpdate(known: Known, update: Update): void {
+export function applyUpdate(known: ClusterCopyState, update: Update): void {
   take(known.nodes, update.nodes);
   take(known.services, update.services);
   take(known.tasks, update.tasks);
@@ -38,7 +38,12 @@ function take<T>(objects: Map<string, T>, changes: Record<string, T | null> = {}
   }
 }
 
-export function seenOf({ nodes, services, tasks, cluster }: Known): Seen {
+export function snapshotOfState({
+  nodes,
+  services,
+  tasks,
+  cluster,
+}: ClusterCopyState): ClusterSnapshot {
   return {
     nodes: [...nodes.values()],
     services: [...services.values()],
@@ -53,8 +58,8 @@ export function count(number: number, one: string): string {
 }
 
 /** Summarizes the cluster: `30 hosts, 3 services, 7 running tasks`. */
-export function summaryOf({ nodes, services, tasks }: Seen): string {
-  const silent = silentHosts(nodes);
+export function summaryOf({ nodes, services, tasks }: ClusterSnapshot): string {
+  const silent = unreachableHosts(nodes);
   const running = tasks.filter(
     ({ state, nodeId = "" }) => state === "running" && !silent.has(nodeId),
   ).length;

@@ -15,12 +15,12 @@ const ESCAPES =
   // oxlint-disable-next-line no-control-regex -- they are what is to go
   /\u001b(?:\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\u0007\u001b]*(?:\u0007|\u001b\\)?|[@-Z\\-_])/g;
 
-export type LogWish = { kind: string; id: string; tail: number; follow: boolean };
+export type LogQuery = { kind: string; id: string; tail: number; follow: boolean };
 
 /** Streams a task's or service's log until it ends or `signal` aborts. @throws {ClusterError} on an error response. */
 export async function openLog(
   api: ClusterApi,
-  { kind, id, tail, follow }: LogWish,
+  { kind, id, tail, follow }: LogQuery,
   signal: AbortSignal,
 ): Promise<AsyncGenerator<LogLine[]>> {
   const query = `stdout=1&stderr=1&timestamps=1&details=1&tail=${tail}&follow=${follow ? 1 : 0}`;

@@ -1,13 +1,18 @@
 /** Messages between the console's server and the browser. Types only, because browser code imports this file. */
 import type {
-  HostUse,
+  HostUsage,
   ManagerStatus,
   NodeConnections,
-  NodeUse,
-  TaskUse,
-  UsePoint,
+  NodeUsage,
+  TaskUsage,
+  UsagePoint,
 } from "../../../net/rpc/methods.ts";
-import type { Picture, PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
+import type {
+  Overview,
+  OverviewNode,
+  OverviewService,
+  OverviewTask,
+} from "../../specs/overview.ts";
 
 /** A manager's state, as seen by the manager that the console is connected to. */
 export type ManagerState = { nodeId: string; isLeader: boolean; isReachable: boolean };
@@ -22,7 +27,7 @@ export type ClusterState = {
 };
 
 /** Response of GET /shoal/v1/managers. */
-export type ManagersAnswer = {
+export type ManagersResponse = {
   managers: {
     nodeId: string;
     name: string;
@@ -36,7 +41,7 @@ export type ManagersAnswer = {
 };
 
 /** Response of GET /shoal/v1/net/use. */
-export type NetUse = {
+export type NetworkUsage = {
   networks: { id: string; name: string; subnet: string; addresses: number; free: number }[];
   nodes: NodeConnections[];
   /** Why connection counts are unavailable. */
@@ -47,14 +52,14 @@ export type NetUse = {
 type Changes<T> = Record<string, T | null>;
 /** The changes since the previous update. The first update contains everything. */
 export type Update = {
-  nodes?: Changes<PictureNode>;
-  services?: Changes<PictureService>;
-  tasks?: Changes<PictureTask>;
+  nodes?: Changes<OverviewNode>;
+  services?: Changes<OverviewService>;
+  tasks?: Changes<OverviewTask>;
   cluster?: ClusterState;
   /** Why the cluster is unreachable. Empty once it is reachable again. */
   failure?: string;
 };
-export type Parts = Omit<Picture, "index">;
+export type Parts = Omit<Overview, "index">;
 
 export type Action =
   | { do: "scale"; service: string; replicas: number }
@@ -64,10 +69,10 @@ export type Action =
   | { do: "availability"; node: string; to: "active" | "pause" | "drain" }
   | { do: "role"; node: string; to: "manager" | "worker" }
   | { do: "stack"; stack: string; revision: number }
-  | ({ do: "deploy"; stack: string; token: string } & StackWish);
+  | ({ do: "deploy"; stack: string; token: string } & StackForm);
 
 /** A Compose file and the variables to interpolate into it. */
-export type StackWish = { text: string; env: Record<string, string> };
+export type StackForm = { text: string; env: Record<string, string> };
 /** A stack's Compose file. Empty if the stack was deployed from several files. */
 export type StackFile = { text: string };
 /** `token` identifies exactly this plan. It is absent if the plan changes nothing. */
@@ -81,6 +86,11 @@ export type StackPlan = { lines: string[] };
 export type LogLine = { at: string; task: string; isError: boolean; text: string };
 
 /** The response of GET /shoal/v1/use, as forwarded to the browser. */
-export type UseOfAll = { nodes: NodeUse[] };
+export type ClusterUsage = { nodes: NodeUsage[] };
 /** Response of GET /shoal/v1/nodes/<id>/use or /tasks/<id>/use. `tasks` is present only for a node. */
-export type UseAnswer = { now?: HostUse; past: UsePoint[]; tasks?: TaskUse[]; problem?: string };
+export type UsageResponse = {
+  now?: HostUsage;
+  past: UsagePoint[];
+  tasks?: TaskUsage[];
+  problem?: string;
+};

@@ -6,14 +6,14 @@ import type { WSEvents } from "hono/ws";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { renderProblem } from "../../specs/request/problem.ts";
 import type { Access } from "../../specs/access.ts";
-import { act, parseAction, parseWish } from "./actions.ts";
+import { act, parseAction, parseStackForm } from "./actions.ts";
 import { loadAssets } from "./bundle.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { ConsoleDocument } from "./document.tsx";
 import { createGuard } from "./guard.ts";
 import { openLog } from "./log-lines.ts";
-import type { NodeUse } from "../../../net/rpc/methods.ts";
-import type { Update, UseOfAll } from "./messages.ts";
+import type { NodeUsage } from "../../../net/rpc/methods.ts";
+import type { Update, ClusterUsage } from "./messages.ts";
 import { openShell, type Shell } from "./shell.ts";
 import { deployPlanOf, fileOf, planOf, revisionsOf } from "./stacks.ts";
 import { createWatch } from "./watch.ts";
@@ -82,13 +82,13 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.get("/net/doctor", async (c) => c.json((await api.json("/shoal/v1/net/doctor")) as object));
   pages.get("/managers", async (c) => c.json((await api.json("/shoal/v1/managers")) as object));
   pages.get("/use", async (c) => {
-    const nodes = (await api.json("/shoal/v1/use")) as NodeUse[];
+    const nodes = (await api.json("/shoal/v1/use")) as NodeUsage[];
     // Drop the per-task usage: the hosts page does not need it, and there may be 10,000 tasks.
-    return c.json({ nodes: nodes.map((node) => ({ ...node, tasks: [] })) } satisfies UseOfAll);
+    return c.json({ nodes: nodes.map((node) => ({ ...node, tasks: [] })) } satisfies ClusterUsage);
   });
   pages.get("/use/services/:id", async (c) => {
     const id = encodeURIComponent(c.req.param("id"));
-    const nodes = (await api.json(`/shoal/v1/use?service=${id}`)) as NodeUse[];
+    const nodes = (await api.json(`/shoal/v1/use?service=${id}`)) as NodeUsage[];
     return c.json({ tasks: nodes.flatMap(({ tasks }) => tasks) });
   });
   pages.get("/use/:kind{nodes|tasks}/:id", async (c) => {
@@ -102,7 +102,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   });
   pages.get("/stacks/:name/file", async (c) => c.json(await fileOf(api, c.req.param("name"))));
   pages.post("/stacks/:name/plan", limit, async (c) => {
-    const wish = parseWish(await c.req.json().catch(() => undefined));
+    const wish = parseStackForm(await c.req.json().catch(() => undefined));
     return c.json(await deployPlanOf(api, c.req.param("name"), wish));
   });
   pages.get("/journal", async (c) => {

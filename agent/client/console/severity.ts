@@ -1,5 +1,5 @@
 /** Rates the health of nodes, services and tasks for the console and `shoal top`. Pure. */
-import type { PictureNode, PictureService, PictureTask } from "../../specs/overview.ts";
+import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 
 /** `bad`: not working. `warning`: working but degraded. */
 export type Severity = "bad" | "warning" | "good";
@@ -8,30 +8,30 @@ export type Severity = "bad" | "warning" | "good";
 export const STARTING_MS = 10_000;
 
 /** Returns the unreachable nodes by ID. Their tasks' last reported state may still be "running". */
-export function silentHosts(nodes: readonly PictureNode[]): Map<string, PictureNode> {
+export function unreachableHosts(nodes: readonly OverviewNode[]): Map<string, OverviewNode> {
   const silent = nodes.filter(({ state }) => state === "down" || state === "disconnected");
   return new Map(silent.map((node) => [node.id, node]));
 }
 
-export function taskSeverity({ state }: Pick<PictureTask, "state">): Severity {
+export function taskSeverity({ state }: Pick<OverviewTask, "state">): Severity {
   if (state === "running" || state === "complete") return "good";
   return state === "failed" || state === "rejected" ? "bad" : "warning";
 }
 
-export function serviceSeverity({ running, wanted, update }: PictureService): Severity {
+export function serviceSeverity({ running, wanted, update }: OverviewService): Severity {
   if (wanted > 0 && running === 0) return "bad";
   return running < wanted || update?.state.endsWith("paused") ? "warning" : "good";
 }
 
 /** Rates a node together with its tasks. A task that has only just begun to start is not a warning. */
 export function nodeSeverity(
-  node: PictureNode,
-  tasks: readonly PictureTask[],
+  node: OverviewNode,
+  tasks: readonly OverviewTask[],
   nowMs: number,
 ): Severity {
   if (node.state === "down") return "bad";
   const isOdd = node.state === "disconnected" || node.availability !== "active";
-  const needsLook = (task: PictureTask) => {
+  const needsLook = (task: OverviewTask) => {
     const severity = taskSeverity(task);
     return severity === "bad" || (severity === "warning" && nowMs - task.sinceMs >= STARTING_MS);
   };
@@ -39,7 +39,7 @@ export function nodeSeverity(
 }
 
 /** Describes a node's state, such as `ready` or `disconnected, drained`. */
-export function stateOf({ state, availability }: PictureNode): string {
+export function stateOf({ state, availability }: OverviewNode): string {
   return availability === "active"
     ? state
     : `${state}, ${availability === "drain" ? "drained" : "paused"}`;

@@ -1,8 +1,8 @@
 /** Converts responses of /shoal/v1/stacks for the console's pages. */
-import type { PlanAnswer, StackDetails } from "../../api/routes/stacks.ts";
+import type { PlanResponse, StackDetails } from "../../api/routes/stacks.ts";
 import { requestOf, rollbackPath } from "./actions.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
-import type { DeployPlan, StackFile, StackPlan, StackRevisions, StackWish } from "./messages.ts";
+import type { DeployPlan, StackFile, StackPlan, StackRevisions, StackForm } from "./messages.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
 const FIELDS_MAX = 20;
@@ -29,17 +29,17 @@ export async function revisionsOf(api: ClusterApi, name: string): Promise<StackR
 /** Returns the changes that a rollback to `revision` would make. @throws {ClusterError} */
 export async function planOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
   const path = `${rollbackPath(name, revision)}&plan=1`;
-  return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanAnswer) };
+  return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanResponse) };
 }
 
 /** Returns the changes that deploying a Compose file would make. @throws {ClusterError} also for an invalid file. */
 export async function deployPlanOf(
   api: ClusterApi,
   name: string,
-  wish: StackWish,
+  wish: StackForm,
 ): Promise<DeployPlan> {
   const path = `/shoal/v1/stacks/${encodeURIComponent(name)}/plan`;
-  const answer = (await api.json(path, { method: "POST", body: requestOf(wish) })) as PlanAnswer;
+  const answer = (await api.json(path, { method: "POST", body: requestOf(wish) })) as PlanResponse;
   return { lines: linesOf(answer), ...(answer.IsChange ? { token: answer.Token } : {}) };
 }
 
@@ -52,7 +52,7 @@ export async function fileOf(api: ClusterApi, name: string): Promise<StackFile> 
   return { text: more.length === 0 ? (only?.Text ?? "") : "" };
 }
 
-function linesOf({ Changes, Warnings }: PlanAnswer): string[] {
+function linesOf({ Changes, Warnings }: PlanResponse): string[] {
   const lines = Changes.filter(({ Action }) => Action !== "keep").map(
     ({ Action, Kind, Name, Effect, Fields = [] }) => {
       const fields = Fields.slice(0, FIELDS_MAX).map(

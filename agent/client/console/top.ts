@@ -3,12 +3,12 @@ import { stripVTControlCharacters, styleText } from "node:util";
 import { unreachable } from "../../../core/assert.ts";
 import { plainLine } from "../../host/plain-text.ts";
 import { summaryOf } from "./cluster-state.ts";
-import type { NodeUse, Use } from "../../../net/rpc/methods.ts";
-import type { PictureNode } from "../../specs/overview.ts";
+import type { NodeUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
+import type { OverviewNode } from "../../specs/overview.ts";
 import type { Action } from "./messages.ts";
-import { needsOf, type Seen } from "./alerts.ts";
+import { alertsOf, type ClusterSnapshot } from "./alerts.ts";
 import { nodeSeverity, serviceSeverity, type Severity, stateOf, taskSeverity } from "./severity.ts";
-import { percentText, rateText, sharesOf, sizeText, sumOf, type UseSeen } from "./usage.ts";
+import { percentText, rateText, sharesOf, sizeText, sumOf, type UsageIndex } from "./usage.ts";
 
 export const LISTS = ["alerts", "hosts", "services", "tasks"] as const;
 type List = (typeof LISTS)[number];
@@ -58,15 +58,20 @@ const OTHER_LINES = 6;
 const CELL_WIDTH_MAX = 40;
 
 /** Builds the rows of the current list. `uses` is absent until the hosts have reported their usage. */
-export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSeen): Row[] {
+export function rowsOf(
+  state: TopState,
+  seen: ClusterSnapshot,
+  nowMs: number,
+  uses?: UsageIndex,
+): Row[] {
   const { nodes, services, tasks } = seen;
   /** As in `docker stats`, 100% means one CPU. */
-  const cellsOf = (use: Use | undefined) =>
+  const cellsOf = (use: ResourceUsage | undefined) =>
     use ? [percentText(use.cpus), sizeText(use.memoryBytes)] : ["", ""];
   const nameOf = new Map(nodes.map(({ id, name }) => [id, name]));
   switch (state.list) {
     case "alerts":
-      return needsOf(seen, nowMs).map(({ severity, title, why, service, node, failedTask }) => ({
+      return alertsOf(seen, nowMs).map(({ severity, title, why, service, node, failedTask }) => ({
         severity,
         cells: [title, why],
         ...(service === undefined ? {} : { service }),
@@ -92,7 +97,7 @@ export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSee
       });
     }
     case "services": {
-      const usesOf = new Map<string, Use[]>();
+      const usesOf = new Map<string, ResourceUsage[]>();
       for (const { id, serviceId } of tasks) {
         const use = uses?.tasks.get(id);
         if (use) usesOf.set(serviceId, [...(usesOf.get(serviceId) ?? []), use]);
@@ -134,7 +139,7 @@ export function rowsOf(state: TopState, seen: Seen, nowMs: number, uses?: UseSee
 }
 
 /** Formats a host's usage as a share of its capacity. Missing data must not look like 0%. */
-function hostCells({ cpus, memoryBytes }: PictureNode, use: NodeUse | undefined): string[] {
+function hostCells({ cpus, memoryBytes }: OverviewNode, use: NodeUsage | undefined): string[] {
   if (!use) return ["", "", "", ""];
   if (!use.host) return ["no data", "", "", ""];
   const { cpu, memory } = sharesOf(use.host, cpus, memoryBytes);
@@ -155,7 +160,7 @@ function inOrder<T extends { name: string }>(objects: readonly T[]): T[] {
 export function renderTop(
   state: TopState,
   rows: readonly Row[],
-  seen: Seen,
+  seen: ClusterSnapshot,
   { failure, size }: { failure: string; size: Size },
 ): string[] {
   const room = Math.max(1, size.rows - OTHER_LINES);
@@ -193,14 +198,14 @@ export function renderTop(
   return [...lines.slice(0, size.rows - 1), cut(plainLine(last), size.columns)];
 }
 
-function emptyText(list: List, { cluster }: Seen): string {
+function emptyText(list: List, { cluster }: ClusterSnapshot): string {
   if (!cluster) return "Loading…";
   return list === "alerts" ? "No alerts" : "none";
 }
 
 /** Renders the summary and alerts without colours, for output that is not a terminal. */
-export function renderPlain(seen: Seen, nowMs: number): string {
-  const needs = needsOf(seen, nowMs).map(
+export function renderPlain(seen: ClusterSnapshot, nowMs: number): string {
+  const needs = alertsOf(seen, nowMs).map(
     ({ title, why }) => `${plainLine(title)}: ${plainLine(why)}`,
   );
   return stripVTControlCharacters(
@@ -227,7 +232,7 @@ export function pressKey(
   state: TopState,
   key: string,
   rows: readonly Row[],
-  seen: Seen,
+  seen: ClusterSnapshot,
 ): { state: TopState; effect?: Effect } {
   const idle: TopState = {
     list: state.list,
@@ -258,7 +263,7 @@ function pressOn(
   idle: TopState,
   key: string,
   row: Row,
-  seen: Seen,
+  seen: ClusterSnapshot,
 ): { state: TopState; effect?: Effect } {
   const { service: serviceId, node: nodeId, task, container } = row;
   const service = seen.services.find(({ id }) => id === serviceId);

@@ -1,13 +1,13 @@
 /** Indexes and formats resource usage for the console and `shoal top`. Pure. */
-import type { NodeUse, TaskUse, Use } from "../../../net/rpc/methods.ts";
+import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
 import type { ClusterState } from "./messages.ts";
 
-export type UseSeen = {
-  nodes: ReadonlyMap<string, NodeUse>;
-  tasks: ReadonlyMap<string, TaskUse>;
+export type UsageIndex = {
+  nodes: ReadonlyMap<string, NodeUsage>;
+  tasks: ReadonlyMap<string, TaskUsage>;
 };
 
-export function useSeen(nodes: readonly NodeUse[]): UseSeen {
+export function indexUsage(nodes: readonly NodeUsage[]): UsageIndex {
   return {
     nodes: new Map(nodes.map((node) => [node.nodeId, node])),
     tasks: new Map(nodes.flatMap(({ tasks }) => tasks.map((task) => [task.taskId, task] as const))),
@@ -30,7 +30,7 @@ export function sizeText(bytes: number): string {
 }
 
 /** Formats a task's usage. As in `docker stats`, CPU usage can exceed 100%. */
-export function taskUseText({ cpus, memoryBytes }: Use): string {
+export function taskUsageText({ cpus, memoryBytes }: ResourceUsage): string {
   return `${percentText(cpus)} CPU, ${sizeText(memoryBytes)}`;
 }
 
@@ -40,7 +40,7 @@ export function rateText(bytesPerS: number | undefined): string {
 
 /** Returns CPU and memory usage as fractions of the host's capacity. */
 export function sharesOf(
-  use: Use,
+  use: ResourceUsage,
   cpus: number,
   memoryBytes: number,
 ): { cpu: number; memory: number } {
@@ -52,7 +52,7 @@ export function sharesOf(
 }
 
 /** Sums the usage of `count` tasks. Returns undefined if any is missing, since a partial sum would mislead. */
-export function sumOf(uses: readonly Use[], count: number): Use | undefined {
+export function sumOf(uses: readonly ResourceUsage[], count: number): ResourceUsage | undefined {
   if (uses.length === 0 || uses.length < count) return undefined;
   return {
     cpus: uses.reduce((sum, { cpus }) => sum + cpus, 0),
@@ -64,7 +64,7 @@ export function sumOf(uses: readonly Use[], count: number): Use | undefined {
 const FULL = { disk: 0.9, memory: 0.95 } as const;
 
 /** Finds nearly full hosts. Shares are rounded to whole percent, so that tiny changes send no update. */
-export function fullHosts(nodes: readonly NodeUse[]): NonNullable<ClusterState["full"]> {
+export function fullHosts(nodes: readonly NodeUsage[]): NonNullable<ClusterState["full"]> {
   return nodes.flatMap(({ nodeId, host }) => {
     const { space, memoryBytes = 0, memoryLimitBytes = 0 } = host ?? {};
     const shares = {

@@ -1,7 +1,7 @@
 /** Polls the cluster once per second while any page is subscribed, and sends the subscribers the changes. */
 import { ClusterError } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
-import type { NodeUse } from "../../../net/rpc/methods.ts";
+import type { NodeUsage } from "../../../net/rpc/methods.ts";
 import type { ClusterState, Parts, Update } from "./messages.ts";
 import { fullHosts } from "./usage.ts";
 
@@ -33,7 +33,7 @@ export function createWatch(api: ClusterApi): Watch {
     if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
     fullAtMs = performance.now();
     try {
-      full = fullHosts((await api.json("/shoal/v1/use")) as NodeUse[]);
+      full = fullHosts((await api.json("/shoal/v1/use")) as NodeUsage[]);
     } catch (error) {
       // Older managers lack this route. Any other failure is reported by the overview request.
       if (!(error instanceof ClusterError)) throw error;

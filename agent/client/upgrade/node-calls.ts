@@ -6,9 +6,9 @@ import type http from "node:http";
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { parseJson } from "../../../core/parse-json.ts";
-import type { ProgramReport } from "../../upgrade/host-upgrade.ts";
+import type { BinaryReport } from "../../upgrade/host-upgrade.ts";
 
-const ANSWER_BYTES_MAX = 65_536;
+const RESPONSE_BYTES_MAX = 65_536;
 
 export type NodeCall = {
   method: "GET" | "POST";
@@ -27,8 +27,8 @@ function findTooOld(message: string): "here" | "leader" | "node" | undefined {
 }
 
 /** The node rejected the request. Other errors may be connection failures and can be retried. */
-export class NodeRefusal extends Error {
-  override name = "NodeRefusal";
+export class NodeRejectedError extends Error {
+  override name = "NodeRejectedError";
   readonly tooOld: ReturnType<typeof findTooOld>;
 
   constructor(message: string) {
@@ -38,9 +38,9 @@ export class NodeRefusal extends Error {
 }
 
 export type NodeCalls = {
-  /** Returns the parsed response. @throws {NodeRefusal} @throws {ClusterError} unavailable if a retry may help. */
+  /** Returns the parsed response. @throws {NodeRejectedError} @throws {ClusterError} unavailable if a retry may help. */
   call(nodeId: string, call: NodeCall): Promise<unknown>;
-  report(nodeId: string, patch?: string): Promise<ProgramReport>;
+  report(nodeId: string, patch?: string): Promise<BinaryReport>;
   close(): void;
 };
 
@@ -67,7 +67,7 @@ export function createNodeCalls(api: { openConnection(): Connection }): NodeCall
     const answer = parseJson(text);
     if (status < 300) return answer;
     const message = messageOf(answer) ?? `status ${status}`;
-    const refusal = new NodeRefusal(message);
+    const refusal = new NodeRejectedError(message);
     if (status === 503 && refusal.tooOld === undefined)
       throw new ClusterError("unavailable", message);
     throw refusal;
@@ -81,7 +81,7 @@ export function createNodeCalls(api: { openConnection(): Connection }): NodeCall
         method: "GET",
         path,
         timeoutMs: REPORT_TIMEOUT_MS,
-      })) as ProgramReport;
+      })) as BinaryReport;
     },
     close: () => {
       for (const connection of connections.values()) connection.close();
@@ -108,7 +108,7 @@ function request(
       let text = "";
       answer.on("data", (bytes: Buffer) => {
         text += bytes.toString();
-        if (text.length > ANSWER_BYTES_MAX) asked.destroy(new Error("The response is too large"));
+        if (text.length > RESPONSE_BYTES_MAX) asked.destroy(new Error("The response is too large"));
       });
       answer.on("end", () => {
         clearTimeout(timer);

@@ -5,8 +5,8 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { sha256 } from "../../blobs/store.ts";
 import { pushBlob } from "../../blobs/transfer.ts";
-import type { Exchange, ProgramReport } from "../../upgrade/host-upgrade.ts";
-import { type NodeCalls, NodeRefusal } from "./node-calls.ts";
+import type { ActivateRequest, BinaryReport } from "../../upgrade/host-upgrade.ts";
+import { type NodeCalls, NodeRejectedError } from "./node-calls.ts";
 import { makePatch } from "../../upgrade/patch.ts";
 
 const PART_TIMEOUT_MS = 60_000;
@@ -14,27 +14,27 @@ const PART_TIMEOUT_MS = 60_000;
 const BROKEN_MS_MAX = 15 * 60_000;
 const RETRY_MS = { min: 500, max: 15_000 };
 
-export type Program = { bytes: Uint8Array; sha256: string };
+export type BinaryFile = { bytes: Uint8Array; sha256: string };
 type Patch = { id: string; bytes: Uint8Array; base?: string };
 
-export type Carrier = {
+export type Uploader = {
   /**
    * Resolves when the upload is complete, with the fields of the activation request.
-   * @throws {ClusterError} unavailable if the link stays down too long. @throws {NodeRefusal}
+   * @throws {ClusterError} unavailable if the link stays down too long. @throws {NodeRejectedError}
    */
-  carry(
+  upload(
     nodeId: string,
-    report: ProgramReport,
+    report: BinaryReport,
     onProgress: (received: number, total: number) => void,
-  ): Promise<Pick<Exchange, "id" | "sha256" | "base">>;
+  ): Promise<Pick<ActivateRequest, "id" | "sha256" | "base">>;
 };
 
 /** `known` is a binary that nodes may be running, used as the patch base. It is read on first use. */
-export function createCarrier(
+export function createUploader(
   calls: NodeCalls,
-  program: Program,
+  program: BinaryFile,
   known: { sha256: string; read(): Promise<Uint8Array> },
-): Carrier {
+): Uploader {
   const patches = new Map<string, Promise<Patch>>();
   const patchFor = (base: string): Promise<Patch> => {
     const isKnown = base === known.sha256;
@@ -59,7 +59,7 @@ export function createCarrier(
   };
 
   return {
-    carry: async (nodeId, report, onProgress) => {
+    upload: async (nodeId, report, onProgress) => {
       const patch = await patchFor(report.sha256);
       const { bytes } = patch;
       const { received: offset } = await calls.report(nodeId, patch.id);
@@ -89,5 +89,7 @@ export function createCarrier(
 function receivedOf(answer: unknown): number {
   const received = (answer as { received?: unknown } | undefined)?.received;
   if (typeof received === "number") return received;
-  throw new NodeRefusal("the node did not report how many bytes of the binary it has received");
+  throw new NodeRejectedError(
+    "the node did not report how many bytes of the binary it has received",
+  );
 }

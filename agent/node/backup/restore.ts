@@ -12,7 +12,7 @@
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
-import { chooseNodePlace } from "../../../core/allocator/node-index.ts";
+import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
 import { trustedRoots } from "../../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex, type UnixMs } from "../../../core/ids.ts";
@@ -97,7 +97,7 @@ export async function restoreCluster(input: {
     status: { state: "unknown", message: "", addr: addresses.advertise.host },
     role: "manager",
     managerAddr: `${addresses.advertise.host}:${addresses.advertise.port}`,
-    ...chooseNodePlace(rows),
+    ...chooseMeshIdentity(rows),
     dataPathAddr: addresses.dataPath,
   });
   return {

@@ -39,7 +39,7 @@ export type CertificateStatus = {
   failureCount: number;
 };
 
-export type CertificateKeeper = {
+export type CertificateRenewer = {
   /**
    * Gets a new key and certificate, starts using them, and returns the certificate's role.
    * @throws {ClusterError} the managers' error.
@@ -54,7 +54,7 @@ export type CertificateKeeper = {
   status(): CertificateStatus | undefined;
 };
 
-export type CertificatePorts = {
+export type CertificateDeps = {
   /** Returns undefined while the node is in no cluster or is stopping. */
   tls: () => TlsIdentity | undefined;
   ask: (
@@ -72,7 +72,7 @@ export type CertificatePorts = {
   random: Random;
 };
 
-export function createCertificateKeeper(ports: CertificatePorts): CertificateKeeper {
+export function createCertificateRenewer(ports: CertificateDeps): CertificateRenewer {
   const { log, random } = ports;
   let timer: Timer | undefined;
   let wantedCa: NodeSettings | undefined;

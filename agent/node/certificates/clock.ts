@@ -32,10 +32,10 @@ const PROOF_PAUSE_MS_MIN = 1_000;
 const PROOF_PAUSE_MS_MAX = 60_000;
 const PROOF_TIMEOUT_MS = 10_000;
 /** Interval between checks for a step of the host's clock. */
-const LOOK_MS = 10_000;
+const CHECK_PERIOD_MS = 10_000;
 /** The smallest jump that counts as a step. NTP slewing stays below it between two checks. */
 const SET_MS_MIN = 5_000;
-const KEEP_EVERY_MS = 3_600_000;
+const PERSIST_PERIOD_MS = 3_600_000;
 const AGREE_PAUSE_MS_MIN = 60_000;
 const AGREE_PAUSE_MS_MAX = 3_600_000;
 const AGREE_TIMEOUT_MS = 5_000;
@@ -58,7 +58,7 @@ export type NodeClock = {
   stop(): void;
 };
 
-export type ClockPorts = {
+export type ClockDeps = {
   dataDir: string;
   /** Returns undefined while the node is in no cluster. */
   tls(): TlsIdentity | undefined;
@@ -70,10 +70,10 @@ export type ClockPorts = {
   onSet(): void;
   log: Logger;
   /** @default LOOK_MS */
-  lookMs?: number;
+  checkPeriodMs?: number;
 };
 
-export function createNodeClock(ports: ClockPorts): NodeClock {
+export function createNodeClock(ports: ClockDeps): NodeClock {
   const { log } = ports;
   const time = createTimeEstimate(ports);
   const { nowMs, isAlone, change, believe, keep } = time;
@@ -162,7 +162,7 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
       isLooking = false;
     });
     looking.catch(crash);
-  }, ports.lookMs ?? LOOK_MS);
+  }, ports.checkPeriodMs ?? CHECK_PERIOD_MS);
 
   return {
     error: time.error,
@@ -178,7 +178,7 @@ export function createNodeClock(ports: ClockPorts): NodeClock {
 }
 
 /** Holds the correction of the host's clock and the last confirmed time, which is stored in `pki/last-time`. */
-function createTimeEstimate(ports: ClockPorts) {
+function createTimeEstimate(ports: ClockDeps) {
   const { log } = ports;
   const path = join(pkiPaths(ports.dataDir).dir, "last-time");
   let error: ClockError | undefined;
@@ -210,7 +210,7 @@ function createTimeEstimate(ports: ClockPorts) {
   const keep = (isLast = false) => {
     if (!ports.tls() || !(isHeard || isAlone()) || error?.isGuess) return;
     if (!isLast && performance.now() < keepAtMs) return;
-    keepAtMs = performance.now() + KEEP_EVERY_MS;
+    keepAtMs = performance.now() + PERSIST_PERIOD_MS;
     floorMs = nowMs();
     try {
       writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);

@@ -6,7 +6,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import {
   type CertificateAuthority,
-  CERTIFICATE_LIFE_MS_MIN,
+  CERTIFICATE_LIFETIME_MS_MIN,
   createKeyAndCsr,
   issueCertificate,
 } from "../../../net/pki/issue.ts";
@@ -19,10 +19,10 @@ const TIMEOUT_MS = 5_000;
 const CLUSTER_ID = "trial";
 
 /** @throws {ClusterError} invalid-argument if nodes would not trust certificates of this CA. */
-export async function proveRoot(ca: CertificateAuthority): Promise<void> {
+export async function verifyRootCa(ca: CertificateAuthority): Promise<void> {
   const identity = async (role: NodeRole): Promise<TlsIdentity> => {
     const { keyPem, csrPem } = await createKeyAndCsr();
-    const life = { lifetimeMs: CERTIFICATE_LIFE_MS_MIN, nowMs: Date.now() };
+    const life = { lifetimeMs: CERTIFICATE_LIFETIME_MS_MIN, nowMs: Date.now() };
     const holder = { nodeId: `trial-${role}`, role, clusterId: CLUSTER_ID };
     const certificatePem = await issueCertificate({ ca, csrPem, ...holder, ...life });
     return { certificatePem, keyPem, caCertificatePem: ca.certificatePem };

@@ -21,16 +21,16 @@ import type { PoolOptions, RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcServerOptions } from "../../../net/rpc/server.ts";
 import type { Logger } from "../../host/logger.ts";
 import { type AskManagers, createAskManagers } from "../../manager/ask-managers.ts";
-import type { DataKeyKeeper, DataKeyPorts } from "../../manager/data-key-controller.ts";
+import type { DataKeyController, DataKeyDeps } from "../../manager/data-key-controller.ts";
 import type { DiskWatch } from "../../manager/disk-space.ts";
 import type { ManagerRpc } from "../../manager/manager-handlers.ts";
 import type { Manager, ManagerOptions } from "../../manager/manager.ts";
 import type { SignCertificate } from "../../sealing/certificate-signer.ts";
-import type { CertificateKeeper, CertificatePorts } from "../certificates/certificate.ts";
-import type { Beside, Identity, ManagerPort, Member, NodeState } from "./state.ts";
+import type { CertificateRenewer, CertificateDeps } from "../certificates/certificate.ts";
+import type { ManagerServices, Identity, ManagerServer, Member, NodeState } from "./state.ts";
 
 /** The node's mutable lifecycle state. */
-export type LifeNow = {
+export type LifecycleState = {
   state: NodeState;
   /** An init, join or restore is in progress. */
   isEntering: boolean;
@@ -42,8 +42,8 @@ export type LifeNow = {
   stateRebuiltAtMs: number;
 };
 
-export type LifeCore = {
-  readonly now: LifeNow;
+export type LifecycleCore = {
+  readonly now: LifecycleState;
   /** Runs the step after all earlier steps have succeeded or failed. */
   exclusive<T>(step: () => Promise<T>): Promise<T>;
   /** Sends a request to the cluster's managers. */
@@ -52,17 +52,17 @@ export type LifeCore = {
   readonly random: Random;
 };
 
-export type Life = LifeCore & { readonly ports: LifePorts };
+export type Lifecycle = LifecycleCore & { readonly deps: LifecycleDeps };
 
-export type LifePorts = {
+export type LifecycleDeps = {
   files: NodeFiles;
   /** The highest feature level that this binary supports, and how to read the cluster's (core/store/levels.ts). */
   levels: { max: number; of(view: ClusterView): number };
   readCertificate(tls: TlsIdentity): { role: NodeRole; notAfterMs: UnixMs };
-  keepCertificate(ports: CertificatePorts): CertificateKeeper;
+  createCertificateRenewer(ports: CertificateDeps): CertificateRenewer;
   sign: SignCertificate;
   /** Absent in the simulator, which encrypts nothing. */
-  keepDataKeys?(ports: Omit<DataKeyPorts, "vault">): DataKeyKeeper;
+  createDataKeyController?(ports: Omit<DataKeyDeps, "vault">): DataKeyController;
   createPool(options: PoolOptions): RpcPool;
   /** Connects to a manager for the node's session. */
   connect(member: Member, addr: string): Promise<RpcConnection>;
@@ -71,10 +71,14 @@ export type LifePorts = {
   onAssignments(message: AssignmentsMessage): void;
   startThreads(member: Member, options: ThreadsOptions): Promise<ManagerThreads>;
   /** Creates the manager's RPC handlers. */
-  serve(life: Life, member: Member, manager: Manager): ManagerRpc;
-  startBeside(life: Life, member: Member, parts: { manager: Manager; rpc: ManagerRpc }): Beside;
+  serve(life: Lifecycle, member: Member, manager: Manager): ManagerRpc;
+  startServices(
+    life: Lifecycle,
+    member: Member,
+    parts: { manager: Manager; rpc: ManagerRpc },
+  ): ManagerServices;
   /** Opens the manager's RPC port. @throws {ClusterError} unavailable if that fails. */
-  listen(member: Member, options: ListenOptions): Promise<ManagerPort & { close(): unknown }>;
+  listen(member: Member, options: ListenOptions): Promise<ManagerServer & { close(): unknown }>;
 };
 
 /** Operations on the node's files. Each is complete when the call returns. */
@@ -84,7 +88,7 @@ export type NodeFiles = {
   /** Deletes the Raft log and state left from an earlier time as manager. */
   removeManagerState(): void;
   /** Deletes everything that a worker must not have (demote.ts). */
-  ceaseManaging(member: Member): void;
+  removeManagerData(member: Member): void;
   /** This and the next two methods are the steps of manager/rebuild.ts. */
   isRebuildPending(): boolean;
   putLogAside(): void;
@@ -99,10 +103,10 @@ export type ThreadsOptions = ManagerStart &
     | "nodeId"
     | "random"
     | "sendRaft"
-    | "isOutcast"
+    | "isEvicted"
     | "lastKnownAddr"
     | "namedManagers"
-    | "onStranger"
+    | "onUnknownPeer"
     | "forwardProposal"
     | "onStateOutput"
     | "onStatus"
@@ -114,11 +118,14 @@ export type ManagerThreads = {
   stop(): Promise<void>;
 };
 export type ListenOptions = Required<
-  Pick<RpcServerOptions, "handlers" | "notes" | "admit" | "onConnection" | "onLine">
+  Pick<RpcServerOptions, "handlers" | "notes" | "admit" | "onConnection" | "onStream">
 >;
 
-export function createLifeCore({ log, random }: Pick<LifeCore, "log" | "random">): LifeCore {
-  const now: LifeNow = {
+export function createLifecycleCore({
+  log,
+  random,
+}: Pick<LifecycleCore, "log" | "random">): LifecycleCore {
+  const now: LifecycleState = {
     state: { type: "out" },
     isEntering: false,
     isStopping: false,
@@ -143,7 +150,11 @@ export function createLifeCore({ log, random }: Pick<LifeCore, "log" | "random">
 }
 
 /** Saves the identity, then adopts it. Does nothing if the node has left the cluster meanwhile. */
-export function updateIdentity({ now, ports }: Life, member: Member, identity: Identity): void {
+export function updateIdentity(
+  { now, deps: ports }: Lifecycle,
+  member: Member,
+  identity: Identity,
+): void {
   if (now.state !== member) return;
   ports.files.saveIdentity(identity);
   member.identity = identity;
@@ -153,16 +164,20 @@ export function updateIdentity({ now, ports }: Life, member: Member, identity: I
  * Adopts the identity immediately and saves it best effort, with retries. A full disk must not stop the node, and this
  * information can be learned again after a restart.
  */
-export function noteIdentity(life: Life, member: Member, identity: Identity): void {
+export function updateIdentityBestEffort(
+  life: Lifecycle,
+  member: Member,
+  identity: Identity,
+): void {
   if (life.now.state !== member) return;
   member.identity = identity;
   try {
-    life.ports.files.saveIdentity(identity);
+    life.deps.files.saveIdentity(identity);
   } catch (error) {
     if (!isSystemError(error)) throw error;
     life.log.warn({ err: error.message }, "Failed to write node.json; will retry");
     const again = () => {
-      if (member.identity === identity) noteIdentity(life, member, identity);
+      if (member.identity === identity) updateIdentityBestEffort(life, member, identity);
     };
     setTimeout(again, SAVE_RETRY_MS).unref();
   }
@@ -170,15 +185,15 @@ export function noteIdentity(life: Life, member: Member, identity: Identity): vo
 const SAVE_RETRY_MS = 2_000;
 
 /** Stores the current manager addresses, which the node uses to reconnect. */
-export function keepManagers(life: Life, member: Member, managers: ManagerAddress[]): void {
+export function storeManagers(life: Lifecycle, member: Member, managers: ManagerAddress[]): void {
   const { identity } = member;
   if (managers.length === 0 || isDeepStrictEqual(identity.managers, managers)) return;
-  noteIdentity(life, member, { ...identity, managers });
+  updateIdentityBestEffort(life, member, { ...identity, managers });
 }
 
 /** Stores the Raft members as the leader last listed them. */
-export function keepNamed(life: Life, member: Member, named: NamedManagers): void {
+export function storeRaftMembers(life: Lifecycle, member: Member, named: NamedManagers): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
-  noteIdentity(life, member, { ...member.identity, named });
+  updateIdentityBestEffort(life, member, { ...member.identity, named });
   if (member.duty.type === "manager") member.duty.parts.manager.managersNamed();
 }

@@ -17,7 +17,7 @@ export function removeManagerState(dataDir: string): void {
 }
 
 /** Deletes all manager data. `reseal` rewrites the node's private files once the lock is dropped. */
-export function ceaseManaging(
+export function removeManagerData(
   dataDir: string,
   { vault, lock, reseal }: { vault: Vault; lock: NodeLock; reseal(): void },
 ): void {

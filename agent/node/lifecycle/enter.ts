@@ -11,8 +11,8 @@ import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import { formatHostPort, type NodeAddresses } from "../../host/address.ts";
 import { removeIdentity } from "../../host/identity.ts";
 import type { Manager } from "../../manager/manager.ts";
-import type { Life, ManagerStart } from "./context.ts";
-import type { LocalParts } from "../local/components.ts";
+import type { Lifecycle, ManagerStart } from "./context.ts";
+import type { LocalComponents } from "../local/components.ts";
 import { startManaging } from "./managing.ts";
 import { becomeMember, endMembership } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
@@ -37,16 +37,20 @@ export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
 };
 
 /** Runs the sequence. @throws {ClusterError} if a step fails, after rolling everything back. */
-export async function enterCluster(life: Life, host: NodeHost, recipe: Recipe): Promise<Member> {
+export async function enterCluster(
+  life: Lifecycle,
+  host: NodeHost,
+  recipe: Recipe,
+): Promise<Member> {
   life.now.isEntering = true;
   try {
     await using made = new AsyncDisposableStack();
-    await host.options.formation?.giveWay();
+    await host.options.bootstrap?.releasePort();
     made.defer(() => forgetCluster(life, host));
     const local = await host.startLocal();
     made.defer(() => wipe(life, local));
     const { role, tls, nodeId, clusterId, managers } = await recipe.certify();
-    life.ports.files.saveCertificate(tls, role);
+    life.deps.files.saveCertificate(tls, role);
     const prepared = recipe.prepare?.();
     const { listen, advertise, dataPath } = recipe.addresses;
     const identity: Identity = {
@@ -58,7 +62,7 @@ export async function enterCluster(life: Life, host: NodeHost, recipe: Recipe): 
       managers,
       ...prepared,
     };
-    life.ports.files.saveIdentity(identity);
+    life.deps.files.saveIdentity(identity);
     const member = becomeMember(life, { identity, tls: host.clock.begin(tls), local });
     made.defer(() => endMembership(life, member));
     if (role === "manager") {
@@ -73,7 +77,7 @@ export async function enterCluster(life: Life, host: NodeHost, recipe: Recipe): 
 }
 
 /** Stops the local components and removes the cluster's containers, networks and kernel state from this host. */
-export async function wipe({ log }: Life, local: LocalParts): Promise<void> {
+export async function wipe({ log }: Lifecycle, local: LocalComponents): Promise<void> {
   await local
     .stop(true)
     .catch((error: unknown) =>
@@ -85,7 +89,7 @@ export async function wipe({ log }: Life, local: LocalParts): Promise<void> {
 }
 
 /** Resets the node to "not in a cluster" and deletes its identity and keys. */
-export function forgetCluster({ now }: Life, { dataDir, vault, lock }: NodeHost): void {
+export function forgetCluster({ now }: Lifecycle, { dataDir, vault, lock }: NodeHost): void {
   now.state = { type: "out" };
   now.trouble = undefined;
   removePki(dataDir);

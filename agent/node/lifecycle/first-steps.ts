@@ -4,13 +4,13 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Manager } from "../../manager/manager.ts";
-import { type Life, updateIdentity } from "./context.ts";
+import { type Lifecycle, updateIdentity } from "./context.ts";
 import type { Member } from "./state.ts";
 
 const LEADER_TIMEOUT_MS = 10_000;
 
 /** Resolves once this manager is the leader. @throws {ClusterError} after LEADER_TIMEOUT_MS. */
-export async function waitToLead(manager: Manager): Promise<void> {
+export async function waitForLeadership(manager: Manager): Promise<void> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
   while (!manager.status().isLeader) {
     if (performance.now() > deadlineMs) {
@@ -22,19 +22,23 @@ export async function waitToLead(manager: Manager): Promise<void> {
 }
 
 /** Proposes the initial cluster objects, unless they already exist. */
-export async function finishInit(life: Life, member: Member, manager: Manager): Promise<void> {
+export async function finishInit(life: Lifecycle, member: Member, manager: Manager): Promise<void> {
   const { pendingInit } = member.identity;
   if (!pendingInit) return;
-  await waitToLead(manager);
+  await waitForLeadership(manager);
   if (!manager.readLocal((view) => view.cluster())) await manager.proposeRaw(pendingInit);
   const { pendingInit: _, ...identity } = member.identity;
   updateIdentity(life, member, identity);
 }
 
 /** Completes `--force-new-cluster` by demoting the other managers' nodes to workers. */
-export async function finishForce(life: Life, member: Member, manager: Manager): Promise<void> {
+export async function finishForce(
+  life: Lifecycle,
+  member: Member,
+  manager: Manager,
+): Promise<void> {
   const { nodeId, advertiseAddr, dataPathAddr } = member.identity;
-  await waitToLead(manager);
+  await waitForLeadership(manager);
   const nodes = manager.readLocal((view) => view.nodes());
   const others = nodes.filter((node) => node.id !== nodeId && node.role === "manager");
   await manager.propose([

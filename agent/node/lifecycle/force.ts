@@ -6,17 +6,17 @@
  */
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
-import { takeLogBack } from "../../manager/rebuild.ts";
+import { restoreLog } from "../../manager/rebuild.ts";
 import { loadStorageKey } from "../../sealing/storage-key.ts";
 import { finishForce } from "./first-steps.ts";
-import { type Life, updateIdentity } from "./context.ts";
+import { type Lifecycle, updateIdentity } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import type { NodeHost } from "./node-host.ts";
 import { withAddress } from "./own-address.ts";
 import type { InitRequest } from "./node-api.ts";
 import { rebuild } from "./rebuilding.ts";
 import { writeLogFromState } from "../backup/restore.ts";
-import { type Identity, type ManagerParts, type Member, otherManagers } from "./state.ts";
+import { type Identity, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 /** Maximum number of evicted managers to remember; more than any cluster has. */
 const FORMER_MANAGERS_MAX = 100;
@@ -25,9 +25,9 @@ const OTHERS_ASK_MS = 3_000;
 
 /** Forces a new cluster on a running manager, and returns its node ID. */
 export async function forceNewCluster(
-  life: Life,
+  life: Lifecycle,
   member: Member,
-  { manager }: ManagerParts,
+  { manager }: ManagerComponents,
   request: InitRequest,
 ): Promise<NodeId> {
   const { members } = manager.status();
@@ -62,7 +62,7 @@ export async function forceNewCluster(
  * log, or else state.db. Returns the node ID.
  */
 export async function forceDamaged(
-  life: Life,
+  life: Lifecycle,
   host: NodeHost,
   member: Member,
   request: InitRequest,
@@ -81,7 +81,7 @@ export async function forceDamaged(
   }
   const former = others.map(({ nodeId }) => nodeId);
   const forced = forcedIdentity(before, request, former);
-  takeLogBack(host.dataDir);
+  restoreLog(host.dataDir);
   updateIdentity(life, member, forced);
   try {
     const { manager } = await startDamaged(life, host, member);
@@ -89,7 +89,7 @@ export async function forceDamaged(
   } catch (error) {
     await stopManaging(member);
     updateIdentity(life, member, before);
-    life.ports.files.putLogAside();
+    life.deps.files.putLogAside();
     rebuild(life, member);
     throw new ClusterError(
       "failed-precondition",
@@ -102,7 +102,11 @@ export async function forceDamaged(
   return before.nodeId;
 }
 
-async function startDamaged(life: Life, host: NodeHost, member: Member): Promise<ManagerParts> {
+async function startDamaged(
+  life: Lifecycle,
+  host: NodeHost,
+  member: Member,
+): Promise<ManagerComponents> {
   const { log } = life;
   try {
     return await startManaging(life, member, forcedStart(member));

@@ -2,17 +2,17 @@
 import { join } from "node:path";
 import type { NodeId } from "../../../core/ids.ts";
 import { chooseAddresses, formatHostPort, localAddresses, orNothing } from "../../host/address.ts";
-import { refuseFirewall } from "../../engine/firewall.ts";
+import { checkEngineFirewall } from "../../engine/firewall.ts";
 import type { Manager } from "../../manager/manager.ts";
-import { sealFounding, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
+import { sealInitialProposal, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
 import { loadStorageKey } from "../../sealing/storage-key.ts";
 import { decodeBackup } from "../backup/backup.ts";
 import { enterCluster } from "./enter.ts";
-import { finishInit, waitToLead } from "./first-steps.ts";
-import { foundCluster } from "./initial-objects.ts";
-import type { Life } from "./context.ts";
+import { finishInit, waitForLeadership } from "./first-steps.ts";
+import { buildInitialCluster } from "./initial-objects.ts";
+import type { Lifecycle } from "./context.ts";
 import { stayInRaft } from "./managing.ts";
-import { takePart } from "./member.ts";
+import { startMemberSession } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { InitRequest, RestoreRequest, RestoreResult } from "./node-api.ts";
 import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
@@ -20,16 +20,16 @@ import { type Member, managerOf } from "./state.ts";
 
 /** Initializes a cluster and returns the node ID. @throws {ClusterError} see `foundCluster` and `enterCluster`. */
 export async function initCluster(
-  life: Life,
+  life: Lifecycle,
   host: NodeHost,
   request: InitRequest,
 ): Promise<NodeId> {
   const { log, random } = life;
   const addresses = chooseAddresses(request);
-  await refuseFirewall(host.options.engineSocket);
+  await checkEngineFirewall(host.options.engineSocket);
   const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
   const nowMs = Date.now();
-  const founded = await foundCluster({ request, addresses, hostAddresses, nowMs, random });
+  const founded = await buildInitialCluster({ request, addresses, hostAddresses, nowMs, random });
   const { nodeId, clusterId, tls } = founded;
   const addr = formatHostPort(addresses.advertise);
   const member = await enterCluster(life, host, {
@@ -37,7 +37,7 @@ export async function initCluster(
     certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
     prepare: () => {
       host.vault.make(Date.now());
-      return { pendingInit: sealFounding(host.vault, founded.proposal) };
+      return { pendingInit: sealInitialProposal(host.vault, founded.proposal) };
     },
     start: { bootstrap: { addr } },
     begin: async (entered, manager) => {
@@ -46,14 +46,14 @@ export async function initCluster(
     },
   });
   stayInRaft(life, member);
-  takePart(life, member);
+  startMemberSession(life, member);
   log.info({ node: nodeId, cluster: clusterId }, "Cluster initialized");
   return nodeId;
 }
 
 /** @throws {ClusterError} see `decodeBackup`, `restoreCluster` and `enterCluster`. */
 export async function restoreFromBackup(
-  life: Life,
+  life: Lifecycle,
   host: NodeHost,
   request: RestoreRequest,
 ): Promise<RestoreResult> {
@@ -76,17 +76,17 @@ export async function restoreFromBackup(
     prepare: () => {
       vault.learn(backup.dataKeys);
       if (vault.keys().length === 0) vault.make(Date.now());
-      life.ports.files.removeManagerState();
+      life.deps.files.removeManagerState();
       writeRestoredLog(join(dataDir, "raft"), addr, restored, loadStorageKey(dataDir, lock.files));
       return {};
     },
     begin: async (entered, manager) => {
-      await waitToLead(manager);
+      await waitForLeadership(manager);
       lockAtOnce(host, entered, manager);
     },
   });
   stayInRaft(life, member);
-  takePart(life, member);
+  startMemberSession(life, member);
   log.warn(
     { node: nodeId, cluster: clusterId, index },
     "Cluster restored from a backup: this node is its only manager",

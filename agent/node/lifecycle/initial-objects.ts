@@ -33,20 +33,25 @@ const PREDEFINED = [
   { name: "none", driver: "null" },
 ] as const;
 
-export type Founded = { nodeId: string; clusterId: string; tls: TlsIdentity; proposal: Proposal };
+export type InitialCluster = {
+  nodeId: string;
+  clusterId: string;
+  tls: TlsIdentity;
+  proposal: Proposal;
+};
 
 /**
  * Builds the first proposal of a new cluster, without side effects.
  * @throws {ClusterError} invalid-argument, with Docker's messages; failed-precondition if the clock was never set.
  */
-export async function foundCluster(input: {
+export async function buildInitialCluster(input: {
   request: InitRequest;
   addresses: NodeAddresses;
   /** All IPv4 addresses of this host. */
   hostAddresses?: readonly string[];
   nowMs: UnixMs;
   random: Random;
-}): Promise<Founded> {
+}): Promise<InitialCluster> {
   const { request, addresses, hostAddresses = [], nowMs, random } = input;
   if (nowMs < OLDEST_MS) {
     throw new ClusterError(

@@ -18,12 +18,12 @@ import {
   type NodeAddresses,
   parseHostPort,
 } from "../../host/address.ts";
-import { refuseFirewall } from "../../engine/firewall.ts";
+import { checkEngineFirewall } from "../../engine/firewall.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";
-import type { Life } from "./context.ts";
+import type { Lifecycle } from "./context.ts";
 import { stayInRaft } from "./managing.ts";
-import { takePart } from "./member.ts";
+import { startMemberSession } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { JoinRequest } from "./node-api.ts";
 import { managerOf } from "./state.ts";
@@ -40,18 +40,22 @@ const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
 ]);
 
 /** @throws {ClusterError} if the join fails; unavailable if it timed out and continues in the background. */
-export async function joinCluster(life: Life, host: NodeHost, request: JoinRequest): Promise<void> {
+export async function joinCluster(
+  life: Lifecycle,
+  host: NodeHost,
+  request: JoinRequest,
+): Promise<void> {
   if (request.RemoteAddrs.length === 0) {
     throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
   }
   const onTheWay = request.AdvertiseAddr ? undefined : await addressTowards(request.RemoteAddrs);
   const addresses = chooseAddresses(request, localInterfaces(), onTheWay);
-  await refuseFirewall(host.options.engineSocket);
+  await checkEngineFirewall(host.options.engineSocket);
   const member = await enterCluster(life, host, {
     addresses,
     certify: () => certify(life, host, request, addresses),
   });
-  const session = takePart(life, member);
+  const session = startMemberSession(life, member);
   const parts = managerOf(member);
   try {
     try {
@@ -77,7 +81,7 @@ export async function joinCluster(life: Life, host: NodeHost, request: JoinReque
 
 /** Requests the certificate, retrying while the managers are busy with other joins or have no leader. */
 async function certify(
-  { random }: Life,
+  { random }: Lifecycle,
   { options }: NodeHost,
   request: JoinRequest,
   addresses: NodeAddresses,

@@ -6,10 +6,10 @@ import { majority } from "../../../core/raft/quorum.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import { LOCKED_LEAVE } from "../../sealing/lock.ts";
 import { forgetCluster, wipe } from "./enter.ts";
-import type { Life } from "./context.ts";
+import type { Lifecycle } from "./context.ts";
 import { endMembership } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
-import { type ManagerParts, managerOf, type Member, otherManagers } from "./state.ts";
+import { type ManagerComponents, managerOf, type Member, otherManagers } from "./state.ts";
 
 const TELL_TIMEOUT_MS = 5_000;
 
@@ -18,7 +18,7 @@ const TELL_TIMEOUT_MS = 5_000;
  * @throws {ClusterError} unavailable, explaining the risk, for a manager without `force`. Nothing is changed then.
  */
 export async function leaveCluster(
-  life: Life,
+  life: Lifecycle,
   host: NodeHost,
   { force, clusterStatus }: { force: boolean; clusterStatus(): Promise<RaftStatus> },
 ): Promise<void> {
@@ -30,10 +30,10 @@ export async function leaveCluster(
   const parts = managerOf(state);
   if (parts && !force) {
     const status = await clusterStatus().catch(() => parts.manager.status());
-    throw new ClusterError("unavailable", whatIsLost(status, state.identity.nodeId));
+    throw new ClusterError("unavailable", managerLeaveWarning(status, state.identity.nodeId));
   }
   // A locked node cannot authenticate, so it does not notify the managers.
-  if (state.type === "member") await tellManagers(life, state, parts, force);
+  if (state.type === "member") await notifyManagers(life, state, parts, force);
   // This is the commit point: without node.json, the next start cleans up the rest.
   rmSync(join(host.dataDir, "node.json"), { force: true });
   if (state.type === "member") await endMembership(life, state);
@@ -42,10 +42,10 @@ export async function leaveCluster(
   life.log.info("Left the cluster");
 }
 
-async function tellManagers(
-  life: Life,
+async function notifyManagers(
+  life: Lifecycle,
   { identity }: Member,
-  parts: ManagerParts | undefined,
+  parts: ManagerComponents | undefined,
   force: boolean,
 ): Promise<void> {
   const status = parts?.manager.status();
@@ -63,7 +63,7 @@ async function tellManagers(
 }
 
 /** Builds Docker's warning for a manager that leaves without `--force`. Source: moby daemon/cluster, Leave. */
-function whatIsLost({ members }: RaftStatus, nodeId: string): string {
+function managerLeaveWarning({ members }: RaftStatus, nodeId: string): string {
   let text = "You are attempting to leave the swarm on a node that is participating as a manager. ";
   const voters = members.filter((one) => !one.isLearner);
   if (voters.length <= 1) {

@@ -5,7 +5,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ManagerStatus } from "../../../net/rpc/methods.ts";
-import type { Life } from "./context.ts";
+import type { Lifecycle } from "./context.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { LocalNode } from "./node-api.ts";
 import type { Member } from "./state.ts";
@@ -15,14 +15,14 @@ const ASK_TIMEOUT_MS = 2_000;
 const LAST_BACKUP = "state/last-backup";
 
 /** A manager's status, or the reason (`problem`) why it sent none. */
-export type ManagerLine = { nodeId: string; status?: ManagerStatus; problem?: string };
+export type ManagerReport = { nodeId: string; status?: ManagerStatus; problem?: string };
 
 /** Returns the node's status as `docker info` shows it. */
-export function statusOf({ now }: Life, { options, lock, clock }: NodeHost): LocalNode {
+export function statusOf({ now }: Lifecycle, { options, lock, clock }: NodeHost): LocalNode {
   return localNode({
     now,
     isLocked: lock.isLocked(),
-    waitsFor: options.formation?.waitsFor(),
+    waitsFor: options.bootstrap?.waitReason(),
     apiCertificate: options.apiCertificate?.(),
     clock: clock.error(),
     nowMs: clock.nowMs(),
@@ -33,7 +33,7 @@ export function statusOf({ now }: Life, { options, lock, clock }: NodeHost): Loc
  * Records the time of this manager's last backup in a local file, so that taking a backup does not modify the cluster
  * state.
  */
-export function noteBackup(dataDir: string, nowMs: UnixMs): void {
+export function recordBackupTime(dataDir: string, nowMs: UnixMs): void {
   try {
     writeFileSync(join(dataDir, LAST_BACKUP), String(nowMs), { mode: 0o600 });
   } catch (error) {
@@ -64,12 +64,18 @@ export function managerStatus(
 }
 
 /** Queries all managers concurrently, with a timeout of two seconds each. */
-export function askForStatus(
+export function collectManagerReports(
   { pool, identity }: Pick<Member, "pool" | "identity">,
   members: RaftStatus["members"],
   own: ManagerStatus,
-): Promise<ManagerLine[]> {
-  const ask = async ({ nodeId, addr }: { nodeId: string; addr: string }): Promise<ManagerLine> => {
+): Promise<ManagerReport[]> {
+  const ask = async ({
+    nodeId,
+    addr,
+  }: {
+    nodeId: string;
+    addr: string;
+  }): Promise<ManagerReport> => {
     if (nodeId === identity.nodeId) return { nodeId, status: own };
     try {
       const limits = { timeoutMs: ASK_TIMEOUT_MS };

@@ -21,24 +21,24 @@ import {
   streamHandlers,
 } from "../../streams/streams.ts";
 import {
-  keepManagers,
-  type Life,
+  storeManagers,
+  type Lifecycle,
   type ListenOptions,
   type ManagerStart,
   type ThreadsOptions,
 } from "./context.ts";
-import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
+import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 /** Starts all manager components. @throws {ClusterError} if one fails, after stopping the others. */
 export async function startManaging(
-  life: Life,
+  life: Lifecycle,
   member: Member,
   start: ManagerStart,
-): Promise<ManagerParts> {
-  const { ports, log } = life;
+): Promise<ManagerComponents> {
+  const { deps: ports, log } = life;
   const { nodeId } = member.identity;
   await using started = new AsyncDisposableStack();
-  const threads = await ports.startThreads(member, { ...start, ...threadPorts(life, member) });
+  const threads = await ports.startThreads(member, { ...start, ...threadOptions(life, member) });
   started.defer(threads.stop);
   const { manager } = threads;
   const rpc = ports.serve(life, member, manager);
@@ -56,7 +56,7 @@ export async function startManaging(
     sessionOf: (id) => rpc.sessionOf(id),
     find: (id) => manager.read((view) => view.node(id)),
   });
-  const beside = ports.startBeside(life, member, { manager, rpc });
+  const beside = ports.startServices(life, member, { manager, rpc });
   started.defer(beside.stop);
   const streams = streamsOver(life, member, { manager, rpc });
   const serving: ListenOptions = {
@@ -68,7 +68,7 @@ export async function startManaging(
         return forwardToNode(rpc.sessionOf, request);
       }),
     }),
-    onLine: streams.accept,
+    onStream: streams.accept,
     notes: {
       ...relays.notes,
       raft: (body, connection) => rpc.onRaftNote(connection, body.data),
@@ -88,7 +88,7 @@ export async function startManaging(
   const roles = startRoleManager({ manager, nodeId, log: log.child({ component: "roles" }) });
   started.defer(roles.stop);
   const running = started.move();
-  const parts: ManagerParts = {
+  const parts: ManagerComponents = {
     manager,
     rpc,
     server,
@@ -96,7 +96,7 @@ export async function startManaging(
     relays,
     roles,
     disk: threads.disk,
-    beside,
+    services: beside,
     streams,
     level: FIRST_LEVEL,
     stop: () => running.disposeAsync(),
@@ -110,9 +110,9 @@ export async function startManaging(
 
 /** Creates the streams to other nodes. Requests go through the leader, which tells the node to dial back. */
 function streamsOver(
-  { random }: Life,
+  { random }: Lifecycle,
   member: Member,
-  { manager, rpc }: Pick<ManagerParts, "manager" | "rpc">,
+  { manager, rpc }: Pick<ManagerComponents, "manager" | "rpc">,
 ): Streams {
   const { identity, pool } = member;
   return createStreams({
@@ -145,16 +145,16 @@ export async function stopManaging(member: Member): Promise<void> {
 }
 
 /** Joins Raft in the background, and maintains the membership for as long as this manager runs. */
-export function stayInRaft({ now }: Life, member: Member): void {
+export function stayInRaft({ now }: Lifecycle, member: Member): void {
   const parts = managerOf(member);
   if (!parts) return;
   member.raft.keep(parts, () => managerOf(member) === parts && !now.isStopping).catch(crash);
 }
 
-function threadPorts(life: Life, member: Member): ThreadsOptions {
+function threadOptions(life: Lifecycle, member: Member): ThreadsOptions {
   const { pool } = member;
   /** Runs `act` only if all manager components have started. */
-  const tell = (act: (parts: ManagerParts) => void) => {
+  const tell = (act: (parts: ManagerComponents) => void) => {
     const parts = managerOf(member);
     if (parts) act(parts);
   };
@@ -162,10 +162,10 @@ function threadPorts(life: Life, member: Member): ThreadsOptions {
     nodeId: member.identity.nodeId,
     random: life.random,
     sendRaft: (to, addr, data) => pool.note(to, addr, "raft", { data }),
-    isOutcast: (id) => member.identity.formerManagers?.includes(id) === true,
+    isEvicted: (id) => member.identity.formerManagers?.includes(id) === true,
     lastKnownAddr: (id) => member.identity.managers.find((m) => m.nodeId === id)?.addr,
     namedManagers: () => namedManagers(member),
-    onStranger: (id) => tell(({ departures }) => departures.doubt(id)),
+    onUnknownPeer: (id) => tell(({ departures }) => departures.verifyManager(id)),
     forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
       await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });
     },
@@ -184,13 +184,18 @@ function namedManagers({ identity }: Member): NamedManagers {
   return identity.named ?? { nodeIds: nodeIds(), asOf: 0 };
 }
 
-function seed({ manager, departures, beside }: ManagerParts): void {
+function seed({ manager, departures, services: beside }: ManagerComponents): void {
   departures.seed(manager.readLocal((view) => view.nodes()));
   beside.seed();
 }
 
-function stateChanged(life: Life, member: Member, parts: ManagerParts, output: StateOutput): void {
-  const { rpc, departures, relays, beside, roles } = parts;
+function stateChanged(
+  life: Lifecycle,
+  member: Member,
+  parts: ManagerComponents,
+  output: StateOutput,
+): void {
+  const { rpc, departures, relays, services: beside, roles } = parts;
   departures.take(output);
   rpc.onStateOutput(output);
   const changed = (table: string) =>
@@ -205,14 +210,18 @@ function stateChanged(life: Life, member: Member, parts: ManagerParts, output: S
   if (output.type === "restored") seed(parts);
 }
 
-function clusterChanged(life: Life, member: Member, parts: ManagerParts): void {
+function clusterChanged(life: Lifecycle, member: Member, parts: ManagerComponents): void {
   followLevel(life, member, parts);
-  parts.beside.clusterChanged();
+  parts.services.clusterChanged();
   member.raft.wake();
 }
 
 /** Applies a new cluster feature level, and disconnects managers that are below it. */
-function followLevel({ ports, log }: Life, { pool }: Member, parts: ManagerParts): void {
+function followLevel(
+  { deps: ports, log }: Lifecycle,
+  { pool }: Member,
+  parts: ManagerComponents,
+): void {
   const level = parts.manager.readLocal(ports.levels.of);
   if (level === parts.level) return;
   parts.level = level;
@@ -223,12 +232,17 @@ function followLevel({ ports, log }: Life, { pool }: Member, parts: ManagerParts
   pool.reset();
 }
 
-function statusChanged(life: Life, member: Member, parts: ManagerParts, status: RaftStatus): void {
+function statusChanged(
+  life: Lifecycle,
+  member: Member,
+  parts: ManagerComponents,
+  status: RaftStatus,
+): void {
   // Only the leader stores its Raft configuration as the manager list. A follower's may be outdated, and dropping a
   // newer manager could leave it unable to respond to the leader.
   if (status.isLeader) {
     const voters = status.members.filter((one) => !one.isLearner);
-    keepManagers(
+    storeManagers(
       life,
       member,
       voters.map(({ nodeId, addr }) => ({ nodeId, addr })),
@@ -236,7 +250,7 @@ function statusChanged(life: Life, member: Member, parts: ManagerParts, status: 
   }
   parts.roles.wake();
   parts.relays.leaderChanged();
-  parts.beside.statusChanged(status);
+  parts.services.statusChanged(status);
   const leader = status.members.find((one) => one.nodeId === status.leaderId);
   const { nodeId, advertiseAddr } = member.identity;
   if (!leader) return;

@@ -7,10 +7,10 @@ import { FIRST_LEVEL, outdated } from "../../../core/store/levels.ts";
 import { type ClockError, type TlsIdentity, withClock } from "../../../net/pki/identity.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import { createRaftMember } from "../../manager/raft-member.ts";
-import { keepManagers, keepNamed, type Life, type LifeNow } from "./context.ts";
-import type { LocalParts } from "../local/components.ts";
+import { storeManagers, storeRaftMembers, type Lifecycle, type LifecycleState } from "./context.ts";
+import type { LocalComponents } from "../local/components.ts";
 import { stopManaging } from "./managing.ts";
-import { addressTold } from "./own-address.ts";
+import { markAddressReported } from "./own-address.ts";
 import { askForCertificate } from "./renew.ts";
 import { followRole } from "./role.ts";
 import { type Session, type SessionState, startSession } from "../session/session.ts";
@@ -21,10 +21,10 @@ const IDLE_MS = 5_000;
 
 /** Switches the node to the `member` state. Only the local components run at this point. */
 export function becomeMember(
-  life: Life,
-  given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
+  life: Lifecycle,
+  given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Member {
-  const { now, ports, log, random } = life;
+  const { now, deps: ports, log, random } = life;
   const pool = ports.createPool({
     tls: () => member.tls,
     minLevel: () => managerOf(member)?.level ?? FIRST_LEVEL,
@@ -34,12 +34,12 @@ export function becomeMember(
   });
   const { nodeId } = given.identity;
   const others = () => otherManagers(member.identity);
-  const keys = ports.keepDataKeys?.({ nodeId, otherManagers: others, pool, log });
+  const keys = ports.createDataKeyController?.({ nodeId, otherManagers: others, pool, log });
   const member: Member = {
     ...given,
     type: "member",
     pool,
-    certificates: ports.keepCertificate({
+    certificates: ports.createCertificateRenewer({
       tls: () => (now.isStopping || now.state !== member ? undefined : member.tls),
       ask: (params) => askForCertificate(life, member, params),
       use: (next, role) => useCertificate(life, member, next, role),
@@ -65,7 +65,7 @@ export function becomeMember(
 }
 
 /** Stops the session, the manager and the connection pool. The local components keep running. */
-export async function endMembership({ now }: Life, member: Member): Promise<void> {
+export async function endMembership({ now }: Lifecycle, member: Member): Promise<void> {
   now.state = { type: "idle", identity: member.identity };
   member.certificates.disarm();
   member.session?.close();
@@ -74,8 +74,8 @@ export async function endMembership({ now }: Life, member: Member): Promise<void
 }
 
 /** Opens the session and schedules certificate renewal. This is the last step of every start. */
-export function takePart(life: Life, member: Member): Session {
-  const { ports, random } = life;
+export function startMemberSession(life: Lifecycle, member: Member): Session {
+  const { deps: ports, random } = life;
   const session = startSession({
     managers: () => knownManagers(member),
     connect: (addr) => ports.connect(member, addr),
@@ -87,13 +87,13 @@ export function takePart(life: Life, member: Member): Session {
       return member.identity.advertiseAddr;
     },
     onAssignments: (message, applied) => takeAssignments(life, member, message, applied),
-    onManagers: (managers) => keepManagers(life, member, managers),
-    onNamed: (named) => keepNamed(life, member, named),
+    onManagers: (managers) => storeManagers(life, member, managers),
+    onNamed: (named) => storeRaftMembers(life, member, named),
     get mayBeRelayed() {
       return !managerOf(member);
     },
     onLevel: (level) => {
-      if (level > ports.levels.max) managerOf(member)?.manager.standAside(outdated(level));
+      if (level > ports.levels.max) managerOf(member)?.manager.withdraw(outdated(level));
     },
     onState: (state, reason, isRejected) =>
       sessionChanged(life, member, { state, reason, isRejected }),
@@ -104,8 +104,8 @@ export function takePart(life: Life, member: Member): Session {
   return session;
 }
 
-function useCertificate(life: Life, member: Member, next: TlsIdentity, role: NodeRole): void {
-  life.ports.files.saveCertificate(next, role);
+function useCertificate(life: Lifecycle, member: Member, next: TlsIdentity, role: NodeRole): void {
+  life.deps.files.saveCertificate(next, role);
   useTls(member, withClock(next, member.tls.clock));
   // Connections keep the role of the certificate they were opened with.
   member.pool.reset();
@@ -119,7 +119,7 @@ function useTls(member: Member, tls: TlsIdentity): void {
 }
 
 /** Applies a changed clock offset to TLS and the local components. */
-export function useClock({ state }: LifeNow, clock: ClockError | undefined): void {
+export function useClock({ state }: LifecycleState, clock: ClockError | undefined): void {
   if (state.type !== "member") return;
   useTls(state, withClock(state.tls, clock));
   state.local.followClock(clock);
@@ -135,24 +135,24 @@ function knownManagers(member: Member): ManagerAddress[] {
 }
 
 function takeAssignments(
-  life: Life,
+  life: Lifecycle,
   member: Member,
   message: AssignmentsMessage,
   applied: () => void,
 ): void {
   if (life.now.state !== member) return;
   member.local.assign(message, applied);
-  life.ports.onAssignments(message);
+  life.deps.onAssignments(message);
   for (const { kind, body } of message.put) {
     if (kind !== "settings") continue;
-    keepManagers(life, member, body.managers);
+    storeManagers(life, member, body.managers);
     followRole(life, member, body.role);
     member.certificates.followCa(body);
   }
 }
 
 function sessionChanged(
-  life: Life,
+  life: Lifecycle,
   member: Member,
   {
     state,
@@ -165,7 +165,7 @@ function sessionChanged(
   if (now.state !== member) return;
   if (state === "connected") {
     now.trouble = undefined;
-    addressTold(life, member);
+    markAddressReported(life, member);
     member.local.reportAll();
   } else if (isRejected) {
     // The managers are reachable and reject this node. Its containers keep running, but it does not enter disconnected

@@ -12,21 +12,21 @@ import type {
   ManagerMethod,
   NetReport,
   NodeConnections,
-  NodeUse,
+  NodeUsage,
   RpcMethods,
 } from "../../../net/rpc/methods.ts";
 import type { CertificateStatus } from "../certificates/certificate.ts";
-import type { ManagerLine } from "./manager-status.ts";
+import type { ManagerReport } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
-import type { JournalEntry } from "../../event-log/entry.ts";
-import type { LogPorts } from "../../logs/collect.ts";
+import type { EventLogEntry } from "../../event-log/entry.ts";
+import type { LogDeps } from "../../logs/collect.ts";
 import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
 import type { Vault } from "../../sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
 
 /** The earliest expiry among the API's TLS certificates, and the file that contains that certificate. */
-export type ApiCertificateEnd = { notAfterMs: number; path: string };
+export type ApiCertificateExpiry = { notAfterMs: number; path: string };
 
 export type LocalNode = {
   /** Docker's LocalNodeState. */
@@ -47,7 +47,7 @@ export type LocalNode = {
   /** How far this host's clock is ahead of the cluster's time. Absent if it is correct. */
   clockAheadMs?: number;
   /** Present while the API is served over TLS. */
-  apiCertificate?: ApiCertificateEnd;
+  apiCertificate?: ApiCertificateExpiry;
 };
 
 /** The body of Docker's POST /swarm/init. */
@@ -91,7 +91,7 @@ export type JoinRequest = {
   Availability?: NodeAvailability;
 };
 
-export type ApiPorts = {
+export type ApiDeps = {
   engineSocket: string;
   /** shoal's version, for /version and /info. */
   version: string;
@@ -111,7 +111,7 @@ export type ApiPorts = {
   /** Returns the leader's Raft status, for the nodes' ManagerStatus. */
   clusterStatus(): Promise<RaftStatus>;
   /** Returns each manager's own status report. @throws {ClusterError} unavailable on a worker. */
-  managers(): Promise<ManagerLine[]>;
+  managers(): Promise<ManagerReport[]>;
   /** Resolves with the node id. */
   init(request: InitRequest): Promise<string>;
   join(request: JoinRequest): Promise<void>;
@@ -163,7 +163,7 @@ export type ApiPorts = {
    * Returns the resource usage of all nodes and their tasks, or of one node with the history of its host or of a task.
    * @throws {ClusterError} unavailable, deadline; failed-precondition if the leader is too old.
    */
-  use(wish: RpcMethods["use"]["params"]): Promise<NodeUse[]>;
+  use(wish: RpcMethods["use"]["params"]): Promise<NodeUsage[]>;
   /** Returns an unencrypted backup file. @throws {ClusterError} see `read`. */
   backup(): Promise<Uint8Array>;
   /**
@@ -182,11 +182,11 @@ export type ApiPorts = {
    */
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
   /** Appends to this manager's event log. Does nothing on a worker. */
-  note(entry: JournalEntry): void;
+  writeEventLog(entry: EventLogEntry): void;
   /** Returns event log entries, oldest first. @throws {ClusterError} unavailable on a worker. */
-  journal(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<JournalEntry[]>;
+  readEventLog(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
   /** Dependencies for collecting service logs (agent/logs). */
-  logs: LogPorts;
+  logs: LogDeps;
   /**
    * Starts a rotation of the data key (agent/sealing/data-keys.ts).
    * @throws {ClusterError} see `propose`.

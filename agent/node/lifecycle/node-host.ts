@@ -15,7 +15,7 @@ import { loadTable } from "../../../net/endpoints/table.ts";
 import type { PortConnections } from "../../../net/rpc/methods.ts";
 import { createConnectionCount } from "../../doctor/connections.ts";
 import type { NodeDoctor } from "../../doctor/doctor.ts";
-import type { Formation } from "../../bootstrap/bootstrap.ts";
+import type { Bootstrap } from "../../bootstrap/bootstrap.ts";
 import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
@@ -32,9 +32,9 @@ import { createResolvConfs, type ResolvConfs } from "../local/resolv-confs.ts";
 import { createNodeClock, type NodeClock } from "../certificates/clock.ts";
 import { type ComposeThread, createComposeThread } from "../local/compose-thread.ts";
 import { type EncryptionReport, startEncryptionReport } from "../local/encryption-report.ts";
-import type { LifeCore, LifeNow } from "./context.ts";
-import { type LocalParts, startLocalParts } from "../local/components.ts";
-import type { ApiCertificateEnd } from "./node-api.ts";
+import type { LifecycleCore, LifecycleState } from "./context.ts";
+import { type LocalComponents, startLocalComponents } from "../local/components.ts";
+import type { ApiCertificateExpiry } from "./node-api.ts";
 import { useClock } from "./member.ts";
 import { identityOf, managerOf, otherManagers } from "./state.ts";
 
@@ -52,9 +52,9 @@ export type NodeOptions = {
   /** The new address to advertise, if it has changed since init or join. */
   advertiseAddr?: string;
   /** Automatic bootstrap, if it is configured. */
-  formation?: Pick<Formation, "answer" | "giveWay" | "waitsFor">;
+  bootstrap?: Pick<Bootstrap, "answer" | "releasePort" | "waitReason">;
   /** Returns the API certificate's expiry while the API is served over TLS. */
-  apiCertificate?(): ApiCertificateEnd | undefined;
+  apiCertificate?(): ApiCertificateExpiry | undefined;
   /**
    * Serves a manager's calls to this node's containers (agent/api/remote/serve-stream.ts). If absent, they are refused.
    */
@@ -91,11 +91,11 @@ export type NodeHost = {
    * replaced.
    */
   readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
-  /** Starts the local components. @throws {ClusterError} see `startLocalParts`. */
-  startLocal(): Promise<LocalParts>;
+  /** Starts the local components. @throws {ClusterError} see `startLocalComponents`. */
+  startLocal(): Promise<LocalComponents>;
 };
 
-export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): NodeHost {
+export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore): NodeHost {
   const { dataDir, engineSocket, log } = options;
   if (!existsSync(join(dataDir, "node.json"))) removeDataKeys(dataDir);
   const lock = openLock(dataDir);
@@ -157,7 +157,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): No
     taskListeners: new Set(),
     changeListeners: new Set(),
     startLocal: () =>
-      startLocalParts({
+      startLocalComponents({
         spawn: options.spawn,
         dataDir,
         engineSocket,
@@ -177,24 +177,24 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifeCore): No
         onContainerGone: attachments.containerGone,
         onStatuses: ({ statuses, areAll }) => sessionOf(now)?.reportStatuses(statuses, areAll),
         onDescriptionChanged: () => sessionOf(now)?.descriptionChanged(),
-        onEncryption: encryption.say,
+        onEncryption: encryption.update,
         fatal: options.fatal,
       }),
   };
 }
 
 /** Returns the node's session, if it is a cluster member. */
-export function sessionOf({ state }: LifeNow) {
+export function sessionOf({ state }: LifecycleState) {
   return state.type === "member" ? state.session : undefined;
 }
 
 /** Returns the local components (reconciler, mesh and DNS), if they are running. */
-export function localPartsOf({ state }: LifeNow): LocalParts | undefined {
+export function localComponentsOf({ state }: LifecycleState): LocalComponents | undefined {
   return state.type === "member" || state.type === "locked" ? state.local : undefined;
 }
 
 /** Loads the network doctor on first use, because most hosts never need it. */
-function createDoctor(options: NodeOptions, now: LifeNow): NodeDoctor {
+function createDoctor(options: NodeOptions, now: LifecycleState): NodeDoctor {
   let loaded: Promise<NodeDoctor> | undefined;
   return {
     examine: async () => {
@@ -206,7 +206,7 @@ function createDoctor(options: NodeOptions, now: LifeNow): NodeDoctor {
 
 async function loadDoctor(
   { dataDir, engineSocket }: NodeOptions,
-  now: LifeNow,
+  now: LifecycleState,
 ): Promise<NodeDoctor> {
   const { createNodeDoctor } = await import("../../doctor/doctor.ts");
   const { hostProbes } = await import("../../doctor/probes.ts");
@@ -214,7 +214,7 @@ async function loadDoctor(
     probes: hostProbes({ engineSocket, askCommand: ownCommand("net", "ask") }),
     loadTable: () => loadTable(join(dataDir, "mesh")),
     meshStatus: async (timeoutMs) => {
-      const local = localPartsOf(now);
+      const local = localComponentsOf(now);
       if (!local)
         return { type: "unknown", message: "this node's local components are not running" };
       try {

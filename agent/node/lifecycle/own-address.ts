@@ -11,11 +11,11 @@ import {
   orNothing,
   parseHostPort,
 } from "../../host/address.ts";
-import { type Life, noteIdentity } from "./context.ts";
+import { type Lifecycle, updateIdentityBestEffort } from "./context.ts";
 import type { Identity, Member } from "./state.ts";
 
 /** Interval at which a worker checks its address. This bounds how long its peers use the old one. */
-const LOOK_MS = 1_000;
+const POLL_PERIOD_MS = 1_000;
 
 /**
  * Returns the identity with a new advertised address, keeping the port unless one is given. If the address belongs to a
@@ -57,7 +57,7 @@ export function withAddress(
  * Returns the identity updated for the host's current addresses, or the same object if nothing changed. An address that
  * was never on the host, such as a NAT's, is kept.
  */
-export function followed(identity: Identity, interfaces: Interfaces): Identity {
+export function withCurrentAddress(identity: Identity, interfaces: Interfaces): Identity {
   const { dataPathAddr: was, dataPathDevice: device } = identity;
   if (device === undefined) {
     const found = Object.keys(interfaces).find((name) => interfaces[name]?.includes(was));
@@ -83,9 +83,9 @@ export function followed(identity: Identity, interfaces: Interfaces): Identity {
 
 /** Polls a worker's address, and reports a change to the mesh, the peers and the managers. */
 export function followAddress(
-  life: Life,
+  life: Lifecycle,
   read: () => Interfaces = localInterfaces,
-  periodMs = LOOK_MS,
+  periodMs = POLL_PERIOD_MS,
 ) {
   let told: { member: Member; dataPathAddr: string } | undefined;
   /**
@@ -99,12 +99,12 @@ export function followAddress(
     const was = state.identity;
     const interfaces = orNothing(read);
     if (!interfaces) return;
-    const found = followed(was, interfaces);
+    const found = withCurrentAddress(was, interfaces);
     const isSteady = found.dataPathAddr === was.dataPathAddr || found.dataPathAddr === seen;
     seen = found.dataPathAddr;
     const identity = isSteady ? found : was;
     const { dataPathAddr, hasMoved } = identity;
-    if (identity !== was) noteIdentity(life, state, identity);
+    if (identity !== was) updateIdentityBestEffort(life, state, identity);
     if (dataPathAddr !== was.dataPathAddr) {
       life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host's address has changed");
     }
@@ -122,7 +122,7 @@ export function followAddress(
  * Clears `hasMoved` once a session is open. The managers then know the address, because a later change would have ended
  * the session.
  */
-export function addressTold(life: Life, member: Member): void {
+export function markAddressReported(life: Lifecycle, member: Member): void {
   const { hasMoved, ...rest } = member.identity;
-  if (hasMoved) noteIdentity(life, member, rest);
+  if (hasMoved) updateIdentityBestEffort(life, member, rest);
 }

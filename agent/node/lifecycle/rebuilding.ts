@@ -7,9 +7,9 @@ import type { RaftIndex } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { RAFT_JOIN_TIMEOUT_MS } from "../../manager/raft-member.ts";
 import { isLogDamaged } from "../../manager/rebuild.ts";
-import type { Life, ManagerStart } from "./context.ts";
+import type { Lifecycle, ManagerStart } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
-import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
+import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 const RETRY_MS = 500;
 /** Minimum time between rebuilds for diverged state. A manager that diverges again sooner would do so every time. */
@@ -17,11 +17,11 @@ const STATE_REBUILD_PAUSE_MS = 3_600_000;
 
 /** Starts the manager. Returns undefined if its log is corrupt and it must be rebuilt from the others. */
 export async function startOrRebuild(
-  life: Life,
+  life: Lifecycle,
   member: Member,
   start: ManagerStart,
-): Promise<ManagerParts | undefined> {
-  const { ports, log } = life;
+): Promise<ManagerComponents | undefined> {
+  const { deps: ports, log } = life;
   if (ports.files.isRebuildPending()) return undefined;
   try {
     return await startManaging(life, member, start);
@@ -43,14 +43,14 @@ export async function startOrRebuild(
 }
 
 /** Asks the leader to remove this manager from Raft, retrying until it succeeds, then restarts it with an empty log. */
-export function rebuild(life: Life, member: Member): void {
+export function rebuild(life: Lifecycle, member: Member): void {
   const duty = { type: "rebuilding" } as const;
   member.duty = duty;
   const isDue = () => life.now.state === member && member.duty === duty && !life.now.isStopping;
   rebuildWhile(isDue, life, member).catch(crash);
 }
 
-async function rebuildWhile(isDue: () => boolean, life: Life, member: Member): Promise<void> {
+async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Member): Promise<void> {
   const { log } = life;
   const others = () => otherManagers(member.identity);
   while (isDue()) {
@@ -59,7 +59,7 @@ async function rebuildWhile(isDue: () => boolean, life: Life, member: Member): P
       await life.exclusive(async () => {
         if (!isDue()) return;
         // The files are already cleared if the previous attempt failed to start the manager.
-        if (life.ports.files.isRebuildPending()) life.ports.files.clearForRebuild();
+        if (life.deps.files.isRebuildPending()) life.deps.files.clearForRebuild();
         await startManaging(life, member, {});
         stayInRaft(life, member);
         log.info("Rejoining Raft with an empty log to rebuild this manager");
@@ -75,17 +75,17 @@ async function rebuildWhile(isDue: () => boolean, life: Life, member: Member): P
 }
 
 /** Rebuilds a manager whose state has diverged (state-check.ts), in the same way as after corruption. */
-export function rebuildState(life: Life, member: Member, index: RaftIndex): void {
+export function rebuildState(life: Lifecycle, member: Member, index: RaftIndex): void {
   life.exclusive(() => replaceState(life, member, index)).catch(crash);
 }
 
-async function replaceState(life: Life, member: Member, index: RaftIndex): Promise<void> {
-  const { now, ports, log } = life;
+async function replaceState(life: Lifecycle, member: Member, index: RaftIndex): Promise<void> {
+  const { now, deps: ports, log } = life;
   const parts = managerOf(member);
   if (!parts || now.isStopping || otherManagers(member.identity).length === 0) return;
   if (performance.now() - now.stateRebuiltAtMs < STATE_REBUILD_PAUSE_MS) {
     const text = `This manager's state differs from the others' at index ${index}, for the second time despite a rebuild: install the same version of shoal on all managers, then restart this one. Until then it does not participate in Raft; its containers keep running`;
-    parts.manager.standAside(new ClusterError("unavailable", text));
+    parts.manager.withdraw(new ClusterError("unavailable", text));
     return;
   }
   now.stateRebuiltAtMs = performance.now();

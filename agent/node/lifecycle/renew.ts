@@ -6,9 +6,9 @@ import { trustedRoots } from "../../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { clusterTimeMs } from "../../../net/pki/identity.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
-import type { Life } from "./context.ts";
+import type { Lifecycle } from "./context.ts";
 import { IS_PREPARING } from "./errors.ts";
-import { managerOf, type ManagerParts, type Member, otherManagers } from "./state.ts";
+import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 /** Timeout per manager, which may have to try several addresses of an external CA. */
 const RENEW_TIMEOUT_MS = 15_000;
@@ -24,12 +24,12 @@ type Renewal = RpcMethods["renew-certificate"];
  * @throws {ClusterError} a manager's forbidden error; otherwise unavailable, quoting the failures.
  */
 export async function askForCertificate(
-  life: Life,
+  life: Lifecycle,
   member: Member,
   params: Renewal["params"],
 ): Promise<Renewal["result"]> {
   const isExpired =
-    life.ports.readCertificate(member.tls).notAfterMs < clusterTimeMs(member.tls.clock);
+    life.deps.readCertificate(member.tls).notAfterMs < clusterTimeMs(member.tls.clock);
   const { identity, pool } = member;
   const failures = new Set<string>();
   for (const { nodeId, addr } of isExpired ? otherManagers(identity) : identity.managers) {
@@ -42,7 +42,7 @@ export async function askForCertificate(
     }
   }
   const parts = managerOf(member);
-  if (parts && isExpired) return certifyMyself(life, member, parts, params);
+  if (parts && isExpired) return signOwnCertificate(life, member, parts, params);
   const why = [...failures].slice(0, REASONS_MAX).join("; ") || "No manager is known";
   throw new ClusterError("unavailable", why, { retry: "later" });
 }
@@ -51,10 +51,10 @@ export async function askForCertificate(
  * Signs this manager's own certificate with the CA key, using the role in its local state. With an expired certificate
  * it cannot connect to any manager, including itself.
  */
-async function certifyMyself(
-  life: Life,
+async function signOwnCertificate(
+  life: Lifecycle,
   { identity: { nodeId } }: Member,
-  { manager }: ManagerParts,
+  { manager }: ManagerComponents,
   { csrPem }: Renewal["params"],
 ): Promise<Renewal["result"]> {
   const { cluster, node } = manager.readLocal((view) => ({
@@ -63,6 +63,6 @@ async function certifyMyself(
   }));
   if (!cluster || !node) throw new ClusterError("unavailable", IS_PREPARING);
   const { role } = node;
-  const certificatePem = await life.ports.sign(cluster, { csrPem, nodeId, role });
+  const certificatePem = await life.deps.sign(cluster, { csrPem, nodeId, role });
   return { role, certificatePem, caCertificatePem: trustedRoots(cluster) };
 }

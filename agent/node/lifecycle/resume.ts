@@ -2,14 +2,14 @@
  * Starts a node that is already in a cluster, at agent startup or after an unlock, and stops it without leaving the
  * cluster.
  */
-import type { Farewell } from "../../../core/dispatcher/absence.ts";
+import type { ShutdownReason } from "../../../core/dispatcher/absence.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import { sayFarewell } from "../session/shutdown-notice.ts";
+import { sendShutdownNotice } from "../session/shutdown-notice.ts";
 import { finishForce, finishInit } from "./first-steps.ts";
-import type { Life } from "./context.ts";
-import type { LocalParts } from "../local/components.ts";
+import type { Lifecycle } from "./context.ts";
+import type { LocalComponents } from "../local/components.ts";
 import { stayInRaft, stopManaging } from "./managing.ts";
-import { becomeMember, takePart } from "./member.ts";
+import { becomeMember, startMemberSession } from "./member.ts";
 import { rebuild, startOrRebuild } from "./rebuilding.ts";
 import { type Identity, managerOf, type Member, otherManagers } from "./state.ts";
 
@@ -17,21 +17,21 @@ import { type Identity, managerOf, type Member, otherManagers } from "./state.ts
 const HANDOVER_TIMEOUT_MS = 2_000;
 
 /** Starts the components that node.json and the certificate call for. @throws {ClusterError} if one fails to start. */
-export async function goOn(
-  life: Life,
-  given: { identity: Identity; tls: TlsIdentity; local: LocalParts },
+export async function resumeMember(
+  life: Lifecycle,
+  given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Promise<Member> {
   const member = becomeMember(life, given);
-  if (life.ports.readCertificate(given.tls).role === "manager") await goOnManaging(life, member);
+  if (life.deps.readCertificate(given.tls).role === "manager") await resumeManager(life, member);
   // Finish a demotion that a crash may have interrupted.
-  else life.ports.files.ceaseManaging(member);
-  takePart(life, member);
+  else life.deps.files.removeManagerData(member);
+  startMemberSession(life, member);
   const { nodeId, clusterId } = given.identity;
   life.log.info({ node: nodeId, cluster: clusterId }, "Node started");
   return member;
 }
 
-async function goOnManaging(life: Life, member: Member): Promise<void> {
+async function resumeManager(life: Lifecycle, member: Member): Promise<void> {
   const { pendingInit, isForcePending, advertiseAddr: addr } = member.identity;
   const parts = await startOrRebuild(life, member, {
     ...(pendingInit ? { bootstrap: { addr } } : {}),
@@ -47,7 +47,7 @@ async function goOnManaging(life: Life, member: Member): Promise<void> {
 }
 
 /** Shuts the node down and notifies the leader. Containers and kernel state are left running. */
-export async function stopLife(life: Life, reason: Promise<Farewell>): Promise<void> {
+export async function stopNode(life: Lifecycle, reason: Promise<ShutdownReason>): Promise<void> {
   const { now, log } = life;
   now.isStopping = true;
   const manager = managerOf(now.state)?.manager;
@@ -66,7 +66,12 @@ export async function stopLife(life: Life, reason: Promise<Farewell>): Promise<v
     const { pool, certificates, session, identity } = state;
     certificates.disarm();
     session?.close();
-    await sayFarewell({ pool, managers: otherManagers(identity), farewell: await reason, log });
+    await sendShutdownNotice({
+      pool,
+      managers: otherManagers(identity),
+      farewell: await reason,
+      log,
+    });
     await stopManaging(state);
     pool.close();
   }

@@ -5,14 +5,14 @@
  * A role that arrives during a change is applied afterwards. Failures are retried while the node is a member.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
-import type { Life } from "./context.ts";
+import type { Lifecycle } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import type { Member } from "./state.ts";
 
 const RETRY_MS = 500;
 
-export function followRole(life: Life, member: Member, role: NodeRole): void {
-  const { now, ports, log } = life;
+export function followRole(life: Lifecycle, member: Member, role: NodeRole): void {
+  const { now, deps: ports, log } = life;
   member.wantedRole = role;
   if (now.isStopping || now.state !== member) return;
   const isCertified = role === ports.readCertificate(member.tls).role;
@@ -32,8 +32,8 @@ export function followRole(life: Life, member: Member, role: NodeRole): void {
     });
 }
 
-async function takeRole(life: Life, member: Member, role: NodeRole): Promise<void> {
-  const { now, ports } = life;
+async function takeRole(life: Lifecycle, member: Member, role: NodeRole): Promise<void> {
+  const { now, deps: ports } = life;
   if (now.state !== member || now.isStopping) return;
   const { role: certifiedRole } = ports.readCertificate(member.tls);
   // The certificate may have another role if it changed again; the next settings update handles that.
@@ -42,17 +42,17 @@ async function takeRole(life: Life, member: Member, role: NodeRole): Promise<voi
   if (role === "worker" && member.duty.type !== "worker") await demote(life, member);
 }
 
-async function promote(life: Life, member: Member): Promise<void> {
+async function promote(life: Lifecycle, member: Member): Promise<void> {
   life.log.info("Promoted to manager");
-  life.ports.files.removeManagerState();
+  life.deps.files.removeManagerState();
   await startManaging(life, member, {});
   stayInRaft(life, member);
 }
 
-async function demote(life: Life, member: Member): Promise<void> {
+async function demote(life: Lifecycle, member: Member): Promise<void> {
   life.log.info("Demoted to worker");
   await stopManaging(member);
   // Reset the duty explicitly, because it may have been `rebuilding`.
   member.duty = { type: "worker" };
-  life.ports.files.ceaseManaging(member);
+  life.deps.files.removeManagerData(member);
 }

@@ -1,6 +1,6 @@
 /**
  * The node's lifecycle states as types. A `Member` always has a certificate, connections and local components, and
- * `ManagerParts` always holds a running manager. Only lifecycle steps (context.ts) change the state.
+ * `ManagerComponents` always holds a running manager. Only lifecycle steps (context.ts) change the state.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
@@ -10,7 +10,7 @@ import type { ManagerAddress, ManagerMethod, RpcMethods } from "../../../net/rpc
 import type { RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcHandlers, RpcServer } from "../../../net/rpc/server.ts";
 import type { NodeIdentity } from "../../host/identity.ts";
-import type { Journal } from "../../event-log/event-log.ts";
+import type { EventLog } from "../../event-log/event-log.ts";
 import type { LogRelay } from "../../logs/legacy-relay.ts";
 import type { Departures } from "../../manager/departures.ts";
 import type { Relays } from "../../manager/relays.ts";
@@ -19,8 +19,8 @@ import type { ManagerRpc } from "../../manager/manager-handlers.ts";
 import type { Manager } from "../../manager/manager.ts";
 import type { RaftMember } from "../../manager/raft-member.ts";
 import type { Streams } from "../../streams/streams.ts";
-import type { CertificateKeeper } from "../certificates/certificate.ts";
-import type { LocalParts } from "../local/components.ts";
+import type { CertificateRenewer } from "../certificates/certificate.ts";
+import type { LocalComponents } from "../local/components.ts";
 import type { Session } from "../session/session.ts";
 
 /** The content of node.json. */
@@ -30,23 +30,23 @@ export type NodeState =
   | { type: "out" }
   /** node.json exists, but nothing runs: the node is about to start, or is leaving. */
   | { type: "idle"; identity: Identity }
-  | Waiting
+  | LockedState
   | Member;
 
 /**
  * Only the local components run. The rest waits for the unlock key, or for a version that can read the node's files.
  */
-export type Waiting = { type: "locked"; identity: Identity; local: LocalParts };
+export type LockedState = { type: "locked"; identity: Identity; local: LocalComponents };
 
-/** An active cluster member. The object is obsolete once `LifeNow.state` no longer refers to it. */
+/** An active cluster member. The object is obsolete once `LifecycleState.state` no longer refers to it. */
 export type Member = {
   readonly type: "member";
-  /** Change this only through `updateIdentity` and `noteIdentity`, which persist it. */
+  /** Change this only through `updateIdentity` and `updateIdentityBestEffort`, which persist it. */
   identity: Identity;
   tls: TlsIdentity;
-  readonly local: LocalParts;
+  readonly local: LocalComponents;
   readonly pool: RpcPool;
-  readonly certificates: CertificateKeeper;
+  readonly certificates: CertificateRenewer;
   readonly raft: RaftMember;
   /** Undefined until startup has finished. */
   session: Session | undefined;
@@ -62,17 +62,17 @@ export type Duty =
    * The Raft log was corrupt, and the node waits to be removed from Raft so that it can rejoin (manager/rebuild.ts).
    */
   | { type: "rebuilding" }
-  | { type: "manager"; parts: ManagerParts };
+  | { type: "manager"; parts: ManagerComponents };
 
-export type ManagerParts = {
+export type ManagerComponents = {
   readonly manager: Manager;
   readonly rpc: ManagerRpc;
-  readonly server: ManagerPort;
+  readonly server: ManagerServer;
   readonly departures: Departures;
   readonly relays: Relays;
   readonly roles: { wake(): void };
   readonly disk: Pick<DiskWatch, "space">;
-  readonly beside: Beside;
+  readonly services: ManagerServices;
   /** Byte streams to other nodes. */
   readonly streams: Streams;
   /** The cluster's feature level in the locally applied state. */
@@ -86,10 +86,10 @@ export type ManagerMethods = {
 };
 
 /** A manager's RPC server. */
-export type ManagerPort = Pick<RpcServer, "connections" | "end" | "setTls">;
+export type ManagerServer = Pick<RpcServer, "connections" | "end" | "setTls">;
 
 /** The background services that run alongside a manager. */
-export type Beside = {
+export type ManagerServices = {
   /** Additional RPC methods that other managers may call. */
   handlers: RpcHandlers;
   logs: LogRelay;
@@ -100,14 +100,14 @@ export type Beside = {
   clusterChanged(): void;
   statusChanged(status: RaftStatus): void;
   /** The event log. Absent in the simulator. */
-  journal?: Pick<Journal, "read" | "write">;
+  eventLog?: Pick<EventLog, "read" | "write">;
   /** The handlers that `callLeader` uses when this manager is the leader. Absent in the simulator. */
   methods?: ManagerMethods;
   stop(): void | Promise<void>;
 };
 
 /** Returns the running manager's components, or undefined if the node runs no manager. */
-export function managerOf(state: NodeState): ManagerParts | undefined {
+export function managerOf(state: NodeState): ManagerComponents | undefined {
   return state.type === "member" && state.duty.type === "manager" ? state.duty.parts : undefined;
 }
 

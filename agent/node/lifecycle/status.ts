@@ -4,18 +4,18 @@ import { LOCKED } from "../../sealing/lock.ts";
 import type { CertificateStatus } from "../certificates/certificate.ts";
 import { describeClock } from "../certificates/clock.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
-import type { LifeNow } from "./context.ts";
-import type { ApiCertificateEnd, LocalNode } from "./node-api.ts";
-import { identityOf, managerOf, type ManagerParts } from "./state.ts";
+import type { LifecycleState } from "./context.ts";
+import type { ApiCertificateExpiry, LocalNode } from "./node-api.ts";
+import { identityOf, managerOf, type ManagerComponents } from "./state.ts";
 
 export type StatusFacts = {
-  now: LifeNow;
+  now: LifecycleState;
   /** The manager is waiting for the unlock key. */
   isLocked: boolean;
   /** Why automatic bootstrap is waiting. */
   waitsFor: string | undefined;
   /** Set while the API is served over TLS. */
-  apiCertificate: ApiCertificateEnd | undefined;
+  apiCertificate: ApiCertificateExpiry | undefined;
   /** The offset of the host's clock, if it is wrong. */
   clock?: ClockError | undefined;
   nowMs: UnixMs;
@@ -26,7 +26,7 @@ export function localNode(facts: StatusFacts): LocalNode {
   const identity = identityOf(now.state);
   const parts = managerOf(now.state);
   const certificate = now.state.type === "member" ? now.state.certificates.status() : undefined;
-  const error = now.trouble ?? lesserTrouble(facts, parts, certificate);
+  const error = now.trouble ?? nonFatalProblem(facts, parts, certificate);
   const lost = parts?.manager.leaderLost();
   const space = parts?.disk.space();
   return {
@@ -57,14 +57,14 @@ function stateOf({ now, isLocked }: StatusFacts): LocalNode["state"] {
 }
 
 /** Returns the most important problem that does not put the node into the `error` state. */
-function lesserTrouble(
+function nonFatalProblem(
   { now, isLocked, waitsFor, clock, nowMs }: StatusFacts,
-  parts: ManagerParts | undefined,
+  parts: ManagerComponents | undefined,
   certificate: CertificateStatus | undefined,
 ): string | undefined {
   if (now.state.type === "out") return waitsFor;
   if (isLocked) return LOCKED;
-  const aside = parts?.manager.aside();
+  const aside = parts?.manager.withdrawalReason();
   if (aside) return aside.message;
   if (certificate?.failure !== undefined) {
     const ends = certificate.notAfterMs < nowMs ? "expired at" : "expires at";
@@ -83,7 +83,7 @@ function lesserTrouble(
  * Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator to join or
  * unlock it.
  */
-export function missingPart({ state }: LifeNow, shown: LocalNode): string | undefined {
+export function notReadyReason({ state }: LifecycleState, shown: LocalNode): string | undefined {
   if (state.type === "out" || state.type === "locked") return undefined;
   if (state.type === "idle") return shown.error ?? "it has not started yet";
   const isManaging = state.duty.type === "manager";
@@ -91,6 +91,6 @@ export function missingPart({ state }: LifeNow, shown: LocalNode): string | unde
     return shown.error ?? "it has no session with the managers";
   }
   if (!isManaging && state.duty.type !== "worker") return "its manager is not ready";
-  const aside = managerOf(state)?.manager.aside();
+  const aside = managerOf(state)?.manager.withdrawalReason();
   return aside?.message ?? (shown.leaderLostMs === undefined ? undefined : shown.error);
 }

@@ -58,9 +58,9 @@ export function startAttachments(options: {
   const { log, resolvConfs, graceMs = GRACE_MS } = options;
   /** This node's attachments by assignment key. `use` is the address, or the network ID for a local driver. */
   const held = new Map<string, { id: string; use: string }>();
-  const lives = new Map<string, Life>();
+  const lives = new Map<string, AttachmentUsage>();
   /** Returns the attachment's usage record, creating it on first use. */
-  const lifeOf = (id: string): Life => {
+  const lifeOf = (id: string): AttachmentUsage => {
     const known = lives.get(id);
     if (known) return known;
     const life = { isShared: false, coming: 0, isMade: false, changedMs: performance.now() };
@@ -193,7 +193,7 @@ export function startAttachments(options: {
 }
 
 /** What this process knows about the containers that use an attachment. */
-type Life = {
+type AttachmentUsage = {
   /** The network has a local driver, so the attachment covers all standalone containers on it. */
   isShared: boolean;
   /** Number of containers being created with this attachment. */

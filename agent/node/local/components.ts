@@ -15,23 +15,23 @@ import {
 } from "../../../core/objects/engine-outage.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
-import type { MeshAnswer, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
+import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
-import type { UseHere } from "../../../net/rpc/methods.ts";
-import type { Move } from "../../../net/endpoints/moves.ts";
+import type { LocalUsage } from "../../../net/rpc/methods.ts";
+import type { AddressChange } from "../../../net/endpoints/moves.ts";
 import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import { type ContainerDns, startContainerDns } from "./container-dns.ts";
 import { meshDir, takeDnsThread } from "./dns-thread.ts";
-import { meshShare, reconcilerShare } from "../session/assignment-filter.ts";
-import { createPassageThread } from "./nat-tunnel-thread.ts";
+import { filterForMesh, filterForReconciler } from "../session/assignment-filter.ts";
+import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
 import { createSite } from "./site.ts";
 import { readEngineDns } from "../../host/engine-dns.ts";
 import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import type {
-  ReconcilerAnswer,
+  ReconcilerResponse,
   ReconcilerInput,
   ReconcilerOutput,
 } from "../../reconciler/protocol.ts";
@@ -45,20 +45,20 @@ const KEPT_TIMEOUT_MS = 10_000;
 const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
 
-export type LocalParts = {
+export type LocalComponents = {
   /**
    * Passes assignments to the reconciler and the mesh. If the message requests an acknowledgement, `applied` is called
    * once the load balancer reflects it.
    */
   assign(message: AssignmentsMessage, applied: () => void): void;
   /** Returns the description of this host and its engine. */
-  describe(): Promise<Extract<ReconcilerAnswer, { type: "description" }>["description"]>;
+  describe(): Promise<Extract<ReconcilerResponse, { type: "description" }>["description"]>;
   /** See `is-kept` in the reconciler's protocol. */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
   /** Call after a standalone container was created, connected or disconnected. */
   refreshContainerDns: ContainerDns["refresh"];
   /** Returns the resource usage of this host and its tasks. `past` (`host` or a task ID) adds that history. */
-  use(past?: string): Promise<UseHere>;
+  use(past?: string): Promise<LocalUsage>;
   /** Call when a session opens: reports all task statuses again and leaves disconnected mode. */
   reportAll(): void;
   /** Call when no manager is reachable. */
@@ -66,9 +66,9 @@ export type LocalParts = {
   /** Passes the offset of this host's clock to the reconciler. */
   followClock(error: ClockError | undefined): void;
   /** Tells the mesh that this host's address has changed. */
-  moved(move: Move): void;
+  moved(move: AddressChange): void;
   /** Queries the mesh thread. @throws {ClusterError} deadline; unavailable if the thread has stopped. */
-  askMesh<T extends MeshQuestion>(type: T, timeoutMs: number): Promise<MeshAnswerTo<T>>;
+  askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
   /**
    * Stops the threads. With `wipe`, also removes containers, networks and kernel state, as a leaving node does.
    * @throws {ClusterError} if something could not be removed, after removing the rest and stopping the threads.
@@ -76,8 +76,8 @@ export type LocalParts = {
   stop(wipe: boolean): Promise<void>;
 };
 
-type MeshQuestion = "status" | "connections";
-export type MeshAnswerTo<T extends MeshQuestion> = Extract<MeshAnswer, { type: T }>;
+type MeshQuery = "status" | "connections";
+export type MeshResponseTo<T extends MeshQuery> = Extract<MeshResponse, { type: T }>;
 
 type LocalOptions = OfflineOptions & {
   spawn: SpawnWorker;
@@ -99,14 +99,14 @@ type LocalOptions = OfflineOptions & {
 /**
  * Starts the local components. @throws {ClusterError} unavailable if the host or its engine lacks a required feature.
  */
-export async function startLocalParts(options: LocalOptions): Promise<LocalParts> {
+export async function startLocalComponents(options: LocalOptions): Promise<LocalComponents> {
   const { log } = options;
   const dns = takeDnsThread(options.dataDir, options.spawn);
-  const reconciler = workerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(
+  const reconciler = workerClient<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
     options.spawn("reconciler"),
     "reconciler",
   );
-  const mesh = workerClient<MeshInput, MeshAnswer, MeshOutput>(options.spawn("mesh"), "mesh");
+  const mesh = workerClient<MeshInput, MeshResponse, MeshOutput>(options.spawn("mesh"), "mesh");
   exitWithWorkers({ reconciler, mesh, dns: dns.client }, options.fatal);
   const acks = createAcks();
   const offline = createOfflineMode(options, { reconciler, mesh });
@@ -119,7 +119,7 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
       tell: reconciler.notify,
       log,
     });
-  const passage = createPassageThread({
+  const passage = createNatTunnelThread({
     spawn: options.spawn,
     tls: () => offline.identity()?.tls,
     log,
@@ -207,9 +207,9 @@ export async function startLocalParts(options: LocalOptions): Promise<LocalParts
         removed,
       };
       site?.assign({ type, put, removed });
-      reconciler.notify({ ...change, put: reconcilerShare(put, nodeId) });
+      reconciler.notify({ ...change, put: filterForReconciler(put, nodeId) });
       const mark = isAckWanted ? { mark: acks.expect(applied) } : {};
-      mesh.notify({ ...change, put: meshShare(put), ...mark });
+      mesh.notify({ ...change, put: filterForMesh(put), ...mark });
     },
     ...workerQueries({ reconciler, mesh }),
     refreshContainerDns: async (isAttached) => containerDns?.refresh(isAttached),
@@ -265,7 +265,7 @@ function exitWithWorkers(
 function workerQueries({
   reconciler,
   mesh,
-}: LocalWorkers): Pick<LocalParts, "describe" | "keepsNetworkOf" | "use" | "askMesh"> {
+}: LocalWorkers): Pick<LocalComponents, "describe" | "keepsNetworkOf" | "use" | "askMesh"> {
   return {
     describe: async () => {
       const answer = await reconciler.request(
@@ -296,7 +296,7 @@ function workerQueries({
       const answer = await mesh.request({ type }, { timeoutMs });
       assert(answer.type === type, `unexpected response to ${type}`);
       // The assertion above has checked the type.
-      return answer as MeshAnswerTo<typeof type>;
+      return answer as MeshResponseTo<typeof type>;
     },
   };
 }

@@ -10,11 +10,11 @@ import type { Logger } from "../../host/logger.ts";
 
 const RETRY_MS = 1_000;
 /** Delay before repeating a successful report, which allows the updated peer entry to arrive. */
-const ANSWER_MS = 5_000;
+const REPEAT_DELAY_MS = 5_000;
 
 export type EncryptionReport = {
   /** Sets the mesh's current encryption state. */
-  say(encryption: NodeEncryption): void;
+  update(encryption: NodeEncryption): void;
   take(message: AssignmentsMessage): void;
   stop(): void;
 };
@@ -47,7 +47,7 @@ export function startEncryptionReport(options: {
     options
       .ask(telling)
       .then(
-        () => later(telling === said ? ANSWER_MS : 0),
+        () => later(telling === said ? REPEAT_DELAY_MS : 0),
         (error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
           options.log.debug(
@@ -64,7 +64,7 @@ export function startEncryptionReport(options: {
   };
 
   return {
-    say: (encryption) => {
+    update: (encryption) => {
       if (encryption.lack !== undefined && encryption.lack !== said?.lack) {
         options.log.info(
           { lack: encryption.lack },

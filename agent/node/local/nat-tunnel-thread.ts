@@ -1,43 +1,47 @@
 /** Manages the NAT tunnel thread (net/nat-tunnel), which runs only while a peer is reached through the tunnel. */
 import { isDeepStrictEqual } from "node:util";
-import type { PassagePlan } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
+import type { NatTunnelPlan } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import type { PassageAnswer, PassageInput, PassageOutput } from "../../../net/nat-tunnel/worker.ts";
+import type {
+  NatTunnelResponse,
+  NatTunnelInput,
+  NatTunnelOutput,
+} from "../../../net/nat-tunnel/worker.ts";
 import type { Logger } from "../../host/logger.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
 /** Interval for picking up a renewed certificate and for restarting a failed thread. */
-const LOOK_MS = 60_000;
+const CHECK_PERIOD_MS = 60_000;
 
-export type PassageThread = {
+export type NatTunnelThread = {
   /** Applies the tunnel plan. Undefined means that no peer needs the tunnel. */
-  follow(plan: PassagePlan | undefined): void;
+  follow(plan: NatTunnelPlan | undefined): void;
   /** Retries the handshakes now, because the WAN link may be back. */
   tryAgain(): void;
   stop(): Promise<void>;
 };
 
 type Running = {
-  client: WorkerClient<PassageInput, PassageAnswer, PassageOutput>;
-  fixed: Omit<PassagePlan, "peers">;
-  told?: { plan: PassagePlan; tls: TlsIdentity };
+  client: WorkerClient<NatTunnelInput, NatTunnelResponse, NatTunnelOutput>;
+  fixed: Omit<NatTunnelPlan, "peers">;
+  told?: { plan: NatTunnelPlan; tls: TlsIdentity };
   hasFailed: boolean;
 };
 
-export function createPassageThread(options: {
+export function createNatTunnelThread(options: {
   spawn: SpawnWorker;
   /** Returns undefined while the node has no usable certificate. */
   tls(): TlsIdentity | undefined;
   log: Pick<Logger, "info" | "warn">;
   fatal(message: string, details: Record<string, unknown>): never;
-}): PassageThread {
+}): NatTunnelThread {
   const { log } = options;
-  let plan: PassagePlan | undefined;
+  let plan: NatTunnelPlan | undefined;
   let running: Running | undefined;
   let timer: Timer | undefined;
 
   const start = (fixed: Running["fixed"]): Running => {
-    const client = workerClient<PassageInput, PassageAnswer, PassageOutput>(
+    const client = workerClient<NatTunnelInput, NatTunnelResponse, NatTunnelOutput>(
       options.spawn("passage"),
       "passage",
     );
@@ -92,7 +96,7 @@ export function createPassageThread(options: {
     follow: (next) => {
       plan = next;
       clearInterval(timer);
-      if (plan) timer = setInterval(() => void look(false), LOOK_MS);
+      if (plan) timer = setInterval(() => void look(false), CHECK_PERIOD_MS);
       void look(false);
     },
     tryAgain: () => void look(true),

@@ -3,33 +3,33 @@ import { join } from "node:path";
 import type { UnixMs } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
-import type { MeshAnswer, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
+import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import { pkiPaths } from "../../../net/pki/store.ts";
 import type { Logger } from "../../host/logger.ts";
 import type { WorkerClient } from "../../host/worker-client.ts";
 import type {
-  ReconcilerAnswer,
+  ReconcilerResponse,
   ReconcilerInput,
   ReconcilerOutput,
 } from "../../reconciler/protocol.ts";
-import { createLastHeard } from "../offline/last-contact.ts";
-import { createNeighbours, type NeighbourPorts } from "../offline/peer-health.ts";
-import { createElsewhere } from "../offline/remote-tasks.ts";
+import { createLastContact } from "../offline/last-contact.ts";
+import { createPeerHealth, type PeerHealthDeps } from "../offline/peer-health.ts";
+import { createRemoteTasks } from "../offline/remote-tasks.ts";
 import { meshDir } from "./dns-thread.ts";
 
 /** After a reconnect, the time that the managers get to process this node's statuses and send new assignments. */
-const MANAGERS_TELL_MS = 2_000;
+const RECONNECT_SETTLE_MS = 2_000;
 
 export type LocalWorkers = {
-  reconciler: WorkerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>;
-  mesh: WorkerClient<MeshInput, MeshAnswer, MeshOutput>;
+  reconciler: WorkerClient<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>;
+  mesh: WorkerClient<MeshInput, MeshResponse, MeshOutput>;
 };
 
 export type OfflineOptions = {
   dataDir: string;
   log: Logger;
   /** If absent, the node exchanges no task health with its peers while disconnected. */
-  neighbours?: Pick<NeighbourPorts, "identity" | "random"> & {
+  neighbours?: Pick<PeerHealthDeps, "identity" | "random"> & {
     /** See `NodeClock.confirmedMs`. */
     confirmedMs(): UnixMs;
   };
@@ -37,7 +37,7 @@ export type OfflineOptions = {
 
 export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }: LocalWorkers) {
   const { log } = options;
-  const lastHeard = createLastHeard({
+  const lastHeard = createLastContact({
     path: join(pkiPaths(options.dataDir).dir, "alone-since"),
     confirmedMs: () => options.neighbours?.confirmedMs() ?? 0,
     log,
@@ -46,13 +46,13 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
     const own = options.neighbours?.identity();
     return own && { ...own, tls: lastHeard.judging(own.tls) };
   };
-  const elsewhere = createElsewhere({
+  const elsewhere = createRemoteTasks({
     table: () => loadTable(meshDir(options.dataDir)),
     tell: (tasks) => reconciler.notify({ type: "elsewhere", tasks }),
   });
   const neighbours =
     options.neighbours &&
-    createNeighbours({
+    createPeerHealth({
       random: options.neighbours.random,
       identity,
       peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
@@ -83,7 +83,7 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       neighbours?.end();
       managersBackTimer = setTimeout(
         () => mesh.notify({ type: "managers-back" }),
-        MANAGERS_TELL_MS,
+        RECONNECT_SETTLE_MS,
       );
     },
     managersLost: () => {

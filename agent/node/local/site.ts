@@ -7,7 +7,7 @@ import type { AssignmentsMessage, Peer } from "../../../core/dispatcher/assignme
 import type { NodeId } from "../../../core/ids.ts";
 import { reasonOf } from "../../../core/errors.ts";
 import { crash } from "../../../core/threads/crash.ts";
-import type { SiteImages, SiteImagesPorts } from "../../images/site-images.ts";
+import type { SiteImages, SiteImagesDeps } from "../../images/site-images.ts";
 import type { ReconcilerInput, ReconcilerOutput } from "../../reconciler/protocol.ts";
 
 export type Site = {
@@ -20,7 +20,7 @@ export type Site = {
   end(): Promise<void>;
 };
 
-export function createSite(ports: SiteImagesPorts & { tell(input: ReconcilerInput): void }): Site {
+export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput): void }): Site {
   /** Peers of all sites, by assignment key. */
   const peers = new Map<string, Peer>();
   let ownId: NodeId | undefined;

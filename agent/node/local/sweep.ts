@@ -2,7 +2,7 @@
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { removeIdentity } from "../../host/identity.ts";
-import { startLocalParts } from "./components.ts";
+import { startLocalComponents } from "./components.ts";
 import type { Logger } from "../../host/logger.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 
@@ -23,7 +23,7 @@ export async function sweepNode(options: SweepOptions): Promise<void> {
   const { dataDir } = options;
   rmSync(join(dataDir, "node.json"), { force: true });
   try {
-    const parts = await startLocalParts({
+    const parts = await startLocalComponents({
       ...options,
       meshBackend: "auto",
       onContainerGone: () => undefined,

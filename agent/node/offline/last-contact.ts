@@ -5,7 +5,7 @@
  * The risk from a certificate taken from an old disk or backup is limited:
  *
  * 1. It is rejected if it had expired, or its node had been removed, before the last contact.
- * 2. It is rejected once its node has presented a newer one (`createNewest`).
+ * 2. It is rejected once its node has presented a newer one (`createNewestCertificateCheck`).
  * 3. Otherwise it allows only what it allowed during its lifetime: reporting that node's task health and address. This
  *    ends when a manager is reachable again.
  */
@@ -15,7 +15,7 @@ import { readText, writeAtomically } from "../../../net/pki/atomic-file.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { Logger } from "../../host/logger.ts";
 
-export type LastHeard = {
+export type LastContact = {
   /** Returns the identity with the time at which peers' certificates are currently validated. */
   judging(tls: TlsIdentity): TlsIdentity;
   managersHeard(): void;
@@ -25,11 +25,11 @@ export type LastHeard = {
 };
 
 /** Creates the tracker. See `NodeClock` for `confirmedMs`. */
-export function createLastHeard(options: {
+export function createLastContact(options: {
   path: string;
   confirmedMs(): UnixMs;
   log: Pick<Logger, "warn">;
-}): LastHeard {
+}): LastContact {
   const { path, confirmedMs } = options;
   let areThere = false;
   let heardAtMs: UnixMs | undefined;
@@ -83,7 +83,7 @@ export function createLastHeard(options: {
 /** Whether a certificate issued at `beginMs` is the newest that the node has presented. */
 export type IsNewest = (nodeId: NodeId, beginMs: UnixMs) => boolean;
 
-export function createNewest(): IsNewest {
+export function createNewestCertificateCheck(): IsNewest {
   const newest = new Map<NodeId, UnixMs>();
   return (nodeId, beginMs) => {
     if (beginMs < (newest.get(nodeId) ?? beginMs)) return false;

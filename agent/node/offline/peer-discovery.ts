@@ -18,16 +18,21 @@ import type { NodeId } from "../../../core/ids.ts";
 import { isIpv4 } from "../../../core/ipv4.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
-import { createProofs } from "../../../net/pki/proof.ts";
-import { readJson, readWord, signedWord, signWord } from "../../../net/pki/signed-message.ts";
-import type { Move } from "../../../net/endpoints/moves.ts";
+import { createCookies } from "../../../net/pki/proof.ts";
+import {
+  readJson,
+  verifySignedMessage,
+  signedMessageSchema,
+  signMessage,
+} from "../../../net/pki/signed-message.ts";
+import type { AddressChange } from "../../../net/endpoints/moves.ts";
 import type { Logger } from "../../host/logger.ts";
 import type { IsNewest } from "./last-contact.ts";
 
 const BROADCAST = "255.255.255.255";
 const PERIOD_MS = 3_000;
 /** Limit on signed responses per period: more than a site needs, and cheap for the host. */
-const ANSWERS_A_PERIOD = 200;
+const RESPONSES_PER_PERIOD = 200;
 const BYTES_MAX = 8_192;
 /** TTL of sent packets, which keeps them on the LAN. */
 const HOPS = 1;
@@ -36,21 +41,21 @@ const text = z.string().max(BYTES_MAX);
 const messages = z.discriminatedUnion("type", [
   z.object({ type: z.literal("here"), nodeId: text }),
   z.object({ type: z.literal("who"), number: text }),
-  z.object({ type: z.literal("me"), ...signedWord.shape }),
+  z.object({ type: z.literal("me"), ...signedMessageSchema.shape }),
 ]);
 type Message = z.infer<typeof messages>;
 const claims = z.object({ number: text, dataPathAddr: text });
 
-export type Whereabouts = { end(): void };
+export type PeerDiscovery = { end(): void };
 
-export type WhereaboutsPorts = {
+export type PeerDiscoveryDeps = {
   /** Returns this node. `hasMoved` means that the managers do not know its new address yet. */
   own(): { nodeId: NodeId; tls: TlsIdentity; dataPathAddr: string; hasMoved: boolean } | undefined;
   /** Returns a node's last known address, or undefined for an unknown node. */
   addressOf(nodeId: NodeId): string | undefined;
   isNewest: IsNewest;
   /** Called with another node's verified new address. */
-  found(move: Move): void;
+  found(move: AddressChange): void;
   port: number;
   log: Pick<Logger, "info" | "warn" | "debug">;
   /** @default 255.255.255.255 */
@@ -63,15 +68,15 @@ export type WhereaboutsPorts = {
 type Socket = Bun.udp.Socket<"buffer">;
 
 /** Ignores ICMP errors from nodes that are not listening, because they have reconnected or are restarting. */
-const nobodyThere = () => undefined;
+const ignoreSocketError = () => undefined;
 
 /** Listens for moved peers, and announces this node if it has moved, until `end` is called. */
-export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
+export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
   const { log, port } = ports;
   let isOver = false;
   let socket: Socket | undefined;
-  let answersLeft = ANSWERS_A_PERIOD;
-  const proofs = createProofs(() => performance.now());
+  let answersLeft = RESPONSES_PER_PERIOD;
+  const proofs = createCookies(() => performance.now());
 
   const send = (to: Socket | undefined, message: Message, address: string) => {
     try {
@@ -96,11 +101,11 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
       const word = { number: message.number, dataPathAddr } satisfies z.infer<typeof claims>;
       send(
         socket,
-        { type: "me", ...signWord(SIGNATURE_LABELS.peerDiscovery, word, own.tls) },
+        { type: "me", ...signMessage(SIGNATURE_LABELS.peerDiscovery, word, own.tls) },
         from,
       );
     } else {
-      const claim = readWord(SIGNATURE_LABELS.peerDiscovery, message, {
+      const claim = verifySignedMessage(SIGNATURE_LABELS.peerDiscovery, message, {
         tls: own.tls,
         shape: claims,
       });
@@ -116,14 +121,14 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
     }
   };
   const tell = async () => {
-    answersLeft = ANSWERS_A_PERIOD;
+    answersLeft = RESPONSES_PER_PERIOD;
     const own = ports.own();
     if (!own?.hasMoved || isOver) return;
     // Bind to the node's address, so that the broadcast leaves on that device regardless of routes.
     const sender = await Bun.udpSocket({
       hostname: own.dataPathAddr,
       port: 0,
-      socket: { error: nobodyThere },
+      socket: { error: ignoreSocketError },
     }).catch(() => undefined);
     sender?.setBroadcast(true);
     send(sender, { type: "here", nodeId: own.nodeId }, ports.broadcast ?? BROADCAST);
@@ -138,7 +143,7 @@ export function startWhereabouts(ports: WhereaboutsPorts): Whereabouts {
           data: (_socket, data, _port, address) => {
             if (data.length <= BYTES_MAX) hear(data, address);
           },
-          error: nobodyThere,
+          error: ignoreSocketError,
         },
       });
       opened.setTTL(HOPS);

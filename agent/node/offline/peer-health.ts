@@ -11,7 +11,7 @@
  * 6. Certificates that expired after the last manager contact are accepted (last-contact.ts).
  * 7. Each node reports to at most NEIGHBOURS_MAX peers with the closest host addresses, which are probably in its site.
  */
-import { backOffMs, scatterMs } from "../../../core/back-off.ts";
+import { backOffMs, withJitterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason } from "../../../core/errors.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
@@ -21,36 +21,40 @@ import { NEIGHBOUR_PORT } from "../../../net/mesh/plan/names.ts";
 import { connectRpc } from "../../../net/rpc/client.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
-import type { Move } from "../../../net/endpoints/moves.ts";
-import type { ServingWord } from "../../../net/endpoints/serving.ts";
+import type { AddressChange } from "../../../net/endpoints/moves.ts";
+import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
 import type { Logger } from "../../host/logger.ts";
-import { createNewest } from "./last-contact.ts";
-import { startWhereabouts, type Whereabouts, type WhereaboutsPorts } from "./peer-discovery.ts";
+import { createNewestCertificateCheck } from "./last-contact.ts";
+import {
+  startPeerDiscovery,
+  type PeerDiscovery,
+  type PeerDiscoveryDeps,
+} from "./peer-discovery.ts";
 
 const NEIGHBOURS_MAX = 31;
 const CONNECT_TIMEOUT_MS = 3_000;
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 15_000;
 /** Delay before a timed-out peer counts as dead, long enough for an agent restart. */
-const SILENT_AFTER_MS = 8_000;
+const DEAD_AFTER_MS = 8_000;
 /** Time for the mesh to route to a peer's new address. */
 const TUNNEL_MS = 500;
 
-export type Neighbours = {
+export type PeerHealth = {
   /** Reports which of this node's tasks are serving, and which are waiting for their ports to open. */
   tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
   /** Stops the exchange, because a manager is reachable or the agent is stopping. */
   end(): void;
 };
 
-export type NeighbourPorts = {
+export type PeerHealthDeps = {
   /** Returns this node's identity, or undefined while it has no usable certificate. */
-  identity(): ReturnType<WhereaboutsPorts["own"]>;
+  identity(): ReturnType<PeerDiscoveryDeps["own"]>;
   /** Returns all nodes, including this one, as the managers last listed them. */
   peers(): Promise<Peer[]>;
-  told(word: ServingWord): void;
+  told(word: ReadinessReport): void;
   /** Called with another node's verified new address. */
-  found(move: Move): void;
+  found(move: AddressChange): void;
   log: Pick<Logger, "info" | "warn" | "debug">;
   random: Random;
   /** @default NEIGHBOUR_PORT */
@@ -60,7 +64,7 @@ export type NeighbourPorts = {
 };
 
 /** Creates the exchange, which stays idle until the first `tell`. */
-export function createNeighbours(ports: NeighbourPorts): Neighbours {
+export function createPeerHealth(ports: PeerHealthDeps): PeerHealth {
   let round: Round | undefined;
   return {
     tell: (taskIds, awaitingIds) => {
@@ -75,20 +79,20 @@ export function createNeighbours(ports: NeighbourPorts): Neighbours {
 }
 
 /** The exchange during one period of disconnection. */
-type Round = Neighbours;
+type Round = PeerHealth;
 
-function startRound(ports: NeighbourPorts): Round {
+function startRound(ports: PeerHealthDeps): Round {
   const { log } = ports;
   let isOver = false;
   let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
   let server: RpcServer | undefined;
-  let whereabouts: Whereabouts | undefined;
+  let whereabouts: PeerDiscovery | undefined;
   /** For each peer in back-off, a function that redials it immediately. */
   const waiting = new Map<string, () => void>();
   const { later, clearAll } = createTimers();
   const inbound = trackInbound(ports, later, () => isOver);
   const open = new Set<RpcConnection>();
-  const isNewest = createNewest();
+  const isNewest = createNewestCertificateCheck();
 
   const say = (connection: RpcConnection) => {
     connection.note("serving", serving);
@@ -119,7 +123,7 @@ function startRound(ports: NeighbourPorts): Round {
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       log.debug({ node: nodeId, err: error.message }, "Failed to connect to a peer");
-      if (failures > 0 && !isRefusal(error) && !inbound.has(nodeId)) {
+      if (failures > 0 && !isConnectionRefused(error) && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
       }
     }
@@ -128,7 +132,7 @@ function startRound(ports: NeighbourPorts): Round {
       waiting.delete(nodeId);
       void dial(peer, next).catch(crash);
     };
-    if (!isOver) waiting.set(nodeId, later(scatterMs(fullMs, ports.random.next()), again));
+    if (!isOver) waiting.set(nodeId, later(withJitterMs(fullMs, ports.random.next()), again));
   };
 
   const begin = async () => {
@@ -144,7 +148,7 @@ function startRound(ports: NeighbourPorts): Round {
       "No manager is reachable: exchanging task health with peers",
     );
     for (const peer of near) void dial(peer).catch(crash);
-    whereabouts = startWhereabouts({
+    whereabouts = startPeerDiscovery({
       own: ports.identity,
       addressOf: (nodeId) => known.get(nodeId),
       isNewest,
@@ -232,7 +236,7 @@ function createTimers() {
 
 /** Tracks inbound connections, and reports a peer whose connection timed out and was not reopened. */
 function trackInbound(
-  ports: NeighbourPorts,
+  ports: PeerHealthDeps,
   later: (ms: number, act: () => void) => void,
   isOver: () => boolean,
 ) {
@@ -251,7 +255,7 @@ function trackInbound(
         if (left === 0) heard.delete(nodeId);
         return;
       }
-      later(ports.silentAfterMs ?? SILENT_AFTER_MS, () => {
+      later(ports.silentAfterMs ?? DEAD_AFTER_MS, () => {
         if (heard.get(nodeId) === 0) ports.told({ nodeId, taskIds: "silent" });
       });
     });
@@ -261,7 +265,7 @@ function trackInbound(
 }
 
 /** Whether the host is up but not listening, because it can reach the managers or runs an older version. */
-function isRefusal({ message }: ClusterError): boolean {
+function isConnectionRefused({ message }: ClusterError): boolean {
   return message.includes("ECONNREFUSED");
 }
 

@@ -3,21 +3,21 @@
  * task counts as not serving until its host reports it, because the managers' last update may predate a power failure.
  */
 import type { NodeId } from "../../../core/ids.ts";
-import type { ServingWord } from "../../../net/endpoints/serving.ts";
+import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
-import type { TaskElsewhere } from "../../reconciler/start-order.ts";
+import type { RemoteTask } from "../../reconciler/start-order.ts";
 
-export type Elsewhere = {
+export type RemoteTasks = {
   /** Sets the services to watch. `tell` is called now and after every report. */
   ask(serviceNames: readonly string[]): Promise<void>;
-  take(word: ServingWord): Promise<void>;
+  take(word: ReadinessReport): Promise<void>;
 };
 
-export function createElsewhere(ports: {
+export function createRemoteTasks(ports: {
   table(): Promise<Pick<MeshTable, "settings" | "services" | "endpoints">>;
-  tell(tasks: TaskElsewhere[]): void;
-}): Elsewhere {
-  const words = new Map<NodeId, ServingWord["taskIds"]>();
+  tell(tasks: RemoteTask[]): void;
+}): RemoteTasks {
+  const words = new Map<NodeId, ReadinessReport["taskIds"]>();
   let asked: readonly string[] = [];
   const answer = async () => {
     // Avoid reading the table from disk when no service is watched.

@@ -5,15 +5,15 @@
  */
 import {
   type AssignmentsMessage,
-  type Held,
+  type CachedAssignments,
   payloadName,
   type SharedUpdate,
 } from "../../../core/dispatcher/assignment.ts";
 import { PAYLOADS_MAX } from "../../../net/rpc/schemas.ts";
 
-export type HeldSet = {
+export type AssignmentCache = {
   /** Starts a new session, and returns the resume parameters for `session-open`. */
-  begin(): { held?: Held };
+  begin(): { held?: CachedAssignments };
   /**
    * Applies a shared update. Returns the message for the local components, undefined while the node's own assignments
    * have not arrived, or `gap` if the update does not follow the current position.
@@ -31,7 +31,7 @@ type Change = Pick<AssignmentsMessage, "put" | "removed">;
 type Opening = Change & { isWhole: boolean; mark: string | undefined };
 
 /** Creates an empty cache. */
-export function createHeldSet(): HeldSet {
+export function createAssignmentCache(): AssignmentCache {
   /** The position in the shared updates that the local components have received. */
   let mark: string | undefined;
   /** The node's own items by key, with the `payloadName` of large contents. */
@@ -56,7 +56,7 @@ export function createHeldSet(): HeldSet {
       if (from !== undefined && from !== (opening ?? { mark }).mark) return "gap";
       if (opening) {
         const isWhole = from === undefined;
-        const change = isWhole ? { put, removed } : joined(opening, update);
+        const change = isWhole ? { put, removed } : mergeChanges(opening, update);
         opening = { ...change, isWhole: isWhole || opening.isWhole, mark: to };
         return undefined;
       }
@@ -93,7 +93,7 @@ export function createHeldSet(): HeldSet {
 }
 
 /** Merges two consecutive changes. */
-function joined(first: Change, { put, removed }: Change): Change {
+function mergeChanges(first: Change, { put, removed }: Change): Change {
   const items = new Map(first.put.map((item) => [item.key, item]));
   const gone = new Set(first.removed);
   for (const key of removed) {

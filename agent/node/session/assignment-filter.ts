@@ -6,7 +6,7 @@ import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
 
 /** Selects the reconciler's items. The only endpoints included are those of this node's standalone containers. */
-export function reconcilerShare(
+export function filterForReconciler(
   put: readonly AssignmentItem[],
   nodeId: NodeId | undefined,
 ): AssignmentItem[] {
@@ -20,7 +20,7 @@ export function reconcilerShare(
  * Selects the mesh's items. Tasks are included only if they have custom DNS servers, and without the rest of their
  * container spec.
  */
-export function meshShare(put: readonly AssignmentItem[]): AssignmentItem[] {
+export function filterForMesh(put: readonly AssignmentItem[]): AssignmentItem[] {
   return put.flatMap((item): AssignmentItem[] => {
     if (item.kind === "secret" || item.kind === "config") return [];
     if (item.kind !== "task") return [item];

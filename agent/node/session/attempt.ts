@@ -3,7 +3,7 @@ import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/
 import { unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
-import type { HeldSet } from "./assignment-cache.ts";
+import type { AssignmentCache } from "./assignment-cache.ts";
 import { followGenerations } from "./generations.ts";
 import { createHeartbeats, type Heartbeats } from "./heartbeats.ts";
 import type { KnownManagers } from "./known-managers.ts";
@@ -23,7 +23,7 @@ export type OpenSession = {
 };
 
 export type AttemptDeps = {
-  cache: HeldSet;
+  cache: AssignmentCache;
   managers: KnownManagers;
   unpack: ((step: Uint8Array) => SharedUpdate | undefined) | undefined;
   onAssignments(message: AssignmentsMessage, applied: () => void): void;

@@ -3,7 +3,7 @@
  * that the leader reports as sent. A gap ends the session, and the next session resynchronizes.
  */
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
-import type { HeldSet } from "./assignment-cache.ts";
+import type { AssignmentCache } from "./assignment-cache.ts";
 
 const LOST_AFTER_MS = 60_000;
 
@@ -18,7 +18,7 @@ export type Generations = {
 
 /** Passes assignments in order to `deliver`, and calls `onGap` with a reason if the session must end. */
 export function followGenerations(options: {
-  holding: HeldSet;
+  holding: AssignmentCache;
   unpack(step: Uint8Array): SharedUpdate | undefined;
   deliver(message: AssignmentsMessage, generation: number): void;
   onGap(reason: string): void;

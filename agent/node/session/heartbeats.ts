@@ -8,14 +8,14 @@ import {
 import { crash } from "../../../core/threads/crash.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
-import { tickOfSession } from "../../../net/rpc/keepalive.ts";
+import { sessionKeepaliveMs } from "../../../net/rpc/keepalive.ts";
 
 /** How many heartbeats may stay unanswered: half of the leader's limit, to leave time to find another leader. */
 const HEARTBEAT_UNANSWERED_MAX = HEARTBEAT_MISSED_MAX / 2;
 /** Upper limit of the response timeout, so that a long heartbeat period does not delay detecting a broken link. */
-const HEARTBEAT_ANSWER_MS_MAX = 10_000;
+const HEARTBEAT_TIMEOUT_MS_MAX = 10_000;
 /** Response timeout of a probe. It is shorter, because a status report is waiting to be delivered. */
-const PROBE_ANSWER_MS = 5_000;
+const PROBE_TIMEOUT_MS = 5_000;
 
 export type Heartbeats = {
   /** Sends a heartbeat every period, without waiting for earlier responses. */
@@ -54,16 +54,16 @@ export function createHeartbeats(options: {
       const next = Math.min(Math.max(wantedMs, HEARTBEAT_PERIOD_MS_MIN), HEARTBEAT_PERIOD_MS_MAX);
       if (next === periodMs || isStopped) return;
       periodMs = next;
-      if (options.isQuiet) connection.setTick(tickOfSession(next));
+      if (options.isQuiet) connection.setTick(sessionKeepaliveMs(next));
       clearInterval(timer);
       timer = setInterval(() => {
-        send(HEARTBEAT_ANSWER_MS_MAX).catch(crash);
+        send(HEARTBEAT_TIMEOUT_MS_MAX).catch(crash);
       }, next);
     },
     probe: () => {
-      if (isStopped || isProbing || periodMs <= PROBE_ANSWER_MS) return;
+      if (isStopped || isProbing || periodMs <= PROBE_TIMEOUT_MS) return;
       isProbing = true;
-      send(PROBE_ANSWER_MS)
+      send(PROBE_TIMEOUT_MS)
         .finally(() => {
           isProbing = false;
         })

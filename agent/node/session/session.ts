@@ -10,7 +10,7 @@
  *    but the reconciler reports every status again in a new session.
  */
 import { assert } from "../../../core/assert.ts";
-import { scatterMs } from "../../../core/back-off.ts";
+import { withJitterMs } from "../../../core/back-off.ts";
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
@@ -19,21 +19,21 @@ import { crash } from "../../../core/threads/crash.ts";
 import type { NamedManagers } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
-import { createHeldSet } from "./assignment-cache.ts";
+import { createAssignmentCache } from "./assignment-cache.ts";
 import { type OpenSession, startAttempt } from "./attempt.ts";
 import { createKnownManagers } from "./known-managers.ts";
 import { createLeaderSearch } from "./leader-search.ts";
 import { causeOf, isRejection, isSessionLost, type SessionEnd } from "./session-end.ts";
 import { createStatusReports, type StatusReport } from "./status-report.ts";
 
-const ANOTHER_LEADS = "the leader has changed";
+const LEADER_CHANGED = "the leader has changed";
 const DESCRIPTION_CHANGED = "this node's description has changed";
 const CLOSED = "closed locally";
 const NO_MANAGER: SessionEnd = { reason: "no manager is known", wasConnected: false };
 
 export type SessionState = "connected" | "disconnected";
 
-export type SessionPorts = {
+export type SessionDeps = {
   /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   connect(addr: string): Promise<RpcConnection>;
@@ -87,7 +87,7 @@ export type Session = {
 
 type CurrentSession = OpenSession & { manager: ManagerAddress };
 
-export function startSession(ports: SessionPorts): Session {
+export function startSession(ports: SessionDeps): Session {
   let current: CurrentSession | undefined;
   let isClosed = false;
   /** The connection of the attempt in progress. */
@@ -95,10 +95,10 @@ export function startSession(ports: SessionPorts): Session {
   /** A leader named by `leaderIs` that no attempt has tried yet. */
   let hinted: ManagerAddress | undefined;
   let descriptionChanges = 0;
-  const cache = createHeldSet();
+  const cache = createAssignmentCache();
   const managers = createKnownManagers(ports);
   const search = createLeaderSearch(managers);
-  const state = createStateTeller(ports);
+  const state = createStateNotifier(ports);
   const backOff = createSleep();
   const reports = createStatusReports<CurrentSession>({
     current: () => current,
@@ -144,7 +144,7 @@ export function startSession(ports: SessionPorts): Session {
       else if (descriptionChanges !== changesSeen) {
         attempt.end({ reason: DESCRIPTION_CHANGED, leader: target });
       } else if (hinted && hinted.nodeId !== connection.peer.nodeId) {
-        attempt.end({ reason: ANOTHER_LEADS, leader: hinted });
+        attempt.end({ reason: LEADER_CHANGED, leader: hinted });
       } else {
         hinted = undefined;
         await attempt.open({
@@ -175,7 +175,7 @@ export function startSession(ports: SessionPorts): Session {
       state.tell("disconnected", end.reason, isRejection(end));
       const delayMs = search.record(target, end);
       if (delayMs !== undefined && !hinted)
-        await backOff.sleep(scatterMs(delayMs, ports.random.next()));
+        await backOff.sleep(withJitterMs(delayMs, ports.random.next()));
       if (isClosed) return;
     }
   };
@@ -202,7 +202,7 @@ export function startSession(ports: SessionPorts): Session {
       if (current?.connection.peer.nodeId === leader.nodeId) return;
       if (dialed?.peer.nodeId === leader.nodeId) return;
       hinted = leader;
-      if (current) current.end({ reason: ANOTHER_LEADS, leader });
+      if (current) current.end({ reason: LEADER_CHANGED, leader });
       // The attempt in progress may be waiting for a manager that is partitioned away.
       else if (dialed) dialed.close();
       else backOff.wake();
@@ -220,7 +220,7 @@ export function startSession(ports: SessionPorts): Session {
 }
 
 function addressParams(
-  { dataPathAddr, advertiseAddr }: SessionPorts,
+  { dataPathAddr, advertiseAddr }: SessionDeps,
   { localAddress }: RpcConnection,
 ) {
   return {
@@ -256,7 +256,7 @@ function createSleep() {
 }
 
 /** Reports each state change once, and wakes the callers that wait for a session. */
-function createStateTeller(ports: Pick<SessionPorts, "onState">) {
+function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
   let told: { state: SessionState; reason: string | undefined } = {
     state: "disconnected",
     reason: undefined,

@@ -3,7 +3,7 @@
  * waits for the node or reschedules its tasks immediately (core/dispatcher/absence.ts). The notice is best effort:
  * without it, the leader notices missed heartbeats.
  */
-import type { Farewell } from "../../../core/dispatcher/absence.ts";
+import type { ShutdownReason } from "../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcPool } from "../../../net/rpc/pool.ts";
@@ -11,15 +11,15 @@ import { createAskManagers } from "../../manager/ask-managers.ts";
 import type { Logger } from "../../host/logger.ts";
 
 /** Timeout of the notice, long enough for an election if the stopping node was the leader. */
-const FAREWELL_TIMEOUT_MS = 2_000;
+const NOTICE_TIMEOUT_MS = 2_000;
 /** Timeout for `systemctl` on a busy host. */
 const SYSTEMD_TIMEOUT_MS = 1_000;
 
 /** Sends the notice. Call it after the session has closed; `managers` excludes this node. */
-export async function sayFarewell(options: {
+export async function sendShutdownNotice(options: {
   pool: RpcPool;
   managers: ManagerAddress[];
-  farewell: Farewell;
+  farewell: ShutdownReason;
   log: Logger;
 }): Promise<void> {
   const { pool, managers, farewell, log } = options;
@@ -30,7 +30,7 @@ export async function sayFarewell(options: {
     // Older leaders do not know upgrades, so send a restart with an extra flag.
     const word =
       farewell === "upgrades" ? { farewell: "restarts" as const, isUpgrade: true } : { farewell };
-    await ask("farewell", word, FAREWELL_TIMEOUT_MS, managers);
+    await ask("farewell", word, NOTICE_TIMEOUT_MS, managers);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     log.info({ err: error.message }, "Failed to notify the leader that this agent is stopping");
@@ -41,7 +41,7 @@ export async function sayFarewell(options: {
  * Asks systemd whether the host is shutting down, which also stops the containers. Without systemd, a restart is
  * assumed.
  */
-export async function reasonToStop(): Promise<Farewell> {
+export async function reasonToStop(): Promise<ShutdownReason> {
   const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });
   if (program === null) return "restarts";
   const child = Bun.spawn([program, "is-system-running"], {

@@ -43,7 +43,7 @@ import {
   size,
   throttles,
   weights,
-  whole,
+  integer,
   word,
 } from "./option-kinds.ts";
 
@@ -61,9 +61,9 @@ export type ContainerOption<T = unknown> = {
   example: string;
   doc: string;
   /** The ContainerSpec field with the same meaning. If both are set, their values must be equal. */
-  twin?: keyof ContainerSpec;
+  equivalentField?: keyof ContainerSpec;
   /** Explains why the option does not appear in `docker inspect` on the lab's engine. */
-  unseen?: string;
+  inspectNote?: string;
   /** The first major version of Docker Engine that supports the option. Older engines silently ignore it. */
   sinceEngine?: number;
 };
@@ -201,7 +201,7 @@ export const CONTAINER_OPTIONS: {
     example: "org.example.a=1",
     doc: "Passes annotations to the container runtime",
     sinceEngine: 24,
-    unseen: "requires Engine 24; older engines reject the task",
+    inspectNote: "requires Engine 24; older engines reject the task",
   },
   ShmSize: {
     label: "shm-size",
@@ -252,39 +252,39 @@ export const CONTAINER_OPTIONS: {
     at: "HostConfig.StorageOpt",
     example: "size=1g",
     doc: "Sets storage driver options, which few drivers support",
-    unseen: "requires XFS with quotas; otherwise the task fails with the engine's error",
+    inspectNote: "requires XFS with quotas; otherwise the task fails with the engine's error",
   },
   CpuShares: {
     label: "cpu-shares",
-    kind: whole(2, 262_144),
+    kind: integer(2, 262_144),
     at: "HostConfig.CpuShares",
     example: "512",
     doc: "Sets the relative CPU weight (default 1024)",
   },
   CpuPeriod: {
     label: "cpu-period",
-    kind: whole(1_000, MICROSECONDS_MAX),
+    kind: integer(1_000, MICROSECONDS_MAX),
     at: "HostConfig.CpuPeriod",
     example: "50000",
     doc: "Sets the CPU quota period in µs; cannot be combined with `--limit-cpu`",
   },
   CpuQuota: {
     label: "cpu-quota",
-    kind: whole(1_000, Number.MAX_SAFE_INTEGER),
+    kind: integer(1_000, Number.MAX_SAFE_INTEGER),
     at: "HostConfig.CpuQuota",
     example: "25000",
     doc: "Sets the CPU time per period in µs; cannot be combined with `--limit-cpu`",
   },
   CpuRealtimePeriod: {
     label: "cpu-rt-period",
-    kind: whole(1, MICROSECONDS_MAX),
+    kind: integer(1, MICROSECONDS_MAX),
     at: "HostConfig.CpuRealtimePeriod",
     example: "1000000",
     doc: "Sets the real-time scheduling period in µs; requires kernel support",
   },
   CpuRealtimeRuntime: {
     label: "cpu-rt-runtime",
-    kind: whole(1, MICROSECONDS_MAX),
+    kind: integer(1, MICROSECONDS_MAX),
     at: "HostConfig.CpuRealtimeRuntime",
     example: "950000",
     doc: "Sets the real-time CPU time per period in µs; requires kernel support",
@@ -319,7 +319,7 @@ export const CONTAINER_OPTIONS: {
   },
   MemorySwappiness: {
     label: "memory-swappiness",
-    kind: whole(0, 100),
+    kind: integer(0, 100),
     at: "HostConfig.MemorySwappiness",
     example: "10",
     doc: "Sets the swappiness; cgroup v1 only",
@@ -333,19 +333,19 @@ export const CONTAINER_OPTIONS: {
   },
   OomScoreAdj: {
     label: "oom-score-adj",
-    kind: whole(-1_000, 1_000),
+    kind: integer(-1_000, 1_000),
     at: "HostConfig.OomScoreAdj",
     example: "250",
     doc: "Sets `OomScoreAdj`, for clients that lack the field",
-    twin: "OomScoreAdj",
+    equivalentField: "OomScoreAdj",
   },
   BlkioWeight: {
     label: "blkio-weight",
-    kind: whole(10, 1_000),
+    kind: integer(10, 1_000),
     at: "HostConfig.BlkioWeight",
     example: "300",
     doc: "Sets the block I/O weight; requires an I/O scheduler that supports weights",
-    unseen: "the engine sets 0 if the kernel does not support weights",
+    inspectNote: "the engine sets 0 if the kernel does not support weights",
   },
   BlkioWeightDevice: {
     label: "blkio-weight-device",
@@ -353,7 +353,7 @@ export const CONTAINER_OPTIONS: {
     at: "HostConfig.BlkioWeightDevice",
     example: "/dev/vda:200",
     doc: "Sets the block I/O weight for one device",
-    unseen: "the engine drops it if the kernel does not support weights",
+    inspectNote: "the engine drops it if the kernel does not support weights",
   },
   BlkioDeviceReadBps: {
     label: "device-read-bps",
@@ -425,7 +425,7 @@ export const CONTAINER_OPTIONS: {
     at: "OpenStdin",
     example: "true",
     doc: "Sets `OpenStdin`, for which `docker service create` has no flag",
-    twin: "OpenStdin",
+    equivalentField: "OpenStdin",
   },
   StdinOnce: {
     label: "stdin-once",
@@ -445,7 +445,7 @@ export const CONTAINER_OPTIONS: {
     label: "pull",
     kind: word(/^(?:always|missing|never)$/, "always, missing or never"),
     example: "never",
-    unseen: "not shown; with `never`, a missing image rejects the task",
+    inspectNote: "not shown; with `never`, a missing image rejects the task",
     doc: "Sets the pull policy. By default a tag is pulled for every task, and a failed pull falls back to the local image",
   },
 };
@@ -460,7 +460,7 @@ export function inspectPath({ at }: Pick<ContainerOption, "at">): string | undef
 }
 
 /** The `docker run` flags that are not available as labels, each with the alternative or the reason. */
-export const REFUSED_OPTIONS: Readonly<Record<string, string>> = {
+export const UNSUPPORTED_FLAGS: Readonly<Record<string, string>> = {
   "add-host": `${BY_SERVICE} --host`,
   attach: NO_CLIENT,
   "cap-add": `${BY_SERVICE} --cap-add`,
@@ -550,7 +550,7 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   };
   for (const [name, { label, value }] of labelled(spec)) {
     if (options[name] !== undefined) {
-      refuse(
+      rejectOption(
         `label ${label}`,
         `ContainerSpec.Shoal.${name} sets the same option: remove one of them`,
       );
@@ -559,7 +559,7 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   }
   // The cast is safe because each value was validated against its option's kind.
   const resolved = options as ContainerOptions;
-  checkTogether(spec, resolved);
+  checkConflicts(spec, resolved);
   const isAny = Object.keys(options).length > 0;
   return {
     ...spec,
@@ -638,9 +638,9 @@ function fieldsOf(given: ContainerOptions | undefined): Record<string, unknown> 
         name,
         ROWS.map(([known]) => known),
       );
-      refuse(what, `unknown option${near ? `: did you mean ${near}?` : ""}`);
+      rejectOption(what, `unknown option${near ? `: did you mean ${near}?` : ""}`);
     }
-    if (!row.kind.accepts(value)) refuse(what, `the value must be ${row.kind.words}`, value);
+    if (!row.kind.accepts(value)) rejectOption(what, `the value must be ${row.kind.syntax}`, value);
   }
   return { ...given };
 }
@@ -656,7 +656,7 @@ function labelled(spec: ServiceSpec): Labelled {
       if (place === 0 && isServiceLabel(label)) continue;
       if (place === 1 && spec.Labels?.[label] !== undefined) {
         if (spec.Labels[label] === text) continue;
-        refuse(
+        rejectOption(
           `label ${label}`,
           "the service label and the container label have different values: remove one of them",
         );
@@ -673,7 +673,7 @@ function labelled(spec: ServiceSpec): Labelled {
     const given = parts.map((part) => part.text);
     const value = readLabel(kind, given);
     if (!kind.accepts(value))
-      refuse(`label ${label}`, `the value must be ${kind.words}`, given.join(" "));
+      rejectOption(`label ${label}`, `the value must be ${kind.syntax}`, given.join(" "));
     found.set(name, { label, value });
   }
   return found;
@@ -695,27 +695,29 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
   const flagName = dot < 0 ? rest : rest.slice(0, dot);
   const row = BY_LABEL.get(flagName);
   if (isServiceLabel(label)) {
-    refuse(
+    rejectOption(
       `label ${label}`,
       "this must be a service label, not a container label: use --label",
       text,
     );
   }
   if (!row) {
-    const why = Object.hasOwn(REFUSED_OPTIONS, flagName) ? REFUSED_OPTIONS[flagName] : undefined;
-    if (why !== undefined) refuse(`label ${label}`, why, text);
+    const why = Object.hasOwn(UNSUPPORTED_FLAGS, flagName)
+      ? UNSUPPORTED_FLAGS[flagName]
+      : undefined;
+    if (why !== undefined) rejectOption(`label ${label}`, why, text);
     const near =
       nearestName(
         rest,
         SERVICE_LABELS.map((known) => known.slice(OPTION_LABEL_PREFIX.length)),
-      ) ?? nearestName(flagName, [...BY_LABEL.keys(), ...Object.keys(REFUSED_OPTIONS)]);
-    return refuse(
+      ) ?? nearestName(flagName, [...BY_LABEL.keys(), ...Object.keys(UNSUPPORTED_FLAGS)]);
+    return rejectOption(
       `label ${label}`,
       `unknown option (the prefix ${OPTION_LABEL_PREFIX} is reserved)${near ? `: did you mean ${OPTION_LABEL_PREFIX}${near}?` : ""}`,
     );
   }
   if (dot >= 0 && !row[1].kind.isList) {
-    refuse(
+    rejectOption(
       `label ${label}`,
       `the option takes a single value, so the label cannot have a suffix: use ${OPTION_LABEL_PREFIX}${flagName}`,
     );
@@ -724,15 +726,15 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
 }
 
 /** Rejects options that conflict with each other or with other fields of the spec. */
-function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
+function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
   const { ContainerSpec: container, Networks, Resources } = spec.TaskTemplate;
   const what = (name: OptionName) =>
     `${name} (${OPTION_LABEL_PREFIX}${CONTAINER_OPTIONS[name].label})`;
-  for (const [name, { twin }] of ROWS) {
+  for (const [name, { equivalentField: twin }] of ROWS) {
     if (twin === undefined || options[name] === undefined || container[twin] === undefined)
       continue;
     if (container[twin] !== options[name]) {
-      refuse(
+      rejectOption(
         what(name),
         `conflicts with ContainerSpec.${twin}=${JSON.stringify(container[twin])}: remove one of them`,
       );
@@ -743,20 +745,20 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
     ["MemorySwappiness", "MemorySwappiness"],
   ] as const) {
     if (options[name] === undefined || Resources?.[limit] === undefined) continue;
-    refuse(what(name), `Resources.${limit} sets the same option: remove one of them`);
+    rejectOption(what(name), `Resources.${limit} sets the same option: remove one of them`);
   }
   const memoryBytes = Resources?.Limits?.MemoryBytes;
   if (options.CpuQuota !== undefined || options.CpuPeriod !== undefined) {
     const name = options.CpuQuota === undefined ? "CpuPeriod" : "CpuQuota";
     if (Resources?.Limits?.NanoCPUs) {
-      refuse(what(name), "conflicts with the CPU limit (--limit-cpu): remove one of them");
+      rejectOption(what(name), "conflicts with the CPU limit (--limit-cpu): remove one of them");
     }
   }
   if (options.MemorySwap !== undefined) {
     if (!memoryBytes)
-      refuse(what("MemorySwap"), "the option requires a memory limit: set --limit-memory");
+      rejectOption(what("MemorySwap"), "the option requires a memory limit: set --limit-memory");
     if (options.MemorySwap !== -1 && options.MemorySwap < memoryBytes) {
-      refuse(
+      rejectOption(
         what("MemorySwap"),
         `the value covers memory plus swap, so it must be at least the memory limit of ${memoryBytes}`,
         options.MemorySwap,
@@ -764,7 +766,7 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
     }
   }
   if (memoryBytes && (options.MemoryReservation ?? 0) > memoryBytes) {
-    refuse(
+    rejectOption(
       what("MemoryReservation"),
       `the value must not exceed the memory limit of ${memoryBytes}`,
       options.MemoryReservation,
@@ -772,20 +774,20 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
   }
   if (options.OomKillDisable && !memoryBytes) {
     // The engine only warns about this, although the container could exhaust the host's memory.
-    refuse(
+    rejectOption(
       what("OomKillDisable"),
       "the container could exhaust the node's memory: set --limit-memory",
     );
   }
   if (options.NetworkMode !== undefined) {
     if (Networks?.length) {
-      refuse(
+      rejectOption(
         what("NetworkMode"),
         "a network mode cannot be combined with networks: remove one of them",
       );
     }
     if (spec.EndpointSpec?.Ports?.length) {
-      refuse(
+      rejectOption(
         what("NetworkMode"),
         "a network mode cannot be combined with published ports: remove one of them",
       );
@@ -793,39 +795,39 @@ function checkTogether(spec: ServiceSpec, options: ContainerOptions): void {
   }
   if (options.Addresses) {
     if (spec.Mode.Replicated?.Replicas !== 1) {
-      refuse(what("Addresses"), "a static address requires replicated mode with one replica");
+      rejectOption(what("Addresses"), "a static address requires replicated mode with one replica");
     }
     if (
       spec.UpdateConfig?.Order === "start-first" ||
       spec.RollbackConfig?.Order === "start-first"
     ) {
-      refuse(
+      rejectOption(
         what("Addresses"),
         "the old and the new task cannot share a static address: use order stop-first",
       );
     }
     if (!Networks?.length) {
-      refuse(
+      rejectOption(
         what("Addresses"),
         "a static address requires an overlay network: attach one with --network",
       );
     }
   }
   if (options.UTSMode === "host" && (container.Hostname || options.Domainname)) {
-    refuse(
+    rejectOption(
       what("UTSMode"),
       "the container uses the node's hostname: remove the hostname and domain name",
     );
   }
   if (options.MacAddress !== undefined && (spec.Mode.Replicated?.Replicas ?? 1) > 1) {
-    refuse(
+    rejectOption(
       what("MacAddress"),
       "two tasks on one node would have the same MAC address: use one replica, or --mode global",
     );
   }
 }
 
-function refuse(what: string, why: string, value?: unknown): never {
+function rejectOption(what: string, why: string, value?: unknown): never {
   const shown = value === undefined ? "" : `=${JSON.stringify(value)}`;
   throw new ClusterError("invalid-argument", `Cannot use ${what}${shown}: ${why}`);
 }

@@ -15,7 +15,7 @@ import type {
 
 export type OptionKind<T> = {
   /** Describes the syntax. It completes the sentence "the value must be …" in error messages. */
-  words: string;
+  syntax: string;
   /** True if the option takes several values, which may be spread over several labels. */
   isList: boolean;
   /**
@@ -31,28 +31,28 @@ export type OptionKind<T> = {
 const LIST_LENGTH_MAX = 1_000;
 
 /** Signals invalid syntax. The caller replaces the message with the label's name and the expected syntax. */
-function unreadable(): never {
+function invalidSyntax(): never {
   throw new ClusterError("invalid-argument", "invalid option syntax");
 }
 
 export const flag: OptionKind<boolean> = {
-  words: "true or false",
+  syntax: "true or false",
   isList: false,
   // An empty value means true, because a Compose label list can contain a name without a value.
   read: ([text = ""]) => {
     if (text === "" || /^(?:true|1|yes)$/i.test(text)) return true;
     if (/^(?:false|0|no)$/i.test(text)) return false;
-    return unreadable();
+    return invalidSyntax();
   },
   accepts: (value) => typeof value === "boolean",
 };
 
-export function whole(min: number, max: number): OptionKind<number> {
+export function integer(min: number, max: number): OptionKind<number> {
   return {
-    words: `an integer from ${min} to ${max}`,
+    syntax: `an integer from ${min} to ${max}`,
     isList: false,
-    read: ([text = ""]) => (/^-?\d+$/.test(text) ? Number(text) : unreadable()),
-    accepts: (value) => isWhole(value) && value >= min && value <= max,
+    read: ([text = ""]) => (/^-?\d+$/.test(text) ? Number(text) : invalidSyntax()),
+    accepts: (value) => isInteger(value) && value >= min && value <= max,
   };
 }
 
@@ -60,7 +60,7 @@ const SIZE = /^(\d+(?:\.\d+)?)([kmgtp]?)(?:i?b)?$/i;
 
 function readSize(text: string): number {
   const match = SIZE.exec(text.trim());
-  if (!match) return unreadable();
+  if (!match) return invalidSyntax();
   const power = " kmgtp".indexOf((match[2] ?? "").toLowerCase() || " ");
   return Math.trunc(Number(match[1]) * 1024 ** power);
 }
@@ -69,17 +69,17 @@ function readSize(text: string): number {
 export function size(options: { hasUnlimited?: boolean } = {}): OptionKind<number> {
   const unlimited = options.hasUnlimited ? ", or -1 for no limit" : "";
   return {
-    words: `a size in bytes such as 67108864 or 64m${unlimited}`,
+    syntax: `a size in bytes such as 67108864 or 64m${unlimited}`,
     isList: false,
     read: ([text = ""]) => (options.hasUnlimited && text === "-1" ? -1 : readSize(text)),
     accepts: (value) =>
-      isWhole(value) && (value > 0 || (value === -1 && options.hasUnlimited === true)),
+      isInteger(value) && (value > 0 || (value === -1 && options.hasUnlimited === true)),
   };
 }
 
 export function word(pattern: RegExp, words: string): OptionKind<string> {
   return {
-    words,
+    syntax: words,
     isList: false,
     read: ([text = ""]) => text.trim(),
     accepts: (value) => typeof value === "string" && pattern.test(value),
@@ -93,7 +93,7 @@ export function list(
   options: { isSplit: boolean; mayBeEmpty?: boolean },
 ): OptionKind<string[]> {
   return {
-    words,
+    syntax: words,
     isList: true,
     read: (texts) => (options.isSplit ? texts.flatMap(splitList) : texts.filter(Boolean)),
     accepts: (value) =>
@@ -110,7 +110,7 @@ export function pairs(
   options: { isSplit: boolean },
 ): OptionKind<Record<string, string>> {
   return {
-    words,
+    syntax: words,
     isList: true,
     read: (texts) => {
       const lines = options.isSplit ? texts.flatMap(splitList) : texts.filter(Boolean);
@@ -127,7 +127,7 @@ export function pairs(
 
 /** A set of `port/protocol` keys, in the Engine API's ExposedPorts format. */
 export const ports: OptionKind<Record<string, Record<string, never>>> = {
-  words: "ports such as 80 or 53/udp",
+  syntax: "ports such as 80 or 53/udp",
   isList: true,
   read: (texts) =>
     Object.fromEntries(
@@ -146,7 +146,7 @@ export const ports: OptionKind<Record<string, Record<string, never>>> = {
 
 /** IPv4 addresses by network name. The key "" stands for the service's only network. */
 export const addresses: OptionKind<Record<string, string>> = {
-  words: "an IPv4 address, or comma-separated network=address pairs",
+  syntax: "an IPv4 address, or comma-separated network=address pairs",
   isList: true,
   read: (texts) =>
     Object.fromEntries(
@@ -163,7 +163,7 @@ export const addresses: OptionKind<Record<string, string>> = {
 const PERMISSIONS = /^[rwm]{1,3}$/;
 
 export const devices: OptionKind<DeviceMapping[]> = {
-  words: "/dev/host[:/dev/container][:rwm]",
+  syntax: "/dev/host[:/dev/container][:rwm]",
   isList: true,
   read: (texts) => texts.flatMap(splitList).map(readDevice),
   accepts: (value) =>
@@ -179,7 +179,7 @@ export const devices: OptionKind<DeviceMapping[]> = {
 
 function readDevice(text: string): DeviceMapping {
   const [host = "", second, third, ...more] = text.split(":");
-  if (more.length > 0) return unreadable();
+  if (more.length > 0) return invalidSyntax();
   const isSecondPermissions = second !== undefined && PERMISSIONS.test(second);
   return {
     PathOnHost: host,
@@ -190,19 +190,19 @@ function readDevice(text: string): DeviceMapping {
 
 export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevice[]> {
   return {
-    words: unit === "bytes" ? "/dev/name:rate such as /dev/sda:10m" : "/dev/name:rate",
+    syntax: unit === "bytes" ? "/dev/name:rate such as /dev/sda:10m" : "/dev/name:rate",
     isList: true,
     read: (texts) =>
       texts.flatMap(splitList).map((text) => {
         const [Path, rate] = cut(text, ":");
-        return { Path, Rate: unit === "bytes" ? readSize(rate) : readWhole(rate) };
+        return { Path, Rate: unit === "bytes" ? readSize(rate) : readInteger(rate) };
       }),
     accepts: (value) =>
       areObjects(
         value,
         (item) =>
           isPath(item["Path"]) &&
-          isWhole(item["Rate"]) &&
+          isInteger(item["Rate"]) &&
           item["Rate"] >= 0 &&
           hasOnly(item, ["Path", "Rate"]),
       ),
@@ -210,19 +210,19 @@ export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevi
 }
 
 export const weights: OptionKind<WeightDevice[]> = {
-  words: "/dev/name:weight, with a weight from 10 to 1000",
+  syntax: "/dev/name:weight, with a weight from 10 to 1000",
   isList: true,
   read: (texts) =>
     texts.flatMap(splitList).map((text) => {
       const [Path, weight] = cut(text, ":");
-      return { Path, Weight: readWhole(weight) };
+      return { Path, Weight: readInteger(weight) };
     }),
   accepts: (value) =>
     areObjects(
       value,
       (item) =>
         isPath(item["Path"]) &&
-        isWhole(item["Weight"]) &&
+        isInteger(item["Weight"]) &&
         item["Weight"] >= 10 &&
         item["Weight"] <= 1_000 &&
         hasOnly(item, ["Path", "Weight"]),
@@ -231,7 +231,7 @@ export const weights: OptionKind<WeightDevice[]> = {
 
 /** Device requests in `docker run --gpus` syntax, one per label. Source: docker/cli opts/gpus.go. */
 export const deviceRequests: OptionKind<DeviceRequest[]> = {
-  words: 'all, a count, or fields such as "device=0,1",driver=nvidia,capabilities=compute',
+  syntax: 'all, a count, or fields such as "device=0,1",driver=nvidia,capabilities=compute',
   isList: true,
   read: (texts) => texts.filter(Boolean).map(readRequest),
   accepts: (value) =>
@@ -240,7 +240,7 @@ export const deviceRequests: OptionKind<DeviceRequest[]> = {
       (item) =>
         hasOnly(item, ["Driver", "Count", "DeviceIDs", "Capabilities", "Options"]) &&
         isAbsentOr(item["Driver"], (one) => typeof one === "string") &&
-        isAbsentOr(item["Count"], (one) => isWhole(one) && one >= -1) &&
+        isAbsentOr(item["Count"], (one) => isInteger(one) && one >= -1) &&
         isAbsentOr(item["DeviceIDs"], (one) => isTexts(one)) &&
         isAbsentOr(item["Capabilities"], (one) => Array.isArray(one) && one.every(isTexts)) &&
         isAbsentOr(
@@ -258,12 +258,12 @@ function readRequest(text: string): DeviceRequest {
   for (const [key, value] of splitQuoted(text).map((field) => cut(field, "="))) {
     const parts = value.split(",");
     if (key === "driver") request.Driver = value;
-    else if (key === "count") request.Count = value === "all" ? -1 : readWhole(value);
+    else if (key === "count") request.Count = value === "all" ? -1 : readInteger(value);
     else if (key === "device") request.DeviceIDs = parts;
     else if (key === "capabilities") for (const part of parts) capabilities.add(part);
     else if (key === "options") {
       request.Options = Object.fromEntries(parts.map((part) => cut(part, "=")));
-    } else unreadable();
+    } else invalidSyntax();
   }
   if (request.Count === undefined && request.DeviceIDs === undefined) request.Count = 1;
   if (request.Driver !== "cdi") request.Capabilities = [["gpu", ...capabilities]];
@@ -273,12 +273,12 @@ function readRequest(text: string): DeviceRequest {
 /** Splits a CSV line. A quoted field may contain commas. */
 function splitQuoted(text: string): string[] {
   const fields = text.match(/"[^"]*"(?=,|$)|[^,"]+(?:"[^"]*")?/g) ?? [];
-  if (fields.join(",") !== text) return unreadable();
+  if (fields.join(",") !== text) return invalidSyntax();
   return fields.map((field) => field.replaceAll('"', ""));
 }
 
-function readWhole(text: string): number {
-  return /^\d+$/.test(text) ? Number(text) : unreadable();
+function readInteger(text: string): number {
+  return /^\d+$/.test(text) ? Number(text) : invalidSyntax();
 }
 
 function splitList(text: string): string[] {
@@ -293,7 +293,7 @@ function cut(text: string, separator: string): [string, string] {
   return at < 0 ? [text, ""] : [text.slice(0, at), text.slice(at + 1)];
 }
 
-function isWhole(value: unknown): value is number {
+function isInteger(value: unknown): value is number {
   return Number.isSafeInteger(value);
 }
 

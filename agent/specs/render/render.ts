@@ -27,7 +27,7 @@ import {
   type TaskSpec,
   taskStateAtLeast,
 } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/disconnected-tasks.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { goTime, omitEmpty } from "../request/go-values.ts";
@@ -119,13 +119,13 @@ export function renderService(
   options: { insertDefaults: boolean },
 ): Json {
   const shown = (spec: ServiceSpec) =>
-    withWords(redactServiceSpec(options.insertDefaults ? withDefaults(spec) : spec));
+    withEnumDefaults(redactServiceSpec(options.insertDefaults ? withDefaults(spec) : spec));
   const status = service.updateStatus;
   return {
     ...renderMeta(service),
     Spec: shown(service.spec),
     ...(service.previousSpec
-      ? { PreviousSpec: withWords(redactServiceSpec(service.previousSpec)) }
+      ? { PreviousSpec: withEnumDefaults(redactServiceSpec(service.previousSpec)) }
       : {}),
     Endpoint: renderEndpoint(service, view),
     ...(status
@@ -171,7 +171,7 @@ function renderEndpoint(service: Service, view: ClusterView): Json {
   if (endpoint.ports.length === 0 && virtualIps.length === 0) return { Spec: {} };
   const spec = service.spec.EndpointSpec;
   return {
-    Spec: spec ? endpointWithWords(spec) : {},
+    Spec: spec ? endpointWithEnumDefaults(spec) : {},
     ...(endpoint.ports.length > 0
       ? {
           Ports: endpoint.ports.map((port) => ({
@@ -205,23 +205,23 @@ function nameOfPort(
  * Fills in the enum fields that Docker always returns for a section that is present, such as the update order. The
  * result is only displayed, never stored.
  */
-export function withWords(spec: ServiceSpec): ServiceSpec {
+export function withEnumDefaults(spec: ServiceSpec): ServiceSpec {
   const words = { FailureAction: "pause", Order: "stop-first" } as const;
   return {
     ...spec,
-    TaskTemplate: taskSpecWithWords(spec.TaskTemplate),
+    TaskTemplate: taskSpecWithEnumDefaults(spec.TaskTemplate),
     ...(spec.UpdateConfig ? { UpdateConfig: { ...words, ...spec.UpdateConfig } } : {}),
     ...(spec.RollbackConfig ? { RollbackConfig: { ...words, ...spec.RollbackConfig } } : {}),
-    ...(spec.EndpointSpec ? { EndpointSpec: endpointWithWords(spec.EndpointSpec) } : {}),
+    ...(spec.EndpointSpec ? { EndpointSpec: endpointWithEnumDefaults(spec.EndpointSpec) } : {}),
   };
 }
 
-function taskSpecWithWords(spec: TaskSpec): TaskSpec {
+function taskSpecWithEnumDefaults(spec: TaskSpec): TaskSpec {
   const { ContainerSpec, PluginSpec } = spec;
   const { Privileges, DNSConfig } = ContainerSpec;
   const container = {
     ...ContainerSpec,
-    ...(DNSConfig ? { DNSConfig: withPlainServers(DNSConfig) } : {}),
+    ...(DNSConfig ? { DNSConfig: withValidDnsServers(DNSConfig) } : {}),
     ...(Privileges
       ? {
           Privileges: {
@@ -243,7 +243,7 @@ function taskSpecWithWords(spec: TaskSpec): TaskSpec {
 }
 
 /** Drops DNS servers that are not IP addresses. Older shoal versions accepted them, but newer clients fail on them. */
-function withPlainServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
+function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
   const { Nameservers, ...rest } = config;
   const plain = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
   return plain.length > 0 ? { ...rest, Nameservers: plain } : rest;
@@ -257,7 +257,7 @@ function withFields(empty: object, given: unknown): object | null {
   return typeof given === "object" && given !== null ? { ...empty, ...given } : null;
 }
 
-function endpointWithWords(spec: EndpointSpec): EndpointSpec {
+function endpointWithEnumDefaults(spec: EndpointSpec): EndpointSpec {
   return {
     Mode: "vip",
     ...spec,
@@ -341,7 +341,7 @@ export function withDefaults(spec: ServiceSpec): ServiceSpec {
 }
 
 export function renderTask(task: Task, view: ClusterView): Json {
-  const { Runtime, ...spec } = taskSpecWithWords(redactTaskSpec(task.spec));
+  const { Runtime, ...spec } = taskSpecWithEnumDefaults(redactTaskSpec(task.spec));
   const attachments = (task.networks ?? []).flatMap((attachment) => {
     const network = view.network(attachment.networkId);
     if (!network) return [];
@@ -400,7 +400,7 @@ function shownState({ desiredState, status: { state } }: Task): Task["status"]["
  * every task with desired state running as live. The task shows as running again when its node returns.
  */
 export function shownDesiredState(view: ClusterView, task: Task): Task["desiredState"] {
-  return isAway(view, task) ? "shutdown" : task.desiredState;
+  return isDisconnected(view, task) ? "shutdown" : task.desiredState;
 }
 
 /** Renders a network in SwarmKit's format, as embedded in a task's network attachments. */

@@ -14,7 +14,7 @@ const text = z.string().exactOptional();
 const texts = z.array(z.string()).exactOptional();
 const textMap = z.record(z.string(), z.string());
 const flag = z.boolean().exactOptional();
-const whole = z.int().exactOptional();
+const integer = z.int().exactOptional();
 const count = z.int().nonnegative().exactOptional();
 const record = z.looseObject({});
 
@@ -93,7 +93,7 @@ const mountSchema = z
           .exactOptional(),
       })
       .exactOptional(),
-    TmpfsOptions: z.looseObject({ SizeBytes: whole, Mode: whole }).exactOptional(),
+    TmpfsOptions: z.looseObject({ SizeBytes: integer, Mode: integer }).exactOptional(),
   })
   // Apply Swarm's defaults: the type is bind, and bind options without a propagation mode get rprivate.
   .transform(
@@ -126,11 +126,11 @@ const configReferenceSchema = z.looseObject({
 
 const healthcheckSchema = struct({
   Test: texts,
-  Interval: whole,
-  Timeout: whole,
-  Retries: whole,
-  StartPeriod: whole,
-  StartInterval: whole,
+  Interval: integer,
+  Timeout: integer,
+  Retries: integer,
+  StartPeriod: integer,
+  StartInterval: integer,
 });
 
 /** Accepts both spellings, as Go does: the API reference has HealthCheck, and Go clients send Healthcheck. */
@@ -145,13 +145,13 @@ function withHealthcheck(container: unknown): unknown {
 /**
  * Returns the error for a DNS server that is not an IP address. Storing it would break `service ls` in newer clients.
  */
-export function notAnAddress(server: string): string {
+export function invalidDnsServerMessage(server: string): string {
   return `invalid DNS server "${server}": use an IP address, such as 192.0.2.53`;
 }
 const servers = z
   .array(
     z.string().refine((server) => isIP(server) !== 0, {
-      error: ({ input }) => `${WHOLE_TEXT}${notAnAddress(String(input))}`,
+      error: ({ input }) => `${WHOLE_TEXT}${invalidDnsServerMessage(String(input))}`,
     }),
   )
   .exactOptional();
@@ -174,7 +174,7 @@ const containerSpecFields = struct(
     OpenStdin: flag,
     ReadOnly: flag,
     Mounts: z.array(mountSchema).exactOptional(),
-    StopGracePeriod: whole,
+    StopGracePeriod: integer,
     Healthcheck: healthcheckSchema.exactOptional(),
     Hosts: texts,
     DNSConfig: struct({ Nameservers: servers, Search: texts, Options: texts }).exactOptional(),
@@ -188,7 +188,7 @@ const containerSpecFields = struct(
     CapabilityAdd: texts,
     CapabilityDrop: texts,
     Ulimits: z.array(z.object({ Name: z.string(), Hard: z.int(), Soft: z.int() })).exactOptional(),
-    OomScoreAdj: whole,
+    OomScoreAdj: integer,
     // Validated in agent/specs/options/container-options.ts.
     Shoal: record.exactOptional(),
   },
@@ -197,9 +197,9 @@ const containerSpecFields = struct(
 );
 const containerSpecSchema = z.preprocess(withHealthcheck, containerSpecFields);
 
-const limitsShape = { NanoCPUs: whole, MemoryBytes: whole };
+const limitsShape = { NanoCPUs: integer, MemoryBytes: integer };
 const resourcesSchema = z.object({
-  Limits: struct({ ...limitsShape, Pids: whole }).exactOptional(),
+  Limits: struct({ ...limitsShape, Pids: integer }).exactOptional(),
   Reservations: struct({
     ...limitsShape,
     GenericResources: z.array(record).exactOptional(),
@@ -214,9 +214,9 @@ const restartPolicySchema = struct(
       ["none", "on-failure", "any"],
       (given) => `invalid RestartCondition: "${given}"`,
     ),
-    Delay: whole,
+    Delay: integer,
     MaxAttempts: count,
-    Window: whole,
+    Window: integer,
   },
   { keep: ["Delay", "MaxAttempts", "Window"] },
 );
@@ -275,12 +275,12 @@ const updateConfigSchema = struct(
   {
     // As in Go, omitted Parallelism and MaxFailureRatio are zero: update all tasks at once and tolerate no failure.
     Parallelism: z.int().nonnegative().default(0),
-    Delay: whole,
+    Delay: integer,
     FailureAction: oneOf(
       ["pause", "continue", "rollback"],
       (given) => `unrecognized update failure action ${given}`,
     ),
-    Monitor: whole,
+    Monitor: integer,
     MaxFailureRatio: z.number().default(0),
     Order: oneOf(["stop-first", "start-first"], (given) => `unrecognized update order ${given}`),
   },
@@ -415,7 +415,7 @@ export const clusterSpecSchema = z.object({
   CAConfig: z
     .object({
       NodeCertExpiry: z.int().default(0),
-      ForceRotate: whole,
+      ForceRotate: integer,
       ExternalCAs: z.array(externalCa).exactOptional(),
       SigningCACert: text,
       SigningCAKey: text,
@@ -442,7 +442,7 @@ export const initSchema = z.object({
     .object({
       Name: text,
       Labels: textMap.exactOptional(),
-      Orchestration: z.object({ TaskHistoryRetentionLimit: whole }).exactOptional(),
+      Orchestration: z.object({ TaskHistoryRetentionLimit: integer }).exactOptional(),
       Raft: z
         .object({
           SnapshotInterval: count,
@@ -469,7 +469,7 @@ export const initSchema = z.object({
   AutoLockManagers: flag,
   Availability: availability,
   DefaultAddrPool: texts,
-  SubnetSize: whole,
+  SubnetSize: integer,
 });
 
 /** Body of POST /swarm/unlock. */

@@ -77,7 +77,7 @@ type Mount = {
 };
 
 /** Describes the first setting that gives host access, such as "the bind mount of /etc", or returns undefined. */
-export function hostReachOf(
+export function findHostPrivilege(
   view: Pick<ClusterView, "network">,
   spec: TaskSpec,
 ): string | undefined {
@@ -86,7 +86,7 @@ export function hostReachOf(
   if (onHost) return `the host's network ${view.network(onHost.Target)?.spec.Name}`;
   const { Mounts = [], EngineOptions = {}, Privileges = {}, ...fields } = spec.ContainerSpec;
   for (const mount of Mounts as Mount[]) {
-    const reach = mountReach(mount) ?? unknownMountField(mount);
+    const reach = findMountPrivilege(mount) ?? unknownMountField(mount);
     if (reach !== undefined) return reach;
   }
   const privilege = Object.keys(Privileges).find((name) => name !== "NoNewPrivileges");
@@ -98,7 +98,7 @@ export function hostReachOf(
 }
 
 /** Describes a mount that gives host access. Volume driver options count, because they can mount any host path. */
-function mountReach({ Type, Source = "", VolumeOptions }: Mount): string | undefined {
+function findMountPrivilege({ Type, Source = "", VolumeOptions }: Mount): string | undefined {
   if (Type === "tmpfs" || Type === "image") return undefined;
   const { Name = "", Options = {} } = VolumeOptions?.DriverConfig ?? {};
   const isPlain = Type === "volume" && (Name === "" || Name === "local");

@@ -8,7 +8,7 @@ import {
   validateSubnet6,
 } from "../../../core/allocator/address6.ts";
 import { chooseSubnet, validateSubnet } from "../../../core/allocator/ipam.ts";
-import { encryptionLack } from "../../../core/encryption/mesh-keys.ts";
+import { whyCannotEncrypt } from "../../../core/encryption/mesh-keys.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { ENCRYPTED_OPTION, type NetworkSpec } from "../../../core/objects/network.ts";
 import type { Draft } from "../../../core/store/action.ts";
@@ -37,7 +37,7 @@ export function isClusterNetwork(request: NetworkCreate): boolean {
 }
 
 /** @throws {ClusterError} name-conflict or forbidden for the name of one of the engine's predefined networks. */
-export function refusePredefinedName(name: string): void {
+export function rejectPredefinedName(name: string): void {
   if (!PREDEFINED_NAMES.has(name)) return;
   if (name === "bridge" || name === "host") {
     throw new ClusterError("name-conflict", `network with name ${name} already exists`);
@@ -50,7 +50,7 @@ export function refusePredefinedName(name: string): void {
  * @throws {ClusterError}
  */
 export function checkNetworkRequest(request: NetworkCreate): void {
-  refusePredefinedName(request.Name);
+  rejectPredefinedName(request.Name);
   validateName(request.Name);
   if (request.Scope === "local") {
     throw new ClusterError(
@@ -111,11 +111,11 @@ export function planNetwork(
     throw controlError("name-conflict", `ingress network (${ingress.id}) is already present`);
   }
   if (isLocalDriver(request)) return { id, spec: localNetworkSpec(request) };
-  if (ENCRYPTED_OPTION in request.Options) refuseWithoutEncryption(view, request.Name);
-  const wished = wishedSubnet(view, request);
+  if (ENCRYPTED_OPTION in request.Options) requireEncryptionSupport(view, request.Name);
+  const wished = requestedSubnet(view, request);
   const { subnet, gateway } = wished ?? chooseSubnet(view);
   const six = request.EnableIPv6
-    ? (wishedSubnet6(view, request, subnet) ?? chooseSubnet6(view))
+    ? (requestedSubnet6(view, request, subnet) ?? chooseSubnet6(view))
     : undefined;
   const { Options } = request;
   const spec: NetworkSpec = {
@@ -143,13 +143,13 @@ export function planNetwork(
 }
 
 /** Rejects an encrypted network if no node can encrypt. A node without a description yet is assumed to be able to. */
-function refuseWithoutEncryption(view: ClusterView, name: string): void {
+function requireEncryptionSupport(view: ClusterView, name: string): void {
   const nodes = view.nodes();
   const mayCarry = nodes.some(
-    (node) => encryptionLack(node) === undefined || node.description === undefined,
+    (node) => whyCannotEncrypt(node) === undefined || node.description === undefined,
   );
   if (nodes.length === 0 || mayCarry) return;
-  const lacks = new Set(nodes.map((node) => encryptionLack(node) ?? ""));
+  const lacks = new Set(nodes.map((node) => whyCannotEncrypt(node) ?? ""));
   const who = nodes.length === 1 ? "the cluster's only node cannot" : "no node in the cluster can";
   throw controlError(
     "failed-precondition",
@@ -169,10 +169,13 @@ function chooseVni(view: ClusterView, wanted: string | undefined): number {
   return vni;
 }
 
-type SubnetWish = { subnet: string; gateway?: string; ipRange?: string };
+type SubnetRequest = { subnet: string; gateway?: string; ipRange?: string };
 
 /** Returns the requested subnet, gateway and IP range for one address family. */
-function wishOf(request: NetworkCreate, family: "IPv4" | "IPv6"): SubnetWish | undefined {
+function subnetRequestOf(
+  request: NetworkCreate,
+  family: "IPv4" | "IPv6",
+): SubnetRequest | undefined {
   const configs = request.IPAM.Config;
   for (const { Subnet, Gateway, IPRange } of configs) {
     if (Subnet !== undefined || (Gateway ?? IPRange) === undefined) continue;
@@ -204,21 +207,21 @@ function wishOf(request: NetworkCreate, family: "IPv4" | "IPv6"): SubnetWish | u
 }
 
 /** Validates the requested IPv4 subnet. Returns undefined if the request has none. */
-function wishedSubnet(
+function requestedSubnet(
   view: ClusterView,
   request: NetworkCreate,
 ): ReturnType<typeof validateSubnet> | undefined {
-  const wish = wishOf(request, "IPv4");
+  const wish = subnetRequestOf(request, "IPv4");
   return wish && asControl(() => validateSubnet(view, wish));
 }
 
 /** Validates the requested IPv6 subnet against the IPv4 `subnet`. Returns undefined if the request has none. */
-function wishedSubnet6(
+function requestedSubnet6(
   view: ClusterView,
   request: NetworkCreate,
   subnet: string,
 ): ChosenSubnet6 | undefined {
-  const wish = wishOf(request, "IPv6");
+  const wish = subnetRequestOf(request, "IPv6");
   if (!wish) return undefined;
   const { gateway } = wish;
   return asControl(() =>

@@ -6,14 +6,14 @@ import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted } from "../../../core/objects/network.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../../../core/objects/node.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { isReachedByPassage, type Side } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
+import { usesNatTunnel, type NodeLocation } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
 import { nodeName } from "../request/lookup.ts";
 
-export type PartedNetwork = { id: NetworkId; name: string; seen: string; fix: string };
+export type PartitionedNetwork = { id: NetworkId; name: string; seen: string; fix: string };
 
 /** Returns the partitioned networks. Skips the scan of all tasks if no node is behind NAT. */
-export function partedNetworks(view: ClusterView): PartedNetwork[] {
-  const found: PartedNetwork[] = [];
+export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
+  const found: PartitionedNetwork[] = [];
   if (!view.nodes().some(({ description }) => description?.behind)) return found;
   const encrypted = view.networks().filter(isEncrypted);
   /** For each network, one node from each side of a NAT that runs tasks on it. */
@@ -42,13 +42,13 @@ export function partedNetworks(view: ClusterView): PartedNetwork[] {
 
 function firstApart(nodes: readonly NodeObject[]): NodeObject[] | undefined {
   for (const one of nodes) {
-    const other = nodes.find((node) => isReachedByPassage(sideOf(one), sideOf(node)));
+    const other = nodes.find((node) => usesNatTunnel(sideOf(one), sideOf(node)));
     if (other) return [one, other];
   }
   return undefined;
 }
 
-function sideOf({ description, spec }: NodeObject): Side {
+function sideOf({ description, spec }: NodeObject): NodeLocation {
   const behind = description?.behind;
   const site = spec.Labels[SITE_LABEL];
   return { ...(behind === undefined ? {} : { behind }), ...(site ? { site } : {}) };

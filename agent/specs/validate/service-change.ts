@@ -17,7 +17,7 @@ export function createServiceAction(id: ServiceId, spec: ServiceSpec, nowMs: Uni
   return { type: "create", table: "service", object: { id, spec, ...job } };
 }
 
-export function refuseFixedChanges(current: ServiceSpec, wanted: ServiceSpec): void {
+export function rejectImmutableChanges(current: ServiceSpec, wanted: ServiceSpec): void {
   if (current.Name !== wanted.Name) {
     throw controlError("not-implemented", "renaming services is not supported");
   }

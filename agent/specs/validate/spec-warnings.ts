@@ -9,7 +9,7 @@ import { attachmentWarnings } from "./network-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
 
 /** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
-const OWN_SYSCTL =
+const NAMESPACED_SYSCTL =
   /^(?:net\.|fs\.mqueue\.|kernel\.(?:msgmax|msgmnb|msgmni|sem|shmall|shmmax|shmmni|shm_rmid_forced|domainname)$)/;
 const HOST_SYSCTL = /^(?:vm|fs|kernel|dev|abi|debug)\./;
 
@@ -33,7 +33,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
     ...(container.Hosts ?? []).map(hostsWarning),
   ];
   for (const name of Object.keys(container.Sysctls ?? {})) {
-    if (OWN_SYSCTL.test(name) || !HOST_SYSCTL.test(name)) continue;
+    if (NAMESPACED_SYSCTL.test(name) || !HOST_SYSCTL.test(name)) continue;
     warnings.push(
       `sysctl ${name} applies to the whole host, so a container cannot set it: remove it and run sysctl -w on the nodes`,
     );

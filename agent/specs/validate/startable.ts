@@ -26,7 +26,7 @@ const VOLUME_NAME = /^[a-zA-Z0-9][a-zA-Z0-9_.-]+$/;
 const PROBES = new Set(["NONE", "CMD", "CMD-SHELL"]);
 
 /** Normalizes a path to its absolute form. */
-export function placeOf(path: string): string {
+export function normalizePath(path: string): string {
   return posix.resolve("/", path);
 }
 
@@ -107,7 +107,7 @@ function mountProblem(container: ContainerSpec): string | undefined {
     if (!target.startsWith("/")) {
       return `invalid mount target "${target}": must be an absolute path, such as /${target}`;
     }
-    const place = placeOf(target);
+    const place = normalizePath(target);
     if (place === "/")
       return `invalid mount target "${target}": cannot mount over the container's root directory`;
     const other = places.get(place);

@@ -378,7 +378,7 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     balancingProblem(spec) ??
     scheduleProblem(spec) ??
     statefulProblem(spec) ??
-    slotNameProblem(spec, namesBeside(view, ownId));
+    slotNameProblem(spec, otherServiceSpecs(view, ownId));
   if (problem !== undefined) refuse(problem);
   validateDependencies(view, spec, ownId);
 }
@@ -397,7 +397,7 @@ function validateDependencies(
  * Returns the specs of all other services, for name conflict checks. Includes the previous spec of a service with
  * pinned slots, because an automatic rollback could restore it.
  */
-function namesBeside(view: ClusterView, ownId: string | undefined): ServiceSpec[] {
+function otherServiceSpecs(view: ClusterView, ownId: string | undefined): ServiceSpec[] {
   return view.services().flatMap(({ id, spec, previousSpec, slots }) => {
     if (id === ownId) return [];
     return slots && previousSpec ? [spec, previousSpec] : [spec];
@@ -410,7 +410,7 @@ function namesBeside(view: ClusterView, ownId: string | undefined): ServiceSpec[
  * @throws {ClusterError} invalid-argument, failed-precondition, or in-use.
  */
 export function validateRollback(view: ClusterView, service: Service, to: ServiceSpec): void {
-  const problem = statefulProblem(to) ?? slotNameProblem(to, namesBeside(view, service.id));
+  const problem = statefulProblem(to) ?? slotNameProblem(to, otherServiceSpecs(view, service.id));
   if (problem !== undefined) refuse(problem);
   validateDependencies(view, to, service.id);
   const loss = rollbackProblem(service, to);

@@ -14,7 +14,7 @@ import {
   textsNode,
 } from "./node.ts";
 import { expandPort } from "./ports.ts";
-import { type Report, refuse } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 import { expandVolume } from "./volumes.ts";
 
 /** The maximum length of a list after port ranges are expanded. */
@@ -85,7 +85,7 @@ function pairsToMap(report: Report, node: Node): Node {
   const entries = new Map<string, Node>();
   for (const item of node.items) {
     if (item.kind !== "scalar") {
-      refuse(report, item, "must be KEY=value");
+      reportInvalidValue(report, item, "must be KEY=value");
       continue;
     }
     const at = item.text.indexOf("=");
@@ -100,8 +100,8 @@ function namesToMap(report: Report, node: Node, what: string): Node {
   if (node.kind !== "list") return node;
   const entries = new Map<string, Node>();
   for (const item of node.items) {
-    if (item.kind !== "scalar") refuse(report, item, `must be the name of ${what}`);
-    else if (entries.has(item.text)) refuse(report, item, "duplicate entry: remove it");
+    if (item.kind !== "scalar") reportInvalidValue(report, item, `must be the name of ${what}`);
+    else if (entries.has(item.text)) reportInvalidValue(report, item, "duplicate entry: remove it");
     else entries.set(item.text, nullNode(item, `${node.path}.${item.text}`));
   }
   return mapNode(node, entries);
@@ -122,7 +122,7 @@ function mapItems(
   for (const item of node.items) {
     items.push(...expand(report, item));
     if (items.length <= ITEMS_MAX) continue;
-    refuse(
+    reportInvalidValue(
       report,
       item,
       `the list has more than ${ITEMS_MAX} entries: use fewer entries or smaller ranges`,
@@ -147,7 +147,7 @@ function hostsToList(report: Report, node: Node): Node {
   for (const [host, value] of node.entries) {
     for (const address of value.kind === "list" ? value.items : [value]) {
       if (address.kind === "scalar") items.push(textNode(address, `${host}:${address.text}`));
-      else refuse(report, address, "must be an IP address");
+      else reportInvalidValue(report, address, "must be an IP address");
     }
   }
   return listNode(node, items);

@@ -21,8 +21,8 @@ import {
   NUL,
   NUL_PROBLEM,
   newReport,
-  refuse,
-  refuseText,
+  reportInvalidValue,
+  reportProblem,
   type Report,
   throwProblems,
   warn,
@@ -85,16 +85,16 @@ function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | 
   const length = files.reduce((sum, { text }) => sum + text.length, 0);
   if (length > TEXT_LENGTH_MAX) {
     const why = `The Compose files have ${length} characters, more than the limit of ${TEXT_LENGTH_MAX}: split the stack`;
-    refuseText(report, undefined, why);
+    reportProblem(report, undefined, why);
     throwProblems(report);
   }
   for (const [name, value] of Object.entries(env)) {
-    if (value.includes(NUL)) refuseText(report, undefined, `Variable ${name}: ${NUL_PROBLEM}`);
+    if (value.includes(NUL)) reportProblem(report, undefined, `Variable ${name}: ${NUL_PROBLEM}`);
   }
   if (files.length === 0)
-    refuseText(report, undefined, "No Compose file was provided: specify at least one");
+    reportProblem(report, undefined, "No Compose file was provided: specify at least one");
   const parsed = files.flatMap((file) => parseFile(report, file) ?? []);
-  for (const file of parsed) refuseTooMany(report, child(file, "services"));
+  for (const file of parsed) checkServiceCount(report, child(file, "services"));
   throwProblems(report);
   return mergeFiles(
     parsed.map((file) => canonicalFile(report, interpolateTree(report, env, file))),
@@ -179,17 +179,25 @@ function readServices(
   const networkKeys = new Set<string>();
   const section = sectionOf(report, file, "services");
   if (!section?.entries.size) {
-    refuse(report, section ?? file, "no services are defined: add a service under `services:`");
+    reportInvalidValue(
+      report,
+      section ?? file,
+      "no services are defined: add a service under `services:`",
+    );
     return { services, networkKeys };
   }
-  refuseTooMany(report, section);
+  checkServiceCount(report, section);
   for (const [key, node] of section.entries) {
     if (node.kind !== "map") {
-      refuse(report, node, "must be a map that includes `image`");
+      reportInvalidValue(report, node, "must be a map that includes `image`");
       continue;
     }
     if (!SERVICE_KEY.test(key))
-      refuse(report, node, 'a service name may contain only letters, digits, ".", "_" and "-"');
+      reportInvalidValue(
+        report,
+        node,
+        'a service name may contain only letters, digits, ".", "_" and "-"',
+      );
     const found = readService(context, key, node, section);
     services.push(found.spec);
     for (const network of found.networkKeys) networkKeys.add(network);
@@ -198,9 +206,13 @@ function readServices(
   return { services: byName(services), networkKeys };
 }
 
-function refuseTooMany(report: Report, services: Node | undefined): void {
+function checkServiceCount(report: Report, services: Node | undefined): void {
   if (services?.kind !== "map" || services.entries.size <= SERVICES_MAX) return;
-  refuse(report, services, `more than ${SERVICES_MAX} services are defined: split the stack`);
+  reportInvalidValue(
+    report,
+    services,
+    `more than ${SERVICES_MAX} services are defined: split the stack`,
+  );
 }
 
 function byName<T extends { Name: string }>(list: T[]): T[] {

@@ -1,8 +1,8 @@
 /** State shared by the functions that convert the sections of a Compose file. */
 import type { ComposeInput } from "./model.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
-import { child, readFlag, readText } from "./read.ts";
-import { type Report, refuse, warn } from "./report.ts";
+import { child, readBoolean, readText } from "./read.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 
 /** A resource, such as a network or volume, that is declared at the top level of the file. */
 export type Declared = {
@@ -31,15 +31,15 @@ export function readDeclared(
   node: Node,
 ): Declared {
   const map = node.kind === "map" ? node : undefined;
-  if (!map && !isNull(node)) refuse(report, node, "must be a map or empty");
+  if (!map && !isNull(node)) reportInvalidValue(report, node, "must be a map or empty");
   const external = child(map, "external");
-  const isExternal = external?.kind === "map" ? true : (readFlag(report, external) ?? false);
+  const isExternal = external?.kind === "map" ? true : (readBoolean(report, external) ?? false);
   const given = readText(report, child(map, "name")) || readText(report, child(external, "name"));
   const foreign = ["file", "content", "environment", "driver", "driver_opts", "ipam"].find(
     (name) => isExternal && !isNull(child(map, name)),
   );
   if (map && foreign !== undefined) {
-    const tell = ignored.includes(foreign) ? warn : refuse;
+    const tell = ignored.includes(foreign) ? warn : reportInvalidValue;
     tell(
       report,
       map,

@@ -8,8 +8,8 @@ import { checkKeys } from "./keys.ts";
 import type { DataModel } from "./model.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { compareTexts, stackLabels } from "./order.ts";
-import { child, readList, readMap, readText, readTextMap, readWhole } from "./read.ts";
-import { type Report, refuse } from "./report.ts";
+import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 const DIGEST_LENGTH = 10;
 const NAME_LENGTH_MAX = 64;
@@ -46,7 +46,7 @@ export function readData(
     const hasName = !isNull(child(map, "name"));
     const full = hasName ? name : digestName(name, data, templating);
     if (full.length > NAME_LENGTH_MAX) {
-      refuse(
+      reportInvalidValue(
         report,
         node,
         `the full name ${full} is longer than ${NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
@@ -89,7 +89,7 @@ function readContents(
   const value = source && child(node, source);
   if (!value || other !== undefined) {
     const why = other === undefined ? "has no data" : `has both ${source} and ${other}`;
-    refuse(
+    reportInvalidValue(
       report,
       node,
       `the ${kind} ${why}: set exactly one of ${SOURCES.join(", ")}, or set external: true`,
@@ -100,17 +100,21 @@ function readContents(
   if (text === undefined) return undefined;
   if (source === "content" && kind === "secret") {
     // Compose files are stored with the stack and can be displayed, which would expose the secret.
-    refuse(report, value, "inline content is not allowed for secrets: use `file` or `environment`");
+    reportInvalidValue(
+      report,
+      value,
+      "inline content is not allowed for secrets: use `file` or `environment`",
+    );
     return undefined;
   }
   if (source === "content") return Buffer.from(text);
   if (source === "environment") {
     if (Object.hasOwn(env, text)) return Buffer.from(env[text] ?? "");
-    refuse(report, value, "the environment variable is not set");
+    reportInvalidValue(report, value, "the environment variable is not set");
     return undefined;
   }
   if (Object.hasOwn(contents, text)) return Buffer.from(contents[text] ?? "", "base64");
-  refuse(report, value, "the file does not exist, or the client did not send it");
+  reportInvalidValue(report, value, "the file does not exist, or the client did not send it");
   return undefined;
 }
 
@@ -130,7 +134,7 @@ export function readReferences(
     const name = source === undefined ? undefined : context.dataName(section, source);
     if (source === undefined || name === undefined) {
       const which = source === undefined ? "`source` is required" : missing(section, source);
-      refuse(report, child(reference, "source") ?? reference, which);
+      reportInvalidValue(report, child(reference, "source") ?? reference, which);
       continue;
     }
     const text = (key: string) => readText(report, child(reference, key));
@@ -157,7 +161,7 @@ function missing(section: string, source: string): string {
 
 function readMode(report: Report, reference: Mapping): number {
   return (
-    readWhole(report, child(reference, "mode"), { min: 0, max: MODE_MAX, isMode: true }) ??
+    readInteger(report, child(reference, "mode"), { min: 0, max: MODE_MAX, isMode: true }) ??
     MODE_DEFAULT
   );
 }

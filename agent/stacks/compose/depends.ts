@@ -10,8 +10,8 @@ import {
 import { nearestName } from "../../specs/nearest-name.ts";
 import { checkKeys } from "./keys.ts";
 import type { Mapping, Node } from "./node.ts";
-import { child, readFlag, readMap, readWord } from "./read.ts";
-import { type Report, refuse, warn } from "./report.ts";
+import { child, readBoolean, readMap, readEnum } from "./read.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 
 const CONDITIONS = {
   service_started: "started",
@@ -35,16 +35,16 @@ export function dependsOnLabel(
   for (const [key, item] of readMap(report, node)?.entries ?? []) {
     const map = readMap(report, item);
     if (map) checkKeys(report, "service.depends_on.*", map);
-    const word = readWord(report, child(map, "condition"), WORDS) ?? "service_started";
+    const word = readEnum(report, child(map, "condition"), WORDS) ?? "service_started";
     const restart = child(map, "restart");
-    if (restart && readFlag(report, restart)) warn(report, restart, RESTARTS);
+    if (restart && readBoolean(report, restart)) warn(report, restart, RESTARTS);
     if (services.entries.has(key)) {
       dependencies.push({ serviceName: `${stack}_${key}`, condition: CONDITIONS[word] });
-    } else if (readFlag(report, child(map, "required")) ?? true) {
+    } else if (readBoolean(report, child(map, "required")) ?? true) {
       const near = nearestName(key, [...services.entries.keys()]);
       const hint =
         near === undefined ? "remove the dependency, or add the service" : `did you mean ${near}?`;
-      refuse(report, item, `service ${key} is not defined: ${hint}`);
+      reportInvalidValue(report, item, `service ${key} is not defined: ${hint}`);
     }
   }
   return dependencies.length > 0 ? { [DEPENDS_ON_LABEL]: dependsOnText(dependencies) } : {};
@@ -63,6 +63,6 @@ export function checkStartOrder(
     if (!node || !spec) continue;
     const others = specs.filter((other) => other !== spec);
     const problem = dependencyProblem(spec, others);
-    if (problem !== undefined) refuse(report, node, problem);
+    if (problem !== undefined) reportInvalidValue(report, node, problem);
   }
 }

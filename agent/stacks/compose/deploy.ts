@@ -15,10 +15,10 @@ import {
   readText,
   readTextMap,
   readTexts,
-  readWhole,
-  readWord,
+  readInteger,
+  readEnum,
 } from "./read.ts";
-import { type Report, refuse } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 const MODES = ["replicated", "global", "replicated-job", "global-job"] as const;
 const CONDITIONS = ["none", "on-failure", "any"] as const;
@@ -40,11 +40,11 @@ export function readMode(
   deploy: Mapping | undefined,
 ): ServiceMode {
   const node = child(deploy, "mode");
-  const mode = readWord(report, node, MODES) ?? "replicated";
+  const mode = readEnum(report, node, MODES) ?? "replicated";
   const replicas = child(deploy, "replicas") ?? child(service, "scale");
-  const count = readWhole(report, replicas, { min: 0 });
+  const count = readInteger(report, replicas, { min: 0 });
   if (replicas && count !== undefined && mode.startsWith("global")) {
-    refuse(
+    reportInvalidValue(
       report,
       replicas,
       `a ${mode} service runs one task per node and cannot set a replica count`,
@@ -69,12 +69,12 @@ export function readUpdateConfig(
       ? (["pause", "continue", "rollback"] as const)
       : (["pause", "continue"] as const);
   const delay = readDurationNs(report, child(config, "delay"));
-  const action = readWord(report, child(config, "failure_action"), actions);
+  const action = readEnum(report, child(config, "failure_action"), actions);
   const monitor = readDurationNs(report, child(config, "monitor"));
   const ratio = readRatio(report, child(config, "max_failure_ratio"));
-  const order = readWord(report, child(config, "order"), ["stop-first", "start-first"]);
+  const order = readEnum(report, child(config, "order"), ["stop-first", "start-first"]);
   return {
-    Parallelism: readWhole(report, child(config, "parallelism"), { min: 0 }) ?? 1,
+    Parallelism: readInteger(report, child(config, "parallelism"), { min: 0 }) ?? 1,
     ...(delay ? { Delay: delay } : {}),
     ...(action ? { FailureAction: action } : {}),
     ...(monitor ? { Monitor: monitor } : {}),
@@ -95,7 +95,7 @@ export function readResources(
   const limits = section(report, resources, "service.deploy.resources.limits");
   const reservations = section(report, resources, "service.deploy.resources.reservations");
   const pidsNode = child(limits, "pids") ?? child(service, "pids_limit");
-  const pids = readWhole(report, pidsNode, { min: -1 });
+  const pids = readInteger(report, pidsNode, { min: -1 });
   const limit = {
     ...amounts(
       report,
@@ -136,10 +136,10 @@ function genericResources(report: Report, node: Node | undefined) {
     checkKeys(report, "service.deploy.resources.reservations.generic_resources[]", resource);
     const spec = readMap(report, child(resource, "discrete_resource_spec"));
     const Kind = readText(report, child(spec, "kind"));
-    const Value = readWhole(report, child(spec, "value"), { min: 0 });
+    const Value = readInteger(report, child(spec, "value"), { min: 0 });
     if (Kind !== undefined && Value !== undefined)
       return [{ DiscreteResourceSpec: { Kind, ...(Value ? { Value } : {}) } }];
-    refuse(report, resource, "must be discrete_resource_spec: {kind: …, value: …}");
+    reportInvalidValue(report, resource, "must be discrete_resource_spec: {kind: …, value: …}");
     return [];
   });
 }
@@ -160,16 +160,21 @@ export function readDeviceRequests(
     const options = readTextMap(report, child(device, "options"));
     const countNode = child(device, "count");
     const isAll = countNode?.kind === "scalar" && countNode.text === "all";
-    const count = isAll ? -1 : readWhole(report, countNode, { min: -1 });
+    const count = isAll ? -1 : readInteger(report, countNode, { min: -1 });
     if (count !== undefined && ids) {
-      refuse(report, device, "count and device_ids cannot be combined: remove one of them");
+      reportInvalidValue(
+        report,
+        device,
+        "count and device_ids cannot be combined: remove one of them",
+      );
     }
     const isGpu = path === "service.gpus[]";
     const words = [
       ...(isGpu && !capabilities?.includes("gpu") ? ["gpu"] : []),
       ...(capabilities ?? []),
     ];
-    if (words.length === 0) refuse(report, device, "`capabilities` is required, for example [gpu]");
+    if (words.length === 0)
+      reportInvalidValue(report, device, "`capabilities` is required, for example [gpu]");
     return [
       {
         ...(driver ? { Driver: driver } : {}),
@@ -189,9 +194,9 @@ export function readRestartPolicy(
 ): RestartPolicy | undefined {
   const policy = section(report, deploy, "service.deploy.restart_policy");
   if (!policy) return readRestart(report, child(service, "restart"));
-  const condition = readWord(report, child(policy, "condition"), CONDITIONS);
+  const condition = readEnum(report, child(policy, "condition"), CONDITIONS);
   const delay = readDurationNs(report, child(policy, "delay"));
-  const attempts = readWhole(report, child(policy, "max_attempts"), { min: 0 });
+  const attempts = readInteger(report, child(policy, "max_attempts"), { min: 0 });
   const window = readDurationNs(report, child(policy, "window"));
   return {
     ...(condition ? { Condition: condition } : {}),
@@ -214,7 +219,7 @@ function readRestart(report: Report, node: Node | undefined): RestartPolicy | un
   if (attempts === undefined && ["always", "unless-stopped"].includes(word)) {
     return { Condition: "any" };
   }
-  refuse(report, node, 'must be "no", always, unless-stopped or on-failure[:attempts]');
+  reportInvalidValue(report, node, 'must be "no", always, unless-stopped or on-failure[:attempts]');
   return undefined;
 }
 
@@ -229,11 +234,11 @@ export function readPlacement(
     (item) => {
       const SpreadDescriptor = readText(report, child(readMap(report, item), "spread"));
       if (SpreadDescriptor !== undefined) return [{ Spread: { SpreadDescriptor } }];
-      refuse(report, item, "must be spread: node.labels.…");
+      reportInvalidValue(report, item, "must be spread: node.labels.…");
       return [];
     },
   );
-  const perNode = readWhole(report, child(placement, "max_replicas_per_node"), { min: 0 });
+  const perNode = readInteger(report, child(placement, "max_replicas_per_node"), { min: 0 });
   const platform = readText(report, child(service, "platform"));
   const [OS = "", Architecture = ""] = platform?.split("/") ?? [];
   return {

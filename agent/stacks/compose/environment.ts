@@ -1,11 +1,11 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
-import { decodeText, NO_TEXT } from "../text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../text-file.ts";
 import type { Context } from "./context.ts";
 import { checkKeys } from "./keys.ts";
 import type { Node } from "./node.ts";
 import { compareTexts } from "./order.ts";
-import { child, readFlag, readList, readMap, readNullableMap, readText } from "./read.ts";
-import { NUL, NUL_PROBLEM, refuse, type Report, warn } from "./report.ts";
+import { child, readBoolean, readList, readMap, readNullableMap, readText } from "./read.ts";
+import { NUL, NUL_PROBLEM, reportInvalidValue, type Report, warn } from "./report.ts";
 
 type Variables = Map<string, string | null>;
 
@@ -32,7 +32,7 @@ export function readEnvironment(context: Context, service: Node): string[] {
     const file = readMap(report, item);
     if (!file) continue;
     checkKeys(report, "service.env_file[]", file);
-    const isRequired = readFlag(report, child(file, "required")) ?? true;
+    const isRequired = readBoolean(report, child(file, "required")) ?? true;
     const text = contentsOf(context, child(file, "path") ?? file, isRequired);
     if (text !== undefined) add(parseLines(context, child(file, "path") ?? file, text));
   }
@@ -57,18 +57,19 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
   const { report, contents, namedFiles } = context;
   const path = readText(report, node);
   if (path === undefined || !Object.hasOwn(contents, path)) {
-    if (isRequired) refuse(report, node, "the file does not exist, or the client did not send it");
+    if (isRequired)
+      reportInvalidValue(report, node, "the file does not exist, or the client did not send it");
     return undefined;
   }
   const base64 = contents[path] ?? "";
   namedFiles.bytes += Buffer.byteLength(base64, "base64");
   if (namedFiles.bytes > NAMED_FILES_BYTES_MAX) {
     const why = `env_file and label_file contents exceed ${NAMED_FILES_BYTES_MAX} bytes across all services`;
-    refuse(report, node, `${why}: shrink the files or split the stack`);
+    reportInvalidValue(report, node, `${why}: shrink the files or split the stack`);
     return undefined;
   }
   const text = decodeText(Buffer.from(base64, "base64"));
-  if (text === undefined) refuse(report, node, NO_TEXT);
+  if (text === undefined) reportInvalidValue(report, node, INVALID_ENCODING);
   return text;
 }
 
@@ -85,10 +86,11 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
     const name = at < 0 ? line : line.slice(0, at);
     const value = at < 0 ? undefined : line.slice(at + 1);
     if (name === "" || /\s/.test(name)) {
-      refuse(report, node, `line ${index + 1} of the file must be NAME=value`);
+      reportInvalidValue(report, node, `line ${index + 1} of the file must be NAME=value`);
       continue;
     }
-    if (line.includes(NUL)) refuse(report, node, `line ${index + 1} of the file ${NUL_PROBLEM}`);
+    if (line.includes(NUL))
+      reportInvalidValue(report, node, `line ${index + 1} of the file ${NUL_PROBLEM}`);
     if (value !== undefined && /^(["']).*\1$/.test(value)) {
       warn(
         report,

@@ -5,7 +5,7 @@
  * Source: Compose specification, Interpolation.
  */
 import type { Mapping, Node } from "./node.ts";
-import { type Report, refuse } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 const NAME = /^[_a-zA-Z][_a-zA-Z0-9]*/;
 const DEPTH_MAX = 20;
@@ -50,7 +50,7 @@ function interpolateNode(state: Interpolation, node: Node): Node {
   if (typeof node.value !== "string" || !node.value.includes("$")) return node;
   const result = interpolate(node.value, state.env, state.lengthLeft);
   if ("problem" in result) {
-    refuse(state.report, node, result.problem);
+    reportInvalidValue(state.report, node, result.problem);
     return node;
   }
   state.lengthLeft -= result.text.length;
@@ -70,13 +70,13 @@ export function interpolate(
   try {
     return { text: expand(text, { env, unset, lengthMax }, 0), unset: [...unset] };
   } catch (error) {
-    if (error instanceof Unreadable) return { problem: error.message };
+    if (error instanceof InterpolationError) return { problem: error.message };
     throw error;
   }
 }
 
 /** Aborts the recursive expansion. interpolate() catches it. */
-class Unreadable extends Error {}
+class InterpolationError extends Error {}
 
 type Expansion = {
   env: Readonly<Record<string, string>>;
@@ -91,12 +91,13 @@ const HASH = /\$(?:\d\w*|apr1|g?y|argon2\w+)\$/;
 
 function expand(text: string, expansion: Expansion, depth: number): string {
   const isHash = expansion.isDefault === true && HASH.test(text);
-  if (depth > DEPTH_MAX) throw new Unreadable(`variables are nested more than ${DEPTH_MAX} deep`);
+  if (depth > DEPTH_MAX)
+    throw new InterpolationError(`variables are nested more than ${DEPTH_MAX} deep`);
   let out = "";
   let rest = text;
   for (;;) {
     if (out.length > expansion.lengthMax) {
-      throw new Unreadable(`the files exceed ${LENGTH_MAX} characters after interpolation`);
+      throw new InterpolationError(`the files exceed ${LENGTH_MAX} characters after interpolation`);
     }
     const at = rest.indexOf("$");
     if (at < 0) return out + rest;
@@ -110,7 +111,7 @@ function expand(text: string, expansion: Expansion, depth: number): string {
     if (rest.startsWith("{")) {
       const end = closingBrace(rest);
       if (end < 0)
-        throw new Unreadable("unclosed ${: add }, or write $$ for a literal dollar sign");
+        throw new InterpolationError("unclosed ${: add }, or write $$ for a literal dollar sign");
       out += braced(rest.slice(1, end), expansion, depth);
       rest = rest.slice(end + 1);
       continue;
@@ -122,7 +123,7 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       continue;
     }
     if (name === undefined) {
-      throw new Unreadable(
+      throw new InterpolationError(
         "$ must be followed by a variable name: write $$ for a literal dollar sign",
       );
     }
@@ -148,7 +149,7 @@ function braced(inner: string, expansion: Expansion, depth: number): string {
   const match = /^(:?[-?+])?([\s\S]*)$/.exec(inner.slice(name?.length ?? 0));
   const [, operator, word = ""] = match ?? [];
   if (name === undefined || (operator === undefined && word !== "")) {
-    throw new Unreadable(
+    throw new InterpolationError(
       "invalid interpolation format: use ${NAME}, ${NAME:-default}, ${NAME:?message} or ${NAME:+other}",
     );
   }
@@ -161,7 +162,9 @@ function braced(inner: string, expansion: Expansion, depth: number): string {
   }
   if (operator.endsWith("+")) return isGiven ? then() : "";
   if (isGiven) return value ?? "";
-  throw new Unreadable(`the variable ${name} is required${word === "" ? "" : `: ${then()}`}`);
+  throw new InterpolationError(
+    `the variable ${name} is required${word === "" ? "" : `: ${then()}`}`,
+  );
 }
 
 function valueOf(name: string, { env, unset }: Expansion): string {

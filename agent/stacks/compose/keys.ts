@@ -4,7 +4,7 @@
  */
 import type { Mapping } from "./node.ts";
 import { nearestName } from "../../specs/nearest-name.ts";
-import { type Report, refuseKey, warn } from "./report.ts";
+import { type Report, reportInvalidKey, warn } from "./report.ts";
 import { DEPLOY_SECTIONS } from "./keys-deploy.ts";
 import { SERVICE_KEYS } from "./keys-service.ts";
 
@@ -110,8 +110,8 @@ export function checkKeys(report: Report, section: string, map: Mapping): void {
     if (!rule) {
       const near = nearestName(key, Object.keys(rules));
       const hint = near === undefined ? "remove it, or prefix it with x-" : `did you mean ${near}?`;
-      refuseKey(report, node, `unknown key: ${hint}`);
-    } else if ("error" in rule) refuseKey(report, node, rule.error);
+      reportInvalidKey(report, node, `unknown key: ${hint}`);
+    } else if ("error" in rule) reportInvalidKey(report, node, rule.error);
     else if ("warning" in rule) warn(report, node, `ignored: ${rule.warning}`);
   }
 }

@@ -5,8 +5,8 @@ import { checkKeys } from "./keys.ts";
 import type { NetworkModel } from "./model.ts";
 import type { Mapping, Node } from "./node.ts";
 import { compareTexts, stackLabels } from "./order.ts";
-import { child, readFlag, readList, readMap, readText, readTextMap, readTexts } from "./read.ts";
-import { refuse } from "./report.ts";
+import { child, readBoolean, readList, readMap, readText, readTextMap, readTexts } from "./read.ts";
+import { reportInvalidValue } from "./report.ts";
 
 export const DEFAULT_NETWORK = "default";
 const DEFAULT_DRIVER = "overlay";
@@ -39,7 +39,7 @@ export function readAttachments(
     const declared = context.declared("networks", key);
     if (!declared) {
       const why = `undefined network: add \`${key}:\` to the top-level networks`;
-      if (value) refuse(report, value, why);
+      if (value) reportInvalidValue(report, value, why);
       continue;
     }
     const { name } = declared;
@@ -68,9 +68,9 @@ export function readNetwork(context: Context, { name, map }: Declared): NetworkM
     Driver: readText(report, child(map, "driver")) || DEFAULT_DRIVER,
     Labels: stackLabels(stack, readTextMap(report, child(map, "labels"))),
     Options: readTextMap(report, child(map, "driver_opts")) ?? {},
-    Internal: readFlag(report, child(map, "internal")) ?? false,
-    Attachable: readFlag(report, child(map, "attachable")) ?? false,
-    EnableIPv6: readFlag(report, child(map, "enable_ipv6")) ?? false,
+    Internal: readBoolean(report, child(map, "internal")) ?? false,
+    Attachable: readBoolean(report, child(map, "attachable")) ?? false,
+    EnableIPv6: readBoolean(report, child(map, "enable_ipv6")) ?? false,
     IPAM: readIpam(context, child(map, "ipam")),
   };
 }
@@ -107,7 +107,7 @@ export function readNetworkMode(context: Context, service: Mapping): string | un
   const mode = readText(report, node);
   if (!node || mode === undefined) return undefined;
   if (mode.startsWith("service:")) {
-    refuse(
+    reportInvalidValue(
       report,
       node,
       "service:<name> is not supported, because the tasks may run on different nodes: use a shared network",
@@ -115,7 +115,11 @@ export function readNetworkMode(context: Context, service: Mapping): string | un
     return undefined;
   }
   if (service.entries.has("networks")) {
-    refuse(report, node, "network_mode and networks cannot be combined: remove one of them");
+    reportInvalidValue(
+      report,
+      node,
+      "network_mode and networks cannot be combined: remove one of them",
+    );
   }
   return mode === DEFAULT_NETWORK ? undefined : mode;
 }

@@ -2,14 +2,14 @@
  * The parsed tree of a Compose file. Each value records its position for error messages. YAML aliases and merge keys
  * are already resolved, and all keys are strings.
  */
-export type Place = { file: string; line: number; column: number };
+export type SourcePosition = { file: string; line: number; column: number };
 
 type Common = {
-  at: Place;
+  at: SourcePosition;
   /** The path shown in messages, such as `services.web.ports[0]`. */
   path: string;
   /** For a value in a map, the position of its key. */
-  keyAt?: Place;
+  keyAt?: SourcePosition;
   /** When files are merged, `!override` replaces the earlier value and `!reset` removes it. */
   tag?: "override" | "reset";
 };

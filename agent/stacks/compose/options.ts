@@ -12,7 +12,7 @@ import type { List, Mapping, Node } from "./node.ts";
 import { readExposed } from "./ports.ts";
 import {
   child,
-  readFlag,
+  readBoolean,
   readList,
   readMap,
   readMicroseconds,
@@ -20,15 +20,15 @@ import {
   readText,
   readTextMap,
   readTexts,
-  readWhole,
+  readInteger,
 } from "./read.ts";
-import { type Report, refuse } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 type OptionName = keyof ContainerOptions;
 type Read = (report: Report, node: Node) => unknown;
 
 const RATE_MAX = Number.MAX_SAFE_INTEGER;
-const whole: Read = (report, node) => readWhole(report, node, { min: -1_000, max: RATE_MAX });
+const whole: Read = (report, node) => readInteger(report, node, { min: -1_000, max: RATE_MAX });
 /** Periodic pull policies. They need no option, because by default the registry is checked for every new task. */
 const REFRESH_POLICY = /^(?:daily|weekly|refresh|every_(?:\d+[wdhms])+)$/;
 
@@ -59,9 +59,9 @@ const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   mem_reservation: ["MemoryReservation", readSizeBytes],
   mem_swappiness: ["MemorySwappiness", whole],
   memswap_limit: ["MemorySwap", readSwap],
-  oom_kill_disable: ["OomKillDisable", readFlag],
+  oom_kill_disable: ["OomKillDisable", readBoolean],
   pid: ["PidMode", readText],
-  privileged: ["Privileged", readFlag],
+  privileged: ["Privileged", readBoolean],
   pull_policy: ["PullPolicy", readPullPolicy],
   runtime: ["Runtime", readText],
   security_opt: ["SecurityOpt", readTexts],
@@ -91,10 +91,10 @@ export function readOptions(
   for (const [key, [name, read]] of Object.entries(OPTIONS)) {
     const node = child(service, key);
     const value = node && read(report, node);
-    if (!node || value === undefined || isNothing(value)) continue;
+    if (!node || value === undefined || isDefaultValue(value)) continue;
     const { kind } = CONTAINER_OPTIONS[name];
     if (kind.accepts(value)) options.set(name, value);
-    else refuse(report, node, `must be ${kind.words}`);
+    else reportInvalidValue(report, node, `must be ${kind.syntax}`);
   }
   readBlkio(report, service, options);
   const gpus = child(service, "gpus");
@@ -117,7 +117,7 @@ export function readOptions(
 }
 
 /** Returns true for `false` and for empty lists and maps, which equal the defaults. */
-function isNothing(value: unknown): boolean {
+function isDefaultValue(value: unknown): boolean {
   return value === false || (typeof value === "object" && Object.keys(value ?? {}).length === 0);
 }
 
@@ -135,7 +135,7 @@ function readPullPolicy(report: Report, node: Node): string | undefined {
     text === "build"
       ? "nodes do not build images: build and push the image, then use always or missing"
       : "must be always, missing, never, daily, weekly, every_<duration> (such as every_12h) or refresh";
-  refuse(report, node, why);
+  reportInvalidValue(report, node, why);
   return undefined;
 }
 
@@ -153,7 +153,7 @@ function readVolumesFrom(report: Report, node: Node): string[] {
   return (readList(report, node)?.items ?? []).flatMap((item) => {
     const text = readText(report, item) ?? "";
     if (text.startsWith("container:")) return [text.slice("container:".length)];
-    refuse(
+    reportInvalidValue(
       report,
       item,
       "mounting another service's volumes is not supported, because the tasks may run on different nodes: use a named volume in both services, or container:<name> for a container on the node",
@@ -185,7 +185,7 @@ function readDevices(
       CgroupPermissions: rights || "rwm",
     };
     if (CONTAINER_OPTIONS.Devices.kind.accepts([device])) devices.push(device);
-    else refuse(report, item, `must be ${CONTAINER_OPTIONS.Devices.kind.words}`);
+    else reportInvalidValue(report, item, `must be ${CONTAINER_OPTIONS.Devices.kind.syntax}`);
   }
   return { devices, cdi };
 }
@@ -201,7 +201,7 @@ function readBlkio(report: Report, service: Mapping, options: Map<OptionName, un
   const blkio = readMap(report, child(service, "blkio_config"));
   if (!blkio) return;
   checkKeys(report, "service.blkio_config", blkio);
-  const weight = readWhole(report, child(blkio, "weight"), { min: 0, max: 1_000 });
+  const weight = readInteger(report, child(blkio, "weight"), { min: 0, max: 1_000 });
   if (weight) options.set("BlkioWeight", weight);
   const devicesOf = (key: string, field: "weight" | "rate", read: Read) =>
     (readList(report, child(blkio, key))?.items ?? []).flatMap((item) => {
@@ -209,7 +209,7 @@ function readBlkio(report: Report, service: Mapping, options: Map<OptionName, un
       const node = child(item, field);
       const value = node && read(report, node);
       if (Path !== undefined && typeof value === "number") return [{ Path, value }];
-      refuse(report, item, `must have a path and a ${field}`);
+      reportInvalidValue(report, item, `must have a path and a ${field}`);
       return [];
     });
   const weights = devicesOf("weight_device", "weight", whole);

@@ -15,8 +15,8 @@ import {
   parseDocument,
 } from "yaml";
 import type { ComposeFile } from "./model.ts";
-import type { Mapping, Node, Place } from "./node.ts";
-import { NUL, NUL_PROBLEM, type Report, refuseText } from "./report.ts";
+import type { Mapping, Node, SourcePosition } from "./node.ts";
+import { NUL, NUL_PROBLEM, type Report, reportProblem } from "./report.ts";
 
 const DEPTH_MAX = 60;
 const NODES_MAX = 200_000;
@@ -29,7 +29,7 @@ const MERGE_KEY = "<<";
 type Parsing = {
   report: Report;
   targets: ReadonlyMap<Alias, unknown>;
-  placeOf(offset: number | undefined): Place;
+  placeOf(offset: number | undefined): SourcePosition;
   nodeCount: number;
   textLength: number;
   /** Set once a limit is exceeded, so that the error is reported once and parsing stops. */
@@ -41,21 +41,21 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
   const lines = new LineCounter();
   const document = parseText(text, lines);
   if (!document) {
-    refuseText(report, undefined, `${file}: invalid YAML: the document is nested too deeply`);
+    reportProblem(report, undefined, `${file}: invalid YAML: the document is nested too deeply`);
     return undefined;
   }
-  const placeOf = (offset = 0): Place => {
+  const placeOf = (offset = 0): SourcePosition => {
     const { line, col } = lines.linePos(offset);
     return { file, line: Math.max(line, 1), column: Math.max(col, 1) };
   };
-  const oddBlanks = findOddBlanks(file, text);
-  if (document.errors.length === 0) report.oddBlanks.push(...oddBlanks);
-  else report.problems.push(...oddBlanks);
+  const unusualWhitespace = findUnusualWhitespace(file, text);
+  if (document.errors.length === 0) report.unusualWhitespace.push(...unusualWhitespace);
+  else report.problems.push(...unusualWhitespace);
   const errors = [...document.errors, ...document.warnings.filter(isUnknownTag)].filter(
-    ({ message }) => oddBlanks.length === 0 || !message.startsWith("Tabs are not allowed"),
+    ({ message }) => unusualWhitespace.length === 0 || !message.startsWith("Tabs are not allowed"),
   );
   for (const error of errors.slice(0, YAML_ERRORS_MAX)) {
-    refuseText(report, placeOf(error.pos[0]), `invalid YAML: ${error.message}`);
+    reportProblem(report, placeOf(error.pos[0]), `invalid YAML: ${error.message}`);
   }
   if (document.errors.length > 0) return undefined;
   const parsing: Parsing = {
@@ -69,22 +69,22 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
   const top = toNode(parsing, document.contents, "", 0);
   if (parsing.isTooLarge) return undefined;
   if (top?.kind === "map") return top;
-  refuseText(report, placeOf(0), "the top level must be a map: start the file with `services:`");
+  reportProblem(report, placeOf(0), "the top level must be a map: start the file with `services:`");
   return undefined;
 }
 
 /** Whitespace that often comes from editors and web pages. YAML rejects tabs and treats the others as ordinary text. */
-const ODD_BLANKS = /[\t\u00a0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff]/;
-const ODD_BLANKS_MAX = 3;
+const UNUSUAL_WHITESPACE = /[\t\u00a0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff]/;
+const UNUSUAL_WHITESPACE_MAX = 3;
 
 /** Finds unusual whitespace in indentation and directly after a `-` or `key:`. */
-function findOddBlanks(file: string, text: string): Report["oddBlanks"] {
-  if (!ODD_BLANKS.test(text)) return [];
-  const found: Report["oddBlanks"] = [];
+function findUnusualWhitespace(file: string, text: string): Report["unusualWhitespace"] {
+  if (!UNUSUAL_WHITESPACE.test(text)) return [];
+  const found: Report["unusualWhitespace"] = [];
   for (const [index, line] of text.split(/\r?\n/).entries()) {
     const indent = /^\s*/.exec(line)?.[0] ?? "";
     const sign = /^\s*(?:-|[^\s#"':]+:)(?=[^\s\t ]|[^\S\t ])/.exec(line)?.[0] ?? "";
-    const inIndent = indent.length === line.length ? -1 : indent.search(ODD_BLANKS);
+    const inIndent = indent.length === line.length ? -1 : indent.search(UNUSUAL_WHITESPACE);
     const behind = sign !== "" && /^[^\S\t ]/.test(line.slice(sign.length)) ? sign.length : -1;
     const column = inIndent >= 0 ? inIndent : behind;
     if (column < 0) continue;
@@ -94,7 +94,7 @@ function findOddBlanks(file: string, text: string): Report["oddBlanks"] {
     const where = inIndent >= 0 ? "in the indentation" : "before the value";
     const at = { file, line: index + 1, column: column + 1 };
     found.push({ at, text: `found ${name}${number} ${where}: use plain spaces` });
-    if (found.length >= ODD_BLANKS_MAX) break;
+    if (found.length >= UNUSUAL_WHITESPACE_MAX) break;
   }
   return found;
 }
@@ -151,7 +151,7 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
         depth > DEPTH_MAX
           ? `nested more than ${DEPTH_MAX} levels deep`
           : `more than ${NODES_MAX} values`;
-      refuseText(
+      reportProblem(
         parsing.report,
         place,
         `${path}: ${why} after expanding aliases: simplify the file`,
@@ -163,7 +163,7 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   if (isAlias(given)) {
     const target = parsing.targets.get(given);
     if (target) return toNode(parsing, target, path, depth + 1);
-    refuseText(
+    reportProblem(
       parsing.report,
       place,
       `${path}: anchor &${given.source} is not defined before this alias`,
@@ -179,21 +179,25 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
       const keyAt = parsing.placeOf(rangeOf(pair.key));
       const key = keyText(parsing, pair.key);
       if (key === undefined) {
-        refuseText(parsing.report, keyAt, `${path}: a key must be a string, not a map or a list`);
+        reportProblem(
+          parsing.report,
+          keyAt,
+          `${path}: a key must be a string, not a map or a list`,
+        );
         continue;
       }
       if (key.includes(NUL))
-        refuseText(parsing.report, keyAt, `${path}: a key contains a NUL character: remove it`);
+        reportProblem(parsing.report, keyAt, `${path}: a key contains a NUL character: remove it`);
       if (isPlain(pair.key) && /^\s/.test(key)) {
         const name = path === "" ? key.trim() : `${path}.${key.trim()}`;
         const why =
           "the key starts with a Unicode space, which YAML does not treat as indentation: use plain spaces";
-        refuseText(parsing.report, keyAt, `${name}: ${why}`);
+        reportProblem(parsing.report, keyAt, `${name}: ${why}`);
       }
       const firstLine = lines.get(key);
       if (firstLine !== undefined) {
         const why = `${path === "" ? key : `${path}.${key}`}: duplicate key, first defined on line ${firstLine}: remove one`;
-        refuseText(parsing.report, keyAt, why);
+        reportProblem(parsing.report, keyAt, why);
         continue;
       }
       lines.set(key, keyAt.line);
@@ -222,18 +226,18 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
   const value = isScalar(given) ? given.value : null;
   if (typeof value === "object" && value !== null) {
     const tag = isScalar(given) ? given.tag : "";
-    refuseText(parsing.report, place, `${path}: the tag ${tag} is not supported: remove it`);
+    reportProblem(parsing.report, place, `${path}: the tag ${tag} is not supported: remove it`);
   }
   const source = isScalar(given) && isPlain(given) ? (given.source ?? "") : undefined;
   const scalar = scalarValue(value, source);
   if (typeof scalar.value === "string" && scalar.value.includes(NUL)) {
-    refuseText(parsing.report, place, `${path}: ${NUL_PROBLEM}`);
+    reportProblem(parsing.report, place, `${path}: ${NUL_PROBLEM}`);
   }
   parsing.textLength += scalar.text.length;
   if (parsing.textLength > TEXT_LENGTH_MAX) {
     if (!parsing.isTooLarge) {
       const why = `more than ${TEXT_LENGTH_MAX} characters of values`;
-      refuseText(
+      reportProblem(
         parsing.report,
         place,
         `${path}: ${why} after expanding aliases: simplify the file`,
@@ -257,7 +261,7 @@ function mergedEntries(
   const found: [string, Node][] = [];
   for (const map of maps) {
     if (map.kind === "map") found.push(...map.entries);
-    else refuseText(parsing.report, map.at, `${path}.${MERGE_KEY}: only maps can be merged`);
+    else reportProblem(parsing.report, map.at, `${path}.${MERGE_KEY}: only maps can be merged`);
   }
   return found;
 }

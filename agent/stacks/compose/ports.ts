@@ -2,8 +2,8 @@
 import type { PortConfig } from "../../../core/objects/service.ts";
 import { checkKeys } from "./keys.ts";
 import { mapNode, type Mapping, type Node, textNode, textsNode } from "./node.ts";
-import { child, readList, readMap, readText, readWhole, readWord } from "./read.ts";
-import { type Report, refuse, warn } from "./report.ts";
+import { child, readList, readMap, readText, readInteger, readEnum } from "./read.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 
 const PORT_MAX = 65_535;
 /** The maximum number of ports in one range. */
@@ -24,7 +24,7 @@ type PortRange = { first: number; count: number };
 export function expandPort(report: Report, node: Node): Node[] {
   if (node.kind === "map") return expandLong(report, node);
   if (node.kind === "list") {
-    refuse(report, node, GRAMMAR);
+    reportInvalidValue(report, node, GRAMMAR);
     return [];
   }
   const found = SHORT.exec(node.text)?.groups;
@@ -33,7 +33,7 @@ export function expandPort(report: Report, node: Node): Node[] {
   const isPublished = found?.["published"] !== undefined;
   const fits = !isPublished || target?.count === 1 || target?.count === published?.count;
   if (!target || target.first === 0 || (isPublished && !published) || !fits) {
-    refuse(report, node, GRAMMAR);
+    reportInvalidValue(report, node, GRAMMAR);
     return [];
   }
   if (found?.["ip"] !== undefined && !/^0\.0\.0\.0$|^\[::\]$/.test(found["ip"])) {
@@ -58,7 +58,11 @@ function expandLong(report: Report, node: Mapping): Node[] {
   if (given?.kind !== "scalar" || !given.text.includes("-")) return [node];
   const published = parseRange(given.text);
   if (!published) {
-    refuse(report, given, "must be a port, or a range (such as 8000-8010) of at most 1000 ports");
+    reportInvalidValue(
+      report,
+      given,
+      "must be a port, or a range (such as 8000-8010) of at most 1000 ports",
+    );
     return [];
   }
   return range(published.count).map((i) =>
@@ -75,13 +79,13 @@ export function readPorts(report: Report, node: Node | undefined): PortConfig[] 
     const port = readMap(report, item);
     if (!port) continue;
     checkKeys(report, "service.ports[]", port);
-    const target = readWhole(report, child(port, "target"), { min: 1, max: PORT_MAX });
-    const published = readWhole(report, child(port, "published"), { min: 0, max: PORT_MAX });
-    const protocol = readWord(report, child(port, "protocol"), PROTOCOLS);
-    const mode = readWord(report, child(port, "mode"), ["ingress", "host"]);
+    const target = readInteger(report, child(port, "target"), { min: 1, max: PORT_MAX });
+    const published = readInteger(report, child(port, "published"), { min: 0, max: PORT_MAX });
+    const protocol = readEnum(report, child(port, "protocol"), PROTOCOLS);
+    const mode = readEnum(report, child(port, "mode"), ["ingress", "host"]);
     const name = readText(report, child(port, "name"));
     if (target === undefined) {
-      if (!port.entries.has("target")) refuse(report, port, "`target` is required");
+      if (!port.entries.has("target")) reportInvalidValue(report, port, "`target` is required");
       continue;
     }
     ports.push({
@@ -101,7 +105,7 @@ export function readExposed(report: Report, node: Node | undefined) {
   for (const item of readList(report, node)?.items ?? []) {
     const text = readText(report, item) ?? "";
     if (!/^\d{1,5}(?:-\d{1,5})?(?:\/(?:tcp|udp|sctp))?$/.test(text)) {
-      refuse(report, item, "must be a port such as 80 or 53/udp");
+      reportInvalidValue(report, item, "must be a port such as 80 or 53/udp");
       continue;
     }
     exposed[text.includes("/") ? text : `${text}/tcp`] = {};

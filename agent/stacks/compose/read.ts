@@ -4,7 +4,7 @@
  */
 import { isNull, type List, type Mapping, type Node, type Scalar } from "./node.ts";
 import { sortKeys } from "./order.ts";
-import { type Report, refuse, warn } from "./report.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 import { splitWords } from "./shell-words.ts";
 import { goNumber, parseDurationNs, parseNanoCpus, parseSizeBytes } from "./units.ts";
 
@@ -15,21 +15,21 @@ export function child(node: Node | undefined, key: string): Node | undefined {
 export function readMap(report: Report, node: Node | undefined): Mapping | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "map") return node;
-  refuse(report, node, "must be a map (`key: value`)");
+  reportInvalidValue(report, node, "must be a map (`key: value`)");
   return undefined;
 }
 
 export function readList(report: Report, node: Node | undefined): List | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "list") return node;
-  refuse(report, node, "must be a list (`- value`)");
+  reportInvalidValue(report, node, "must be a list (`- value`)");
   return undefined;
 }
 
 function readScalar(report: Report, node: Node | undefined, words: string): Scalar | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "scalar") return node;
-  refuse(report, node, `must be ${words}`);
+  reportInvalidValue(report, node, `must be ${words}`);
   return undefined;
 }
 
@@ -39,7 +39,7 @@ export function readText(report: Report, node: Node | undefined): string | undef
 }
 
 /** Reads one of the allowed `words`, ignoring case. */
-export function readWord<W extends string>(
+export function readEnum<W extends string>(
   report: Report,
   node: Node | undefined,
   words: readonly W[],
@@ -47,29 +47,30 @@ export function readWord<W extends string>(
   const text = readText(report, node);
   const found = words.find((word) => word === text?.toLowerCase());
   if (node && text !== undefined && found === undefined) {
-    refuse(report, node, `must be ${words.join(" or ")}`);
+    reportInvalidValue(report, node, `must be ${words.join(" or ")}`);
   }
   return found;
 }
 
-export function readFlag(report: Report, node: Node | undefined): boolean | undefined {
+export function readBoolean(report: Report, node: Node | undefined): boolean | undefined {
   const scalar = readScalar(report, node, "true or false");
   if (!scalar) return undefined;
   if (typeof scalar.value === "boolean") return scalar.value;
   if (/^(?:true|yes|on|y|1)$/i.test(scalar.text)) return true;
-  if (!/^(?:false|no|off|n|0)$/i.test(scalar.text)) refuse(report, scalar, "must be true or false");
+  if (!/^(?:false|no|off|n|0)$/i.test(scalar.text))
+    reportInvalidValue(report, scalar, "must be true or false");
   return false;
 }
 
 /** Reads a boolean entry of a map, defaulting to false. */
 export function isSet(report: Report, map: Mapping, key: string): boolean {
-  return readFlag(report, child(map, key)) ?? false;
+  return readBoolean(report, child(map, key)) ?? false;
 }
 
 /** The allowed range of an integer. With `isMode`, the value is a file mode and a string of digits is read as octal. */
 export type Range = { min: number; max?: number; isMode?: boolean };
 
-export function readWhole(
+export function readInteger(
   report: Report,
   node: Node | undefined,
   { min, max = Number.MAX_SAFE_INTEGER, isMode = false }: Range,
@@ -82,7 +83,7 @@ export function readWhole(
     return value;
   }
   const bounds = max === Number.MAX_SAFE_INTEGER ? `of at least ${min}` : `from ${min} to ${max}`;
-  refuse(report, scalar, `must be an integer ${bounds}`);
+  reportInvalidValue(report, scalar, `must be an integer ${bounds}`);
   return undefined;
 }
 
@@ -91,7 +92,7 @@ export function readRatio(report: Report, node: Node | undefined): number | unde
   if (!scalar) return undefined;
   const value = numberOf(scalar);
   if (value !== undefined && value >= 0 && value <= 1) return value;
-  refuse(report, scalar, "must be a number from 0 to 1");
+  reportInvalidValue(report, scalar, "must be a number from 0 to 1");
   return undefined;
 }
 
@@ -111,7 +112,7 @@ function readUnit(
   const scalar = readScalar(report, node, words);
   if (!scalar) return undefined;
   const value = parse(typeof scalar.value === "number" ? goNumber(scalar.value) : scalar.text);
-  if (value === undefined) refuse(report, scalar, `must be ${words}`);
+  if (value === undefined) reportInvalidValue(report, scalar, `must be ${words}`);
   return value;
 }
 
@@ -154,7 +155,8 @@ export function readCommand(report: Report, node: Node | undefined): string[] | 
   const text = readText(report, node);
   if (text === undefined) return undefined;
   const words = splitWords(text);
-  if (!words) refuse(report, node, "unclosed quote: close it, or write the command as a list");
+  if (!words)
+    reportInvalidValue(report, node, "unclosed quote: close it, or write the command as a list");
   return words;
 }
 

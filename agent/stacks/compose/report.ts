@@ -1,6 +1,6 @@
 /** Collects the errors and warnings for a set of Compose files, so that the user sees them all at once. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { Node, Place } from "./node.ts";
+import type { Node, SourcePosition } from "./node.ts";
 
 /** NUL terminates C strings, so a value that contains it would be truncated or fail container creation. */
 export const NUL = "\0";
@@ -12,31 +12,36 @@ const VALUE_LENGTH_MAX = 80;
 export type Report = {
   /** The file names in merge order, used to sort the problems. */
   files: string[];
-  problems: { at: Place | undefined; text: string }[];
+  problems: { at: SourcePosition | undefined; text: string }[];
   /**
    * Unusual whitespace in files that parsed. It is reported only together with other problems, as their likely cause.
    */
-  oddBlanks: { at: Place; text: string }[];
+  unusualWhitespace: { at: SourcePosition; text: string }[];
   /** A set, so that a warning is not repeated when the same value is read twice. */
   warnings: Set<string>;
 };
 
 export function newReport(files: readonly { name: string }[] = []): Report {
-  return { files: files.map(({ name }) => name), problems: [], oddBlanks: [], warnings: new Set() };
+  return {
+    files: files.map(({ name }) => name),
+    problems: [],
+    unusualWhitespace: [],
+    warnings: new Set(),
+  };
 }
 
 /** Reports an invalid value. `why` explains the problem and the remedy. */
-export function refuse(report: Report, node: Node, why: string): void {
+export function reportInvalidValue(report: Report, node: Node, why: string): void {
   const shown = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
   report.problems.push({ at: node.at, text: `${node.path}${shown}: ${why}` });
 }
 
 /** Reports an invalid key. */
-export function refuseKey(report: Report, node: Node, why: string): void {
+export function reportInvalidKey(report: Report, node: Node, why: string): void {
   report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${why}` });
 }
 
-export function refuseText(report: Report, at: Place | undefined, text: string): void {
+export function reportProblem(report: Report, at: SourcePosition | undefined, text: string): void {
   report.problems.push({ at, text });
 }
 
@@ -48,9 +53,11 @@ export function warn(report: Report, node: Node, why: string): void {
  * Throws if any problems were reported. If a value has several problems, only the first is shown.
  * @throws {ClusterError} invalid-argument, with one problem per line, in file order.
  */
-export function throwProblems({ files, problems, oddBlanks }: Report): void {
+export function throwProblems({ files, problems, unusualWhitespace }: Report): void {
   if (problems.length === 0) return;
-  const sorted = [...oddBlanks, ...problems].toSorted((a, b) => comparePlaces(files, a.at, b.at));
+  const sorted = [...unusualWhitespace, ...problems].toSorted((a, b) =>
+    comparePlaces(files, a.at, b.at),
+  );
   const texts = new Map<string, string>();
   for (const { at, text } of sorted) {
     const subject = placeText(at) + text.slice(0, text.indexOf(": "));
@@ -63,7 +70,11 @@ export function throwProblems({ files, problems, oddBlanks }: Report): void {
   throw new ClusterError("invalid-argument", lines.join("\n"));
 }
 
-function comparePlaces(files: string[], a: Place | undefined, b: Place | undefined): number {
+function comparePlaces(
+  files: string[],
+  a: SourcePosition | undefined,
+  b: SourcePosition | undefined,
+): number {
   if (!a || !b) return Number(Boolean(a)) - Number(Boolean(b));
   const byFile = files.indexOf(a.file) - files.indexOf(b.file);
   return byFile || a.line - b.line || a.column - b.column;
@@ -74,6 +85,6 @@ function quote(text: string): string {
   return JSON.stringify(shown);
 }
 
-function placeText(at: Place | undefined): string {
+function placeText(at: SourcePosition | undefined): string {
   return at ? `${at.file}:${at.line}:${at.column}: ` : "";
 }

@@ -2,7 +2,7 @@
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
-import { notAnAddress } from "../../specs/request/spec-schema.ts";
+import { invalidDnsServerMessage } from "../../specs/request/spec-schema.ts";
 import type { Context } from "./context.ts";
 import { readReferences } from "./data.ts";
 import {
@@ -26,16 +26,16 @@ import {
   isSet,
   readCommand,
   readDurationNs,
-  readFlag,
+  readBoolean,
   readList,
   readMap,
   readText,
   readTextMap,
   readTexts,
-  readWhole,
-  readWord,
+  readInteger,
+  readEnum,
 } from "./read.ts";
-import { refuse, type Report, warn } from "./report.ts";
+import { reportInvalidValue, type Report, warn } from "./report.ts";
 import { readVolumes } from "./volumes.ts";
 
 const IMAGE_LABEL = "com.docker.stack.image";
@@ -74,7 +74,7 @@ export function readService(
   };
   const placement = readPlacement(report, service, deploy);
   const ports = readPorts(report, child(service, "ports"));
-  const endpointMode = readWord(report, child(deploy, "endpoint_mode"), ["vip", "dnsrr"]);
+  const endpointMode = readEnum(report, child(deploy, "endpoint_mode"), ["vip", "dnsrr"]);
   const spec: ServiceSpec = {
     Name: `${stack}_${key}`,
     Labels: stackLabels(stack, {
@@ -110,7 +110,7 @@ function field<K extends string, V>(name: K, value: V | undefined): { [k in K]?:
 }
 
 /** Returns the list, or `undefined` if it is empty. */
-function some<T>(list: readonly T[] | undefined): readonly T[] | undefined {
+function nonEmpty<T>(list: readonly T[] | undefined): readonly T[] | undefined {
   return list?.length ? list : undefined;
 }
 
@@ -120,7 +120,7 @@ function readImage(report: Report, service: Mapping): string {
   const why = service.entries.has("build")
     ? "`build` is not supported without `image`: build the image, push it to a registry that the nodes can reach, and set `image`"
     : "`image` is required";
-  refuse(report, service, why);
+  reportInvalidValue(report, service, why);
   return "";
 }
 
@@ -138,30 +138,30 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
     }),
     ...readInvocation(report, service),
     Hostname: text("hostname"),
-    Env: some(readEnvironment(context, service)),
+    Env: nonEmpty(readEnvironment(context, service)),
     Dir: text("working_dir"),
     User: text("user"),
-    Groups: some(readTexts(report, at("group_add"))),
+    Groups: nonEmpty(readTexts(report, at("group_add"))),
     // The Docker CLI sends this empty object. Matching it avoids restarting the tasks of a stack that the CLI deployed.
     Privileges: {},
-    Init: readFlag(report, at("init")),
+    Init: readBoolean(report, at("init")),
     StopSignal: text("stop_signal"),
     TTY: isSet(report, service, "tty") || undefined,
     OpenStdin: isSet(report, service, "stdin_open") || undefined,
     ReadOnly: isSet(report, service, "read_only") || undefined,
     StopGracePeriod: readDurationNs(report, at("stop_grace_period")),
     Healthcheck: readHealthcheck(report, at("healthcheck")),
-    Hosts: some(readHosts(report, at("extra_hosts"))),
+    Hosts: nonEmpty(readHosts(report, at("extra_hosts"))),
     DNSConfig: readDns(report, service),
-    Secrets: some(readReferences(context, "secrets", at("secrets"))),
-    Configs: some(readReferences(context, "configs", at("configs"))),
+    Secrets: nonEmpty(readReferences(context, "secrets", at("secrets"))),
+    Configs: nonEmpty(readReferences(context, "configs", at("configs"))),
     Isolation: text("isolation") ?? "default",
     Sysctls: readTextMap(report, at("sysctls")),
-    CapabilityAdd: some(add),
-    CapabilityDrop: some(drop),
-    Ulimits: some(ulimits),
+    CapabilityAdd: nonEmpty(add),
+    CapabilityDrop: nonEmpty(drop),
+    Ulimits: nonEmpty(ulimits),
     OomScoreAdj:
-      readWhole(report, at("oom_score_adj"), { min: -OOM_SCORE_MAX, max: OOM_SCORE_MAX }) ||
+      readInteger(report, at("oom_score_adj"), { min: -OOM_SCORE_MAX, max: OOM_SCORE_MAX }) ||
       undefined,
   };
   const given = Object.entries(spec).filter(([, value]) => value !== undefined);
@@ -182,7 +182,7 @@ function readInvocation(report: Report, service: Mapping) {
     );
   }
   // In a service spec an empty list means "not set", and [""] means "no entrypoint".
-  return { Command: entrypoint?.length === 0 ? [""] : entrypoint, Args: some(command) };
+  return { Command: entrypoint?.length === 0 ? [""] : entrypoint, Args: nonEmpty(command) };
 }
 
 function readHealthcheck(
@@ -196,15 +196,15 @@ function readHealthcheck(
   const words = test?.kind === "list" ? readTexts(report, test) : shellTest(readText(report, test));
   if (isSet(report, check, "disable")) {
     if (words?.length)
-      refuse(report, check, "test and disable cannot be combined: remove one of them");
+      reportInvalidValue(report, check, "test and disable cannot be combined: remove one of them");
     return { Test: ["NONE"] };
   }
   const isKnown = !words?.length || ["NONE", "CMD", "CMD-SHELL"].includes(words[0] ?? "");
-  if (test && !isKnown) refuse(report, test, "must start with NONE, CMD or CMD-SHELL");
+  if (test && !isKnown) reportInvalidValue(report, test, "must start with NONE, CMD or CMD-SHELL");
   const duration = (key: string) => readDurationNs(report, child(check, key));
   const [interval, timeout] = [duration("interval"), duration("timeout")];
   const [period, startInterval] = [duration("start_period"), duration("start_interval")];
-  const retries = readWhole(report, child(check, "retries"), { min: 0 });
+  const retries = readInteger(report, child(check, "retries"), { min: 0 });
   return {
     ...(words?.length ? { Test: words } : {}),
     ...(interval ? { Interval: interval } : {}),
@@ -235,7 +235,8 @@ function readDns(report: Report, service: Mapping): ContainerSpec["DNSConfig"] |
   if (!servers && !search && !options) return undefined;
   for (const item of readList(report, child(service, "dns"))?.items ?? []) {
     const server = readText(report, item);
-    if (server !== undefined && isIP(server) === 0) refuse(report, item, notAnAddress(server));
+    if (server !== undefined && isIP(server) === 0)
+      reportInvalidValue(report, item, invalidDnsServerMessage(server));
   }
   return {
     ...(servers?.length ? { Nameservers: servers } : {}),
@@ -251,7 +252,7 @@ function readHosts(report: Report, node: Node | undefined): string[] {
     if (host !== undefined && address !== undefined) {
       return [`${address.replace(/^\[(.*)\]$/, "$1")} ${host}`];
     }
-    refuse(report, item, "must be host:address");
+    reportInvalidValue(report, item, "must be host:address");
     return [];
   });
 }
@@ -280,10 +281,11 @@ function readUlimits(
   for (const [Name, value] of readMap(report, node)?.entries ?? []) {
     const isOne = value.kind === "scalar" && !isNull(value);
     const read = (key: string) =>
-      readWhole(report, isOne ? value : child(value, key), { min: LIMIT_MIN });
+      readInteger(report, isOne ? value : child(value, key), { min: LIMIT_MIN });
     const [Soft, Hard] = [read("soft"), read("hard")];
     if (Soft !== undefined && Hard !== undefined) limits.push({ Name, Hard, Soft });
-    else if (!isOne) refuse(report, value, "must be a number, or a map with soft and hard");
+    else if (!isOne)
+      reportInvalidValue(report, value, "must be a number, or a map with soft and hard");
   }
   return limits.sort((a, b) => compareTexts(a.Name, b.Name));
 }

@@ -6,16 +6,16 @@ import { isNull, mapNode, type Mapping, type Node, textNode, textsNode } from ".
 import { stackLabels } from "./order.ts";
 import {
   child,
-  readFlag,
+  readBoolean,
   readList,
   readMap,
   readSizeBytes,
   readText,
   readTextMap,
-  readWhole,
-  readWord,
+  readInteger,
+  readEnum,
 } from "./read.ts";
-import { type Report, refuse } from "./report.ts";
+import { type Report, reportInvalidValue } from "./report.ts";
 
 type Mount = Record<string, unknown>;
 
@@ -35,14 +35,15 @@ export function expandVolume(report: Report, node: Node): Node[] {
   const target = second ?? first;
   const source = second === undefined ? undefined : first;
   if (source === "" || !target.startsWith("/") || more.length > 0) {
-    refuse(report, node, "must be [source:]/target[:options]");
+    reportInvalidValue(report, node, "must be [source:]/target[:options]");
     return [];
   }
   const isBind = source !== undefined && /^[./~]/.test(source);
   const long = textsNode(node, { type: isBind ? "bind" : "volume", source, target });
   for (const option of options.split(",").filter(Boolean)) {
     const parts = optionFields(option, isBind);
-    if (!parts) refuse(report, node, `unknown option ${option}: use ro, rw, nocopy, z or Z`);
+    if (!parts)
+      reportInvalidValue(report, node, `unknown option ${option}: use ro, rw, nocopy, z or Z`);
     for (const [key, value] of parts ?? []) {
       if (typeof value === "string") long.entries.set(key, textNode(node, value));
       else long.entries.set(key, withFields(long.entries.get(key) ?? mapNode(node, []), value));
@@ -90,25 +91,26 @@ export function readVolumes(
 
 function readMount(context: Context, volume: Mapping): Mount | string | undefined {
   const { report } = context;
-  const type = readWord(report, child(volume, "type"), TYPES);
+  const type = readEnum(report, child(volume, "type"), TYPES);
   const source = readText(report, child(volume, "source")) ?? "";
   const target = readText(report, child(volume, "target")) ?? "";
   if (type === undefined || target === "") {
     const lacking = target === "" ? "target" : "type";
-    if (!volume.entries.has(lacking)) refuse(report, volume, `\`${lacking}\` is required`);
+    if (!volume.entries.has(lacking))
+      reportInvalidValue(report, volume, `\`${lacking}\` is required`);
     return undefined;
   }
   const options = ["bind", "volume", "tmpfs", "image"].filter((key) => !isNull(child(volume, key)));
   const foreign = options.find((key) => key !== type);
   if (foreign !== undefined) {
-    refuse(
+    reportInvalidValue(
       report,
       volume,
       `${foreign} options do not apply to a mount of type ${type}: remove them`,
     );
     return undefined;
   }
-  const isReadOnly = readFlag(report, child(volume, "read_only")) ?? false;
+  const isReadOnly = readBoolean(report, child(volume, "read_only")) ?? false;
   const consistency = readText(report, child(volume, "consistency"));
   const mount: Mount = {
     Type: type,
@@ -120,7 +122,8 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
   if (type === "bind") return readBind(context, volume, { mount, source, target, isReadOnly });
   if (type === "volume") return readNamed(context, volume, mount, source);
   if (type === "tmpfs") {
-    if (source !== "") refuse(report, volume, "a tmpfs mount cannot have a source: remove it");
+    if (source !== "")
+      reportInvalidValue(report, volume, "a tmpfs mount cannot have a source: remove it");
     return { ...mount, ...tmpfsOptions(report, child(volume, "tmpfs")) };
   }
   if (type === "image") {
@@ -129,7 +132,7 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
     const subpath = readText(report, child(image, "subpath"));
     return { ...mount, ...(subpath ? { ImageOptions: { Subpath: subpath } } : {}) };
   }
-  refuse(report, volume, NO_SUCH_MOUNTS[type]);
+  reportInvalidValue(report, volume, NO_SUCH_MOUNTS[type]);
   return undefined;
 }
 
@@ -140,16 +143,16 @@ function readBind(
 ): Mount | string | undefined {
   const { report } = context;
   if (given.source === "") {
-    refuse(report, volume, "a bind mount requires a source: add the path on the node");
+    reportInvalidValue(report, volume, "a bind mount requires a source: add the path on the node");
     return undefined;
   }
   const source = absolute(context, volume, given.source);
   const bind = readMap(report, child(volume, "bind"));
   if (bind) checkKeys(report, "service.volumes[].bind", bind);
-  const propagation = readWord(report, child(bind, "propagation"), PROPAGATIONS);
-  const selinux = readWord(report, child(bind, "selinux"), ["z"]);
+  const propagation = readEnum(report, child(bind, "propagation"), PROPAGATIONS);
+  const selinux = readEnum(report, child(bind, "selinux"), ["z"]);
   const label = selinux && readText(report, child(bind, "selinux"));
-  if (readFlag(report, child(bind, "create_host_path")) || label !== undefined) {
+  if (readBoolean(report, child(bind, "create_host_path")) || label !== undefined) {
     const options = [given.isReadOnly ? "ro" : "", label ?? "", propagation ?? ""].filter(Boolean);
     return [source, given.target, ...(options.length > 0 ? [options.join(",")] : [])].join(":");
   }
@@ -168,7 +171,7 @@ function absolute({ report, env }: Context, volume: Mapping, source: string): st
   if (source.startsWith("/")) return source;
   const dir = env["PWD"];
   if (source.startsWith("~") || !dir?.startsWith("/")) {
-    refuse(
+    reportInvalidValue(
       report,
       child(volume, "source") ?? volume,
       "cannot resolve the path: use an absolute path",
@@ -182,7 +185,7 @@ function readNamed(context: Context, volume: Mapping, mount: Mount, source: stri
   const { report, stack } = context;
   const options = readMap(report, child(volume, "volume"));
   if (options) checkKeys(report, "service.volumes[].volume", options);
-  const noCopy = readFlag(report, child(options, "nocopy"));
+  const noCopy = readBoolean(report, child(options, "nocopy"));
   const subpath = readText(report, child(options, "subpath"));
   const ownLabels = readTextMap(report, child(options, "labels"));
   const own = {
@@ -193,7 +196,7 @@ function readNamed(context: Context, volume: Mapping, mount: Mount, source: stri
   if (source === "") return options ? { ...mount, VolumeOptions: own } : mount;
   const declared = context.declared("volumes", source);
   if (!declared) {
-    refuse(
+    reportInvalidValue(
       report,
       child(volume, "source") ?? volume,
       `undefined volume: add \`${source}:\` to the top-level volumes`,
@@ -228,7 +231,7 @@ function tmpfsOptions(report: Report, node: Node | undefined): Mount {
   if (!options) return {};
   checkKeys(report, "service.volumes[].tmpfs", options);
   const sizeBytes = readSizeBytes(report, child(options, "size"));
-  const mode = readWhole(report, child(options, "mode"), { min: 0, max: MODE_MAX, isMode: true });
+  const mode = readInteger(report, child(options, "mode"), { min: 0, max: MODE_MAX, isMode: true });
   return {
     TmpfsOptions: {
       ...(sizeBytes ? { SizeBytes: sizeBytes } : {}),

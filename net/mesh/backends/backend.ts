@@ -6,7 +6,7 @@
  * their kernel objects differently, so two can coexist during a switch.
  */
 import { ClusterError } from "../../../core/errors.ts";
-import type { Counts } from "../kernel/drift.ts";
+import type { DriftCounts } from "../kernel/drift.ts";
 import type { Family, FilterPlan, MeshSysctl } from "../plan/plan.ts";
 
 export const BACKEND_NAMES = ["nftables", "iptables", "ipvs"] as const;
@@ -44,7 +44,7 @@ export type MeshBackend = {
   /** Returns descriptions of the limitations caused by missing kernel features. */
   notes(): readonly string[];
   /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
-  mend(): Promise<Counts>;
+  mend(): Promise<DriftCounts>;
   /**
    * Returns a count for each virtual IP and published port, or none if the kernel cannot count.
    * @throws {ClusterError} unavailable if the counters cannot be read.
@@ -104,13 +104,13 @@ function runOnce(prefix: string[]): RunCommand {
 }
 
 /** Returns the first lines of a command's error output, shortened for an error message. */
-export function complaint(result: CommandResult): string {
+export function errorSummary(result: CommandResult): string {
   const text = result.stderr.trim().split("\n").slice(0, 3).join("; ").slice(0, 300);
   return text === "" ? `exit code ${result.code}` : text;
 }
 
 /** Returns the error lines of a batch command, without the "Command failed" lines that only give line numbers. */
-export function complaintsOf(result: CommandResult): string[] {
+export function errorLinesOf(result: CommandResult): string[] {
   return result.stderr
     .split("\n")
     .filter((line) => line.trim() !== "" && !line.startsWith("Command failed"));
@@ -123,7 +123,7 @@ export function commandReaders(run: RunCommand) {
     read: async (argv: string[]): Promise<string> => {
       const result = await run(argv);
       if (result.code === 0) return result.stdout;
-      const text = `Failed to run "${argv.join(" ")}": ${complaint(result)}`;
+      const text = `Failed to run "${argv.join(" ")}": ${errorSummary(result)}`;
       throw new ClusterError("unavailable", text);
     },
     /** Returns empty output if the command fails, as it does when the device does not exist. */

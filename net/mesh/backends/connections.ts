@@ -11,7 +11,7 @@ import type { FilterPlan } from "../plan/plan.ts";
 /** The minimum time for which a read is cached. */
 const FRESH_MS = 1_000;
 /** Cache the counters for 20 times as long as they took to read, which limits polling to about 5% of the time. */
-const READING_SHARE = 20;
+const READ_COST_FACTOR = 20;
 /** A counter is dropped after it is absent from this many reads. It may be absent briefly during an update. */
 const ABSENCES_MAX = 60;
 
@@ -59,7 +59,7 @@ export function connectionTotals(
             const endMs = nowMs();
             reading.untilMs = Math.max(
               startMs + FRESH_MS,
-              endMs + (endMs - startMs) * READING_SHARE,
+              endMs + (endMs - startMs) * READ_COST_FACTOR,
             );
           },
           () => {
@@ -74,7 +74,7 @@ export function connectionTotals(
 }
 
 /** Formats a published port as `<port>/<protocol>`. */
-export function portFace(port: { publishedPort: number; protocol: string }): string {
+export function portFrontend(port: { publishedPort: number; protocol: string }): string {
   return `${port.publishedPort}/${port.protocol}`;
 }
 
@@ -102,7 +102,7 @@ export function countsOf(
       count(serviceId, address, read.byAddress.get(address)),
     ),
     ...plan.ports.map((port) =>
-      count(port.serviceId, portFace(port), read.byPort.get(portFace(port))),
+      count(port.serviceId, portFrontend(port), read.byPort.get(portFrontend(port))),
     ),
   ];
 }

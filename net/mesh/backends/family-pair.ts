@@ -4,17 +4,17 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { MeshBackend } from "./backend.ts";
-import type { Counts } from "../kernel/drift.ts";
+import type { DriftCounts } from "../kernel/drift.ts";
 import type { FilterPlan } from "../plan/plan.ts";
 
-export type OneFamily = {
+export type FamilyBackend = {
   /**
    * Applies this family's plan. `ipv4` is always the IPv4 plan.
    * @throws {ClusterError} unavailable with the command's error output.
    */
   apply(plan: FilterPlan, ipv4: FilterPlan): Promise<void>;
   /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
-  mend(): Promise<Counts>;
+  mend(): Promise<DriftCounts>;
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
 };
@@ -22,7 +22,7 @@ export type OneFamily = {
 export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "mend" | "isPresent" | "wipe">;
 
 /** Combines the two families. IPv6 rules left by an earlier run are removed if the first plan has no IPv6. */
-export function familyPair(ipv4: OneFamily, ipv6: OneFamily): FamilyPair {
+export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair {
   /** The IPv6 state. `unknown` means that an earlier run may have left rules. */
   let state: "unknown" | "wanted" | "absent" = "unknown";
   let wanted: { plan: FilterPlan; ipv4: FilterPlan } | undefined;
@@ -70,10 +70,10 @@ export function familyPair(ipv4: OneFamily, ipv6: OneFamily): FamilyPair {
   };
 }
 
-function sum(a: Counts, b: Counts): Counts {
-  const total: Counts = { ...a };
+function sum(a: DriftCounts, b: DriftCounts): DriftCounts {
+  const total: DriftCounts = { ...a };
   // Object.keys loses the key type.
-  for (const kind of Object.keys(b) as (keyof Counts)[])
+  for (const kind of Object.keys(b) as (keyof DriftCounts)[])
     total[kind] = (a[kind] ?? 0) + (b[kind] ?? 0);
   return total;
 }

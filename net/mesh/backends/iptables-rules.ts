@@ -11,13 +11,13 @@
  *
  * The tree rule that leads to a service doubles as its connection counter, since task changes do not rewrite it.
  */
-import { portFace } from "./connections.ts";
+import { portFrontend } from "./connections.ts";
 import {
   addressDigits,
   LINK_LOCAL_SOURCES,
   LINK_LOCAL_TARGETS,
   mergeBlocks,
-  wordsOf,
+  syntaxOf,
 } from "../plan/family.ts";
 import {
   DNS_SERVER_PORT,
@@ -27,7 +27,7 @@ import {
   IPVS_MARK_PORT,
   ipvsAddressMark,
   ipvsPortMark,
-  isPassageAddress,
+  isNatTunnelAddress,
   MARK_NODE_MASK,
   MARK_PERMIT,
   MARK_PUBLISHED,
@@ -37,13 +37,13 @@ import {
   MESH_DEVICE_PREFIX,
   MESH_VNI,
   nodeMark,
-  PASSAGE_DEVICE,
-  PASSAGE_SUBNETS,
+  NAT_TUNNEL_DEVICE,
+  NAT_TUNNEL_SUBNETS,
   RETURN_MASK,
 } from "../plan/names.ts";
 import { type Family, type FilterPlan, markedMacs } from "../plan/plan.ts";
 import { BRIDGE_PATTERN } from "../kernel/render.ts";
-import { translate } from "./iptables-spread.ts";
+import { dnatRules } from "./iptables-spread.ts";
 import { addressName, growAddressTree, growPortTree } from "./iptables-tree.ts";
 
 export const IPTABLES_TABLES = ["raw", "mangle", "nat", "filter"] as const;
@@ -100,7 +100,7 @@ type Port = FilterPlan["ports"][number];
 type Network = FilterPlan["networks"][number];
 
 /** The context shared by the functions that add rules. */
-type Frame = {
+type RuleContext = {
   plan: FilterPlan;
   features: IptablesFeatures;
   /** The output. Each function adds its chains here. */
@@ -125,7 +125,7 @@ export function renderIptables(
   const { family } = plan;
   const none = () => new Map<string, string[]>();
   const chains = { raw: none(), mangle: none(), nat: none(), filter: none() };
-  const frame: Frame = {
+  const frame: RuleContext = {
     plan,
     features,
     chains,
@@ -138,13 +138,13 @@ export function renderIptables(
   addSourceChecks(frame);
   addIngressMarks(frame);
   addIsolation(frame);
-  addExits(frame);
+  addPostrouting(frame);
   addPublishedPorts(frame);
   if (features.balancer === "ipvs") addIpvsMarks(frame, markOf);
-  else addServiceAddresses(frame);
+  else addVirtualIps(frame);
   if (family === "ipv4") addDnsRedirect(frame);
   addMasquerading(frame);
-  addRefusals(frame);
+  addRejectRules(frame);
   return { chains, hooks: iptablesHooks(features.balancer, family) };
 }
 
@@ -156,7 +156,11 @@ function tunnelPorts({ dataPathPort, encryptedPort }: FilterPlan): number[] {
 /**
  * Drops plaintext packets on the encrypted tunnel's port. This backs up the IPsec policies in case they are flushed.
  */
-function clearDropped({ encryptedPort }: FilterPlan, way: "in" | "out", match = ""): string[] {
+function dropPlaintextRules(
+  { encryptedPort }: FilterPlan,
+  way: "in" | "out",
+  match = "",
+): string[] {
   return encryptedPort === undefined
     ? []
     : [`-p udp -m udp --dport ${encryptedPort}${match} -m policy --dir ${way} --pol none -j DROP`];
@@ -183,11 +187,11 @@ function perBridge(
 }
 
 /** Accepts VXLAN packets only from peers, and exempts them from connection tracking. */
-function addTunnel({ plan, features, chains: { raw }, own }: Frame): void {
+function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void {
   raw.set(`${own}VXLAN`, [
     // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
-    ...(plan.peers.some(({ address }) => isPassageAddress(address))
-      ? PASSAGE_SUBNETS.map((subnet) => `-s ${subnet} ! -i ${PASSAGE_DEVICE} -j DROP`)
+    ...(plan.peers.some(({ address }) => isNatTunnelAddress(address))
+      ? NAT_TUNNEL_SUBNETS.map((subnet) => `-s ${subnet} ! -i ${NAT_TUNNEL_DEVICE} -j DROP`)
       : []),
     ...growAddressTree(
       raw,
@@ -200,7 +204,7 @@ function addTunnel({ plan, features, chains: { raw }, own }: Frame): void {
   ]);
   raw.set(`${own}VX-OK`, ["-j CT --notrack", "-j ACCEPT"]);
   raw.set(`${own}OUT`, [
-    ...clearDropped(plan, "out"),
+    ...dropPlaintextRules(plan, "out"),
     ...tunnelPorts(plan).map((port) => `-p udp -m udp --dport ${port} -j CT --notrack`),
     // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
     `-o ${BRIDGE_PATTERN} -p icmp -m icmp --icmp-type 5 -j DROP`,
@@ -208,8 +212,8 @@ function addTunnel({ plan, features, chains: { raw }, own }: Frame): void {
 }
 
 /** Adds the rules that run before conntrack: anti-spoofing, and a conntrack zone per ingress node. */
-function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: Frame): void {
-  const words = wordsOf(plan.family);
+function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: RuleContext): void {
+  const words = syntaxOf(plan.family);
   raw.set(`${own}ZONE`, [
     ...pools.map((block) => `-s ${block} -j RETURN`),
     ...(features.hasZones
@@ -222,7 +226,7 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
   raw.set(`${own}PRE`, [
     ...(plan.family === "ipv4"
       ? [
-          ...clearDropped(plan, "in", " -m addrtype --dst-type LOCAL"),
+          ...dropPlaintextRules(plan, "in", " -m addrtype --dst-type LOCAL"),
           ...tunnelPorts(plan).map(
             (port) => `-p udp -m udp --dport ${port} -m addrtype --dst-type LOCAL -j ${own}VXLAN`,
           ),
@@ -241,7 +245,14 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
 }
 
 /** Records the ingress node in the connection mark, so that replies are routed back through that node. */
-function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh }: Frame): void {
+function addIngressMarks({
+  plan,
+  features,
+  chains: { mangle },
+  own,
+  pools,
+  mesh,
+}: RuleContext): void {
   const node = hex(MARK_NODE_MASK);
   mangle.set(`${own}NODE`, [
     ...pools.map((block) => `-s ${block} -j RETURN`),
@@ -275,7 +286,7 @@ function addIngressMarks({ plan, features, chains: { mangle }, own, pools, mesh 
 
 /** Blocks containers on internal networks from the host and its published ports, except for DNS and ping. */
 function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: string): string[] {
-  const { bits, icmp } = wordsOf(plan.family);
+  const { bits, icmp } = syntaxOf(plan.family);
   const networks = plan.networks.filter(({ internal }) => internal);
   if (networks.length === 0) return [];
   const chain = `${own}INTERNAL`;
@@ -297,9 +308,9 @@ function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: str
 }
 
 /** Isolates networks. It permits traffic within a network, traffic to published ports, and established connections. */
-function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): void {
+function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContext): void {
   const { family, networks } = plan;
-  const host = `/${wordsOf(family).bits}`;
+  const host = `/${syntaxOf(family).bits}`;
   const permit = `${own}PERMIT`;
   mangle.set(permit, [`-j MARK --set-xmark ${masked(MARK_PERMIT)}`, "-j ACCEPT"]);
   const inbound = growAddressTree(
@@ -361,7 +372,7 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: Frame): vo
 }
 
 /** Adds the postrouting rules, which keep encrypted subnets off other interfaces and clear shoal's packet marks. */
-function addExits({ plan, features, chains: { mangle }, own }: Frame): void {
+function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext): void {
   const secretSubnets = plan.encryptedSubnets ?? [];
   if (secretSubnets.length > 0) {
     // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
@@ -382,7 +393,7 @@ function addExits({ plan, features, chains: { mangle }, own }: Frame): void {
 
 /** Builds the tree of chains that dispatches to each virtual IP with ready tasks. */
 function addressTree(
-  { plan, own }: Frame,
+  { plan, own }: RuleContext,
   chains: Map<string, string[]>,
   rulesOf: (virtualIp: VirtualIp) => string[],
 ): string[] {
@@ -393,7 +404,7 @@ function addressTree(
 
 /** Builds the tree of chains that dispatches to each published port with ready tasks. */
 function portTree(
-  { plan, own }: Frame,
+  { plan, own }: RuleContext,
   chains: Map<string, string[]>,
   rulesOf: (port: Port) => string[],
 ): string[] {
@@ -412,7 +423,7 @@ function portMatch({ protocol, publishedPort }: Port): string {
 }
 
 /** Adds DNAT from published ports to tasks. With IPVS, these chains handle only loopback connections. */
-function addPublishedPorts(frame: Frame): void {
+function addPublishedPorts(frame: RuleContext): void {
   const { plan, features, chains, own } = frame;
   /** Returns the connection mark for a connection to a published port. */
   const publishedMark = ({ isSnat }: Port) => masked(MARK_PUBLISHED | (isSnat ? MARK_SNAT : 0));
@@ -420,7 +431,7 @@ function addPublishedPorts(frame: Frame): void {
     if (port.targets.length === 0) continue;
     chains.nat.set(portChain(own, port), [
       `-j CONNMARK --set-xmark ${publishedMark(port)}`,
-      ...translate(plan, features, port),
+      ...dnatRules(plan, features, port),
     ]);
   }
   chains.nat.set(
@@ -433,7 +444,7 @@ function addPublishedPorts(frame: Frame): void {
  * Returns the rules that jump to the published-ports chain. Overlay addresses are excluded: the only local ones are the
  * gateways, which serve DNS.
  */
-function toPorts({ own, pools }: Frame): string[] {
+function toPorts({ own, pools }: RuleContext): string[] {
   return [
     ...pools.map((block) => `-d ${block} -j RETURN`),
     `-m addrtype --dst-type LOCAL -j ${own}PORTS`,
@@ -441,16 +452,16 @@ function toPorts({ own, pools }: Frame): string[] {
 }
 
 /** Adds DNAT from virtual IPs to tasks. */
-function addServiceAddresses(frame: Frame): void {
+function addVirtualIps(frame: RuleContext): void {
   const { plan, features, own, mesh } = frame;
   const { nat } = frame.chains;
   const { family } = plan;
-  const words = wordsOf(family);
+  const words = syntaxOf(family);
   for (const { address, targets, hasAffinity } of plan.virtualIps) {
     if (targets.length === 0) continue;
     nat.set(
       addressChain(own, family, address),
-      translate(plan, features, { targets, hasAffinity }),
+      dnatRules(plan, features, { targets, hasAffinity }),
     );
   }
   nat.set(
@@ -471,11 +482,14 @@ function addServiceAddresses(frame: Frame): void {
 }
 
 /** Marks new connections to virtual IPs and published ports for IPVS. */
-function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | undefined): void {
+function addIpvsMarks(
+  frame: RuleContext,
+  markOf: (virtualIp: VirtualIp) => number | undefined,
+): void {
   const { plan, own } = frame;
   const { mangle, nat } = frame.chains;
   const isIpv4 = plan.family === "ipv4";
-  const words = wordsOf(plan.family);
+  const words = syntaxOf(plan.family);
   const mark = (value: number) => `-j MARK --set-xmark ${hex(value)}/0xffffffff`;
   mangle.set(
     `${own}VIPS`,
@@ -506,12 +520,12 @@ function addIpvsMarks(frame: Frame, markOf: (virtualIp: VirtualIp) => number | u
   ]);
   mangle.set(`${own}HOST`, [`-j ${own}VIPS`, ...choose]);
   mangle.set(`${own}OUT`, [`-d ${words.loopback} -j RETURN`, `${NEW} -j ${own}HOST`]);
-  // Skip ::1, as in addServiceAddresses.
+  // Skip ::1, as in addVirtualIps.
   nat.set(`${own}OUT`, isIpv4 ? [`-d ${words.loopback} -j ${own}PORTS`] : []);
 }
 
 /** Redirects port 53 of the gateways to the node's DNS server, ahead of any published port 53. */
-function addDnsRedirect({ plan, chains: { nat }, own, mesh }: Frame): void {
+function addDnsRedirect({ plan, chains: { nat }, own, mesh }: RuleContext): void {
   const protocols = ["udp", "tcp"];
   nat.set(
     `${own}DNS-TO`,
@@ -529,9 +543,9 @@ function addDnsRedirect({ plan, chains: { nat }, own, mesh }: Frame): void {
 }
 
 /** Masquerades connections whose replies would otherwise not return through this node's conntrack. */
-function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: Frame): void {
+function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: RuleContext): void {
   const { family } = plan;
-  const words = wordsOf(family);
+  const words = syntaxOf(family);
   const host = `/${words.bits}`;
   nat.set(`${own}SELF`, [
     ...(plan.isBeyondMarks ? [`-o ${mesh} -j MASQUERADE`] : []),
@@ -578,8 +592,8 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
 }
 
 /** Rejects connections to virtual IPs that have no ready task. */
-function addRefusals({ plan, chains: { filter }, own }: Frame): void {
-  const words = wordsOf(plan.family);
+function addRejectRules({ plan, chains: { filter }, own }: RuleContext): void {
+  const words = syntaxOf(plan.family);
   const dead = plan.virtualIps.filter(({ targets }) => targets.length === 0);
   filter.set(
     `${own}REFUSE`,
@@ -663,7 +677,7 @@ export function connectionCounts(saved: string, own: string): Map<string, number
 }
 
 /** Converts counts by chain into counts by virtual IP and published port. */
-export function facesOfChains(
+export function countsByFrontend(
   plan: FilterPlan,
   counts: ReadonlyMap<string, number>,
 ): { byAddress: Map<string, number>; byPort: Map<string, number> } {
@@ -672,7 +686,7 @@ export function facesOfChains(
     ({ address }) => [address, counts.get(addressChain(own, plan.family, address)) ?? 0] as const,
   );
   const byPort = plan.ports.map(
-    (port) => [portFace(port), counts.get(portChain(own, port)) ?? 0] as const,
+    (port) => [portFrontend(port), counts.get(portChain(own, port)) ?? 0] as const,
   );
   return { byAddress: new Map(byAddress), byPort: new Map(byPort) };
 }

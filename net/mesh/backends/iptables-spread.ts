@@ -1,5 +1,5 @@
 /** Renders iptables load-balancing rules: random, round robin, or by client address. Pure. */
-import { formatDigits, wordsOf } from "../plan/family.ts";
+import { formatDigits, syntaxOf } from "../plan/family.ts";
 import type { Family, FilterPlan } from "../plan/plan.ts";
 
 /**
@@ -39,7 +39,7 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
   const bits = Math.min(LOW_BITS_MAX, Math.ceil(Math.log2(count * LOW_VALUES_PER_TARGET)));
   const mask = (2 ** bits - 1).toString(16);
   const text = (value: string) =>
-    formatDigits(family, value.padStart(wordsOf(family).bits / 4, "0"));
+    formatDigits(family, value.padStart(syntaxOf(family).bits / 4, "0"));
   return places.map((place) => {
     const matches: string[] = [];
     for (let value = place; value < 2 ** bits; value += count) {
@@ -53,7 +53,7 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
  * Returns a DNAT rule per target. Each rule takes its share of the connections that earlier rules did not match.
  * Probabilities are rounded to 31 bits so that the text equals the `iptables-save` output.
  */
-export function translate(
+export function dnatRules(
   plan: Pick<FilterPlan, "family" | "balance">,
   features: { hasCluster: boolean },
   entry: { targets: string[]; hasAffinity: boolean; protocol?: string; targetPort?: number },

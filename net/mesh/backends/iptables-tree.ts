@@ -3,7 +3,7 @@
  * hex digit of an address or port. Pure.
  */
 import { createHash } from "node:crypto";
-import { addressDigits, formatDigits, wordsOf } from "../plan/family.ts";
+import { addressDigits, formatDigits, syntaxOf } from "../plan/family.ts";
 import type { Family } from "../plan/plan.ts";
 
 /** A chain with more entries than this is split into child chains. */
@@ -31,7 +31,7 @@ export function addressName(family: Family, digits: string): string {
 }
 
 function addressKind(family: Family, flag: "-d" | "-s"): TreeKind {
-  const count = wordsOf(family).bits / 4;
+  const count = syntaxOf(family).bits / 4;
   return {
     isAdaptive: family === "ipv6",
     levels:

@@ -16,20 +16,20 @@ import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
 import {
   type CommandResult,
-  complaint,
+  errorSummary,
   type ConnectionCount,
   type MeshBackend,
   type RunCommand,
 } from "./backend.ts";
 import { countsOf } from "./connections.ts";
-import { wordsOf } from "../plan/family.ts";
-import { familyPair, type OneFamily } from "./family-pair.ts";
+import { syntaxOf } from "../plan/family.ts";
+import { familyPair, type FamilyBackend } from "./family-pair.ts";
 import {
   chainPrefix,
   connectionCounts,
   countHooks,
   countingTrees,
-  facesOfChains,
+  countsByFrontend,
   hookChangeText,
   hookRemovalText,
   type IptablesFeatures,
@@ -64,7 +64,7 @@ export type IptablesFilter = {
   /** @throws {ClusterError} unavailable with the command's error output. */
   apply(plan: FilterPlan, markOf?: MarkOf): Promise<void>;
   /** Repairs drift and returns the number of repairs. Rewriting the chains counts as one, and so does each jump. */
-  mend(): Promise<number>;
+  repair(): Promise<number>;
   /** Reports whether shoal's chains exist, including chains from an earlier run. */
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
@@ -80,7 +80,7 @@ export function iptablesFilter(
   family: Family,
   kernel: () => KernelFeatures,
 ): IptablesFilter {
-  const { tool } = wordsOf(family).iptables;
+  const { tool } = syntaxOf(family).iptables;
   const prefix = chainPrefix(balancer);
   const smallChain = `${prefix}POST`;
   /** Every plan has this rule in `smallChain`, so its absence shows that the table was flushed. */
@@ -95,7 +95,7 @@ export function iptablesFilter(
     applied = undefined;
     throw new ClusterError(
       "unavailable",
-      `Failed to update ${tool} rules with "${argv.slice(0, 6).join(" ")}": ${complaint(result)}`,
+      `Failed to update ${tool} rules with "${argv.slice(0, 6).join(" ")}": ${errorSummary(result)}`,
     );
   };
   const restore = (text: string) => must([`${tool}-restore`, "-w", LOCK_WAIT_S, "--noflush"], text);
@@ -149,7 +149,7 @@ export function iptablesFilter(
         await replace(next);
       }
     },
-    mend: async () => {
+    repair: async () => {
       const known = applied;
       if (!known) return 0;
       const small = await run([tool, "-w", LOCK_WAIT_S, "-t", "nat", "-S", smallChain]);
@@ -187,7 +187,7 @@ export function iptablesFilter(
       if (result.code !== 0) {
         throw new ClusterError(
           "unavailable",
-          `Failed to read ${tool} counters: ${complaint(result)}`,
+          `Failed to read ${tool} counters: ${errorSummary(result)}`,
         );
       }
       return connectionCounts(result.stdout, prefix);
@@ -237,7 +237,7 @@ export async function probeIptables(
   }
   throw new ClusterError(
     "unavailable",
-    `Cannot use the ${name} back-end: the kernel rejected its rules (requires the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${first ? complaint(first) : ""}`,
+    `Cannot use the ${name} back-end: the kernel rejected its rules (requires the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${first ? errorSummary(first) : ""}`,
   );
 }
 
@@ -282,9 +282,9 @@ export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBa
   let kernel = ALL_FEATURES;
   const ipv4 = iptablesFilter(run, "nat", "ipv4", () => kernel);
   const ipv6 = iptablesFilter(run, "nat", "ipv6", () => kernel);
-  const oneFamily = (filter: IptablesFilter): OneFamily => ({
+  const oneFamily = (filter: IptablesFilter): FamilyBackend => ({
     apply: (plan) => filter.apply(plan),
-    mend: async () => ({ "iptables-chains": await filter.mend() }),
+    mend: async () => ({ "iptables-chains": await filter.repair() }),
     isPresent: filter.isPresent,
     wipe: filter.wipe,
   });
@@ -303,7 +303,9 @@ export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBa
       for (const filter of [ipv4, ipv6]) {
         const plan = filter.applied();
         if (!plan) continue;
-        counts.push(...countsOf(plan, facesOfChains(plan, await readCounts(filter, plan.family))));
+        counts.push(
+          ...countsOf(plan, countsByFrontend(plan, await readCounts(filter, plan.family))),
+        );
       }
       return counts;
     },

@@ -15,10 +15,15 @@
  * completely each time, a large one within minutes.
  */
 import { ClusterError } from "../../../core/errors.ts";
-import { complaint, type ConnectionCount, type MeshBackend, type RunCommand } from "./backend.ts";
-import { countsOf, portFace } from "./connections.ts";
-import type { Counts } from "../kernel/drift.ts";
-import { familyPair, type OneFamily } from "./family-pair.ts";
+import {
+  errorSummary,
+  type ConnectionCount,
+  type MeshBackend,
+  type RunCommand,
+} from "./backend.ts";
+import { countsOf, portFrontend } from "./connections.ts";
+import type { DriftCounts } from "../kernel/drift.ts";
+import { familyPair, type FamilyBackend } from "./family-pair.ts";
 import { IPVS_INPUT_RULE } from "../kernel/firewall.ts";
 import {
   iptablesFilter,
@@ -77,7 +82,7 @@ function ipvsFamily(
   filter: IptablesFilter,
   ipvs: () => Ipvs,
   affinity: () => IpvsAffinity,
-): OneFamily & { applied(): Programmed | undefined } {
+): FamilyBackend & { applied(): Programmed | undefined } {
   let applied: Programmed | undefined;
   let checkFrom = 0;
 
@@ -130,7 +135,7 @@ function ipvsFamily(
         await programAll(plan, ipv4);
       }
     },
-    mend: async (): Promise<Counts> => {
+    mend: async (): Promise<DriftCounts> => {
       const wanted = applied?.services;
       if (!wanted) return {};
       const found = new Map<number, IpvsService>();
@@ -145,7 +150,7 @@ function ipvsFamily(
       checkFrom = services.length === 0 ? 0 : (checkFrom + CHECK_TARGETS_MAX) % services.length;
       const { commands, removals } = diffIpvs(family, found, wanted);
       ipvs().execute([...commands, ...removals]);
-      return { ipvs: commands.length + removals.length, "iptables-chains": await filter.mend() };
+      return { ipvs: commands.length + removals.length, "iptables-chains": await filter.repair() };
     },
     // Check only the chains: the IPVS services never exist without them, and querying IPVS would load the module.
     isPresent: filter.isPresent,
@@ -233,7 +238,10 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
       const lines = sysctls.map(({ key, value }) => `${key}=${value}`);
       const set = await run(["sysctl", "-e", "-q", "-w", ...lines]);
       if (set.code !== 0) {
-        throw new ClusterError("unavailable", `Failed to set the IPVS sysctls: ${complaint(set)}`);
+        throw new ClusterError(
+          "unavailable",
+          `Failed to set the IPVS sysctls: ${errorSummary(set)}`,
+        );
       }
       affinity = probeAffinity();
       kernel = await probeIptables(run, "ipvs", "ipvs", sample);
@@ -268,7 +276,7 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
           return [virtualIp.address, mark === undefined ? 0 : (byMark.get(mark) ?? 0)] as const;
         });
         const byPort = plan.ports.map(
-          (port) => [portFace(port), byMark.get(ipvsPortMark(port)) ?? 0] as const,
+          (port) => [portFrontend(port), byMark.get(ipvsPortMark(port)) ?? 0] as const,
         );
         counts.push(...countsOf(plan, { byAddress: new Map(byAddress), byPort: new Map(byPort) }));
       }

@@ -13,7 +13,12 @@
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
-import { complaint, type ConnectionCount, type MeshBackend, type RunCommand } from "./backend.ts";
+import {
+  errorSummary,
+  type ConnectionCount,
+  type MeshBackend,
+  type RunCommand,
+} from "./backend.ts";
 import { countsOf } from "./connections.ts";
 import { NFT_TABLE } from "../plan/names.ts";
 import {
@@ -232,7 +237,7 @@ function createExecutor(run: RunCommand, netlink: Nft) {
     if (result.code !== 0) {
       throw new ClusterError(
         "unavailable",
-        `Failed to update nftables rules: ${complaint(result)}`,
+        `Failed to update nftables rules: ${errorSummary(result)}`,
       );
     }
     if (elements) netlinkProblem = refusal;
@@ -268,7 +273,7 @@ function createReaders(run: RunCommand) {
     if (result.code !== 0) {
       throw new ClusterError(
         "unavailable",
-        `Failed to read nftables counters: ${complaint(result)}`,
+        `Failed to read nftables counters: ${errorSummary(result)}`,
       );
     }
     return parseNftCounters(result.stdout);
@@ -333,7 +338,7 @@ async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFe
   if (plain.code === 0) return { hasCounters: false };
   throw new ClusterError(
     "unavailable",
-    `Cannot use the nftables back-end: the kernel rejected its rules (requires nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${complaint(plain)}`,
+    `Cannot use the nftables back-end: the kernel rejected its rules (requires nf_tables with nat, fib, numgen, hash and conntrack zones, Linux 5.6 or later): ${errorSummary(plain)}`,
   );
 }
 
@@ -351,7 +356,7 @@ export function parseNftCounters(output: string): Map<string, number> {
   };
   for (const { set } of listed.nftables ?? []) {
     for (const { elem } of set?.elem ?? []) {
-      const face = faceOf(elem?.val);
+      const face = frontendOf(elem?.val);
       const packets = elem?.counter?.packets;
       if (face !== undefined && packets !== undefined) found.set(face, packets);
     }
@@ -359,7 +364,7 @@ export function parseNftCounters(output: string): Map<string, number> {
   return found;
 }
 
-function faceOf(value: unknown): string | undefined {
+function frontendOf(value: unknown): string | undefined {
   if (typeof value === "string") return value;
   if (typeof value !== "object" || value === null || !("concat" in value)) return undefined;
   if (!Array.isArray(value.concat)) return undefined;

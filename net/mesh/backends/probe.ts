@@ -4,7 +4,7 @@
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { type BackendName, complaint, type MeshBackend, type RunCommand } from "./backend.ts";
+import { type BackendName, errorSummary, type MeshBackend, type RunCommand } from "./backend.ts";
 import { iptablesBackend } from "./iptables.ts";
 import { ipvsBackend } from "./ipvs.ts";
 import { openIpvs } from "../kernel/ipvs-netlink.ts";
@@ -109,7 +109,7 @@ async function probeVxlan(run: RunCommand): Promise<void> {
   if (made.code !== 0) {
     throw new ClusterError(
       "unavailable",
-      `Cannot start overlay networking: failed to create a VXLAN device (requires root and kernel module vxlan): ${complaint(made)}`,
+      `Cannot start overlay networking: failed to create a VXLAN device (requires root and kernel module vxlan): ${errorSummary(made)}`,
     );
   }
 }

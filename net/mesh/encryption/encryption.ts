@@ -17,17 +17,17 @@ import { randomBytes } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { backOffMs } from "../../../core/back-off.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { withFreeTurn } from "../../../core/encryption/key-epochs.ts";
+import { withFreeEpoch } from "../../../core/encryption/key-epochs.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
 import {
   type BackendName,
   commandReaders,
-  complaint,
-  complaintsOf,
+  errorSummary,
+  errorLinesOf,
   type RunCommand,
 } from "../backends/backend.ts";
-import { foundDevice } from "../kernel/device.ts";
-import type { Counts } from "../kernel/drift.ts";
+import { observedDevice } from "../kernel/device.ts";
+import type { DriftCounts } from "../kernel/drift.ts";
 import type { EncryptionPlan } from "../plan/encryption-plan.ts";
 import {
   chooseOutbound,
@@ -38,7 +38,7 @@ import {
   parseAssociations,
   parsePolicies,
   removalLines,
-  type SenderMemory,
+  type SenderState,
 } from "./state.ts";
 import { ENCRYPTED_DEVICE, XFRM_BLOCK_PRIORITY, XFRM_REQID } from "../plan/names.ts";
 import { type Interface, parseForwarding, parseNeighbours } from "../kernel/observe.ts";
@@ -50,8 +50,8 @@ const GENERATION_BYTES = 16;
  */
 const HOLD_MS = 2_000;
 /** The backoff range for creating generations. Each new generation is sent to every node. */
-const DRAW_PERIOD_MS = 5_000;
-const DRAW_PERIOD_MS_MAX = 300_000;
+const GENERATION_PERIOD_MS = 5_000;
+const GENERATION_PERIOD_MS_MAX = 300_000;
 const PROBE_PERIOD_MS = 60_000;
 /** Errors which mean that the object already exists or is already gone. */
 const HARMLESS =
@@ -71,7 +71,7 @@ export type Encryption = {
     plan: EncryptionPlan | undefined,
     interfaces: readonly Interface[],
     isCheck: boolean,
-  ): Promise<{ counts: Counts; isLinkNew: boolean }>;
+  ): Promise<{ counts: DriftCounts; isLinkNew: boolean }>;
   /**
    * Removes the objects that the plan no longer has. Call this after applying routes and filter rules.
    * @throws {ClusterError} unavailable if a command failed here or in `begin`.
@@ -80,9 +80,9 @@ export type Encryption = {
   /** Returns the error from `begin`. It is the root cause if routes over the missing device fail too. */
   failure(): unknown;
   /** Returns the encryption state to report to the managers. */
-  told(): NodeEncryption;
+  reportedState(): NodeEncryption;
   /** Returns the delay after which another round is needed even without changes, if any. */
-  againInMs(): number | undefined;
+  nextRoundInMs(): number | undefined;
   wipe(): Promise<void>;
 };
 
@@ -93,13 +93,13 @@ export async function startEncryption(
   backendName: () => BackendName,
   options: { holdMs?: number; drawPeriodMs?: number } = {},
 ): Promise<Encryption> {
-  const { holdMs = HOLD_MS, drawPeriodMs = DRAW_PERIOD_MS } = options;
+  const { holdMs = HOLD_MS, drawPeriodMs = GENERATION_PERIOD_MS } = options;
   const own = table.peers.get(`peer/${table.settings?.nodeId}`)?.encryption;
   let announced = { generations: own?.generations ?? [], keyIds: own?.keyIds ?? [] };
   const support = await probeSupport(run, backendName);
   let failure: unknown;
-  let againInMs: number | undefined;
-  let memory: SenderMemory = { made: new Set() };
+  let nextRoundInMs: number | undefined;
+  let memory: SenderState = { made: new Set() };
   let drawnAtMs = Number.NEGATIVE_INFINITY;
   /** The number of generations created since all outbound SAs were last in place. */
   let drawCount = 0;
@@ -117,7 +117,7 @@ export async function startEncryption(
   /** Creates a new generation. `known` lists the generations that the managers have. */
   const draw = (known: readonly string[]) => {
     const before = memory.drawn === undefined ? known : [...known, memory.drawn];
-    const drawn = withFreeTurn(randomBytes(GENERATION_BYTES).toString("hex"), before);
+    const drawn = withFreeEpoch(randomBytes(GENERATION_BYTES).toString("hex"), before);
     memory = { drawn, made: new Set() };
     drawnAtMs = performance.now();
     drawCount += 1;
@@ -148,18 +148,18 @@ export async function startEncryption(
     const choice = chooseOutbound(keyed, found.associations, memory, nowMs < heldUntilMs);
     for (const { name } of choice.add) memory.made.add(name);
     await batch("ip", outboundLines(choice));
-    let againInMs = choice.isHeld ? heldUntilMs - nowMs : undefined;
+    let nextRoundInMs = choice.isHeld ? heldUntilMs - nowMs : undefined;
     let lostCount = 0;
     if (choice.isGenerationWanted) {
-      const periodMs = backOffMs(drawCount, drawPeriodMs, DRAW_PERIOD_MS_MAX);
+      const periodMs = backOffMs(drawCount, drawPeriodMs, GENERATION_PERIOD_MS_MAX);
       const waitMs = drawnAtMs + periodMs - nowMs;
-      if (waitMs > 0) againInMs = Math.min(againInMs ?? waitMs, waitMs);
+      if (waitMs > 0) nextRoundInMs = Math.min(nextRoundInMs ?? waitMs, waitMs);
       else {
         draw(generations);
         ({ lostCount } = choice);
       }
     } else if (choice.add.length === 0 && !choice.isHeld) drawCount = 0;
-    return { againInMs, lostCount };
+    return { nextRoundInMs, lostCount };
   };
 
   const clean = async () => {
@@ -183,9 +183,9 @@ export async function startEncryption(
     const { keyed } = plan;
     const sent = keyed ? await send(keyed, plan.generations, found) : undefined;
     announce(plan);
-    againInMs = sent?.againInMs;
+    nextRoundInMs = sent?.nextRoundInMs;
     // If work is pending, leave `applied` unset so that the next round reads the kernel again.
-    if (againInMs === undefined) applied = plan;
+    if (nextRoundInMs === undefined) applied = plan;
     const { counts, isLinkNew } = steps;
     if (sent?.lostCount) counts.ipsec = (counts.ipsec ?? 0) + sent.lostCount;
     return { counts, isLinkNew };
@@ -198,7 +198,7 @@ export async function startEncryption(
     begin: async (plan, interfaces, isCheck) => {
       const nothing = { counts: {}, isLinkNew: false };
       failure = undefined;
-      againInMs = undefined;
+      nextRoundInMs = undefined;
       last = { ipLast: [], bridgeLast: [] };
       if (!plan) {
         forget();
@@ -221,11 +221,11 @@ export async function startEncryption(
       if (failure !== undefined) throw failure;
     },
     failure: () => failure,
-    told: () => {
+    reportedState: () => {
       const lack = support.lack();
       return { ...announced, ...(lack === undefined ? {} : { lack }) };
     },
-    againInMs: () => againInMs,
+    nextRoundInMs: () => nextRoundInMs,
     wipe: async () => {
       forget();
       await clean();
@@ -239,9 +239,9 @@ function createCommands(run: RunCommand) {
   const batch = async (tool: "ip" | "bridge", lines: string[]) => {
     if (lines.length === 0) return;
     const result = await run([tool, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
-    const serious = complaintsOf(result).filter((line) => !HARMLESS.test(line));
+    const serious = errorLinesOf(result).filter((line) => !HARMLESS.test(line));
     if (serious.length === 0 && result.code !== 127) return;
-    const words = complaint({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
+    const words = errorSummary({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
     throw new ClusterError(
       "unavailable",
       `Failed to configure encrypted networks with ${tool}: ${words}`,
@@ -255,7 +255,7 @@ function createCommands(run: RunCommand) {
       read(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
     ]);
     return {
-      ...foundDevice(interfaces, ENCRYPTED_DEVICE),
+      ...observedDevice(interfaces, ENCRYPTED_DEVICE),
       neighbours: parseNeighbours(neighbours, ENCRYPTED_DEVICE),
       forwarding: parseForwarding(forwarding, ENCRYPTED_DEVICE),
       policies: parsePolicies(policies),
@@ -315,12 +315,12 @@ async function probeEncryption(run: RunCommand, backend: BackendName): Promise<s
   const made = await run(["ip", "-batch", "-"], `${state}\n`);
   await run(["ip", "xfrm", "state", "delete", ...PROBE_STATE.split(" ")]);
   if (made.code !== 0 && !made.stderr.includes("File exists"))
-    return explainLack(complaint(made).replace(KEY, "0x…"));
+    return explainMissingSupport(errorSummary(made).replace(KEY, "0x…"));
   const policy = `xfrm policy add ${PROBE_POLICY} action block priority ${XFRM_BLOCK_PRIORITY}`;
   const policed = await run(["ip", ...policy.split(" ")]);
   await run(["ip", "xfrm", "policy", "delete", ...PROBE_POLICY.split(" ")]);
   if (policed.code !== 0 && !policed.stderr.includes("File exists"))
-    return explainLack(complaint(policed));
+    return explainMissingSupport(errorSummary(policed));
   return probeGuard(run, backend);
 }
 
@@ -333,7 +333,7 @@ async function probeGuard(run: RunCommand, backend: BackendName): Promise<string
     const result = await run(["nft", "-c", "-f", "-"], table);
     return result.code === 0
       ? undefined
-      : `nftables cannot match IPsec packets (${complaint(result)})`;
+      : `nftables cannot match IPsec packets (${errorSummary(result)})`;
   }
   const chain = "SH-PROBE-IPSEC";
   const rules =
@@ -346,10 +346,10 @@ async function probeGuard(run: RunCommand, backend: BackendName): Promise<string
   }
   return result.code === 0
     ? undefined
-    : `iptables cannot match IPsec packets: load module xt_policy (${complaint(result)})`;
+    : `iptables cannot match IPsec packets: load module xt_policy (${errorSummary(result)})`;
 }
 
-function explainLack(words: string): string {
+function explainMissingSupport(words: string): string {
   if (/Requested AEAD algorithm not found|Function not implemented/.test(words)) {
     return "kernel lacks AES-GCM for IPsec: load modules gcm and esp4";
   }

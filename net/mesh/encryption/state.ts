@@ -5,7 +5,7 @@
  * An inbound security association (SA) can be recreated at any time. An outbound SA may be created only once (see
  * esp.ts), so `chooseOutbound` handles those separately.
  */
-import { type DeviceState, type DeviceSteps, diffDevice, wantedDevice } from "../kernel/device.ts";
+import { type DeviceState, type DeviceSteps, diffDevice, desiredDevice } from "../kernel/device.ts";
 import { compareLines, countDrift } from "../kernel/drift.ts";
 import type { EncryptionPlan, EncryptionPolicy } from "../plan/encryption-plan.ts";
 import type { Association } from "../plan/esp.ts";
@@ -123,7 +123,7 @@ function isThere(found: ReadonlyMap<string, Association>, one: Association): boo
 // Outbound security associations.
 
 /** The record of the outbound SAs that this process has created. */
-export type SenderMemory = {
+export type SenderState = {
   /** The newest generation created by this process. New outbound SAs may use no other. */
   drawn?: string;
   /** The peer and key ID of each SA already created with `drawn`. */
@@ -148,7 +148,7 @@ export type OutboundChoice = {
 export function chooseOutbound(
   keyed: NonNullable<EncryptionPlan["keyed"]>,
   found: ReadonlyMap<string, Association>,
-  memory: SenderMemory,
+  memory: SenderState,
   isHolding: boolean,
 ): OutboundChoice {
   const choice: OutboundChoice = {
@@ -201,7 +201,7 @@ export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): En
     (_key, line) => steps.ipLast.push(policyRemoval(line)),
   );
   const { link, addresses, peers } = plan;
-  const wanted = wantedDevice(ENCRYPTED_DEVICE, {
+  const wanted = desiredDevice(ENCRYPTED_DEVICE, {
     link,
     addresses,
     neighbours: peers,

@@ -3,7 +3,7 @@
  * and returns `ip -batch` and `bridge -batch` commands. Used for both the plain and the encrypted device. Pure.
  */
 import type { MeshLink } from "../plan/plan.ts";
-import { compareLines, countDrift, type Counts, type DriftKind } from "./drift.ts";
+import { compareLines, countDrift, type DriftCounts, type DriftKind } from "./drift.ts";
 import type { Interface } from "./observe.ts";
 import { fdbLine, linkLine, neighbourLine } from "./render.ts";
 
@@ -34,7 +34,7 @@ export type DeviceSteps = {
   ipLast: string[];
   bridgeLast: string[];
   /** The number of objects that differed, by kind. */
-  counts: Counts;
+  counts: DriftCounts;
 };
 
 /** Returns the settings that cannot be changed without recreating the VXLAN device. */
@@ -43,7 +43,7 @@ export function linkIdentity(link: Omit<MeshLink, "mtu">): string {
 }
 
 /** Returns the device state that the plan asks for. */
-export function wantedDevice(device: string, plan: DevicePlan): DeviceState {
+export function desiredDevice(device: string, plan: DevicePlan): DeviceState {
   const { link, neighbours, forwarding } = plan;
   const addresses = plan.addresses.map((address) => `${address}/32`);
   return {
@@ -56,7 +56,7 @@ export function wantedDevice(device: string, plan: DevicePlan): DeviceState {
 }
 
 /** Returns the actual state of the named device. */
-export function foundDevice(
+export function observedDevice(
   interfaces: readonly Interface[],
   name: string,
 ): Pick<DeviceState, "link" | "mtu" | "addresses"> {

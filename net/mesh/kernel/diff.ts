@@ -24,7 +24,7 @@ import {
   type DeviceSteps,
   diffDevice,
   linkIdentity,
-  wantedDevice,
+  desiredDevice,
 } from "./device.ts";
 import { compareLines, countDrift, type DriftKind } from "./drift.ts";
 import type { Interface } from "./observe.ts";
@@ -51,7 +51,7 @@ export type RoutingSteps = DeviceSteps & {
 };
 
 /** Returns the routing state that the plan asks for. */
-export function wantedRouting(plan: MeshPlan): RoutingState {
+export function desiredRouting(plan: MeshPlan): RoutingState {
   const byKey = <T>(items: T[], key: (item: T) => string, line: (item: T) => string) =>
     new Map(items.map((item) => [key(item), line(item)]));
   const { link, neighbours, forwarding } = plan;
@@ -63,7 +63,7 @@ export function wantedRouting(plan: MeshPlan): RoutingState {
     proxies: byKey(plan.ipv6.proxies, proxyLine, proxyLine),
   };
   return {
-    ...wantedDevice(MESH_DEVICE, { link, addresses: [plan.meshAddress], neighbours, forwarding }),
+    ...desiredDevice(MESH_DEVICE, { link, addresses: [plan.meshAddress], neighbours, forwarding }),
     routes: byKey(plan.routes, routeKey, routeLine),
     rules: byKey(plan.rules, ruleLine, ruleLine),
     ...(six ? { six } : {}),
@@ -77,7 +77,7 @@ export function changedRouting(
 ): { plan: MeshPlan; found: RoutingState } {
   // Recreating the device removes all routes, so the full plan is needed.
   if (linkIdentity(before.link) !== linkIdentity(after.link)) {
-    return { plan: after, found: wantedRouting(before) };
+    return { plan: after, found: desiredRouting(before) };
   }
   const [oldRoutes, routes] = differenceOf(before.routes, after.routes, isSameRoute);
   const left = { ...before, routes: oldRoutes };
@@ -92,7 +92,7 @@ export function changedRouting(
     left.ipv6 = { ...before.ipv6, routes: old6, proxies: oldProxies };
     plan.ipv6 = { ...after.ipv6, routes: now6, proxies };
   }
-  return { plan, found: wantedRouting(left) };
+  return { plan, found: desiredRouting(left) };
 }
 
 function isSameRoute(a: MeshRoute, b: MeshRoute): boolean {
@@ -117,7 +117,7 @@ function routeKey(route: { destination: string; table: string }): string {
 /**
  * Returns the IPv6 addresses that shoal assigned in this or an earlier run, excluding those that the kernel assigned.
  */
-export function foundAddresses6(interfaces: Interface[]): Map<string, string> {
+export function observedAddresses6(interfaces: Interface[]): Map<string, string> {
   const isOurs = (device: string, address: string) =>
     isMeshDevice(device)
       ? isMeshAddress6(address)
@@ -135,7 +135,7 @@ export function foundAddresses6(interfaces: Interface[]): Map<string, string> {
  * again.
  */
 export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
-  const wanted = wantedRouting(plan);
+  const wanted = desiredRouting(plan);
   const steps: RoutingSteps = {
     ip: [],
     bridge: [],

@@ -17,14 +17,14 @@ export type DriftKind =
   | "ipsec";
 
 /** The number of objects of each kind. */
-export type Counts = Partial<Record<DriftKind, number>>;
+export type DriftCounts = Partial<Record<DriftKind, number>>;
 
-export function countDrift(counts: Counts, kind: DriftKind, number: number): void {
+export function countDrift(counts: DriftCounts, kind: DriftKind, number: number): void {
   if (number > 0) counts[kind] = (counts[kind] ?? 0) + number;
 }
 
 /** Adds `more` to `counts`. */
-export function addCounts(counts: Counts, more: Counts): void {
+export function addCounts(counts: DriftCounts, more: DriftCounts): void {
   // Object.entries loses the key type.
   for (const [kind, count] of Object.entries(more) as [DriftKind, number][]) {
     countDrift(counts, kind, count);

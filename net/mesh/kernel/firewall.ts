@@ -23,7 +23,7 @@ import {
   MESH_DEVICE,
   MESH_DEVICE_PREFIX,
   NEIGHBOUR_PORT,
-  passagePort,
+  natTunnelPort,
 } from "../plan/names.ts";
 import { BRIDGE_PATTERN } from "./render.ts";
 
@@ -64,11 +64,11 @@ export function encryptionInputRules(port: number | undefined): string[] {
 }
 
 /** Accepts LAN peer discovery (agent/node/offline/peer-discovery.ts). Used only while no manager is reachable. */
-export const WHEREABOUTS_RULE = acceptUdp(NEIGHBOUR_PORT);
+export const PEER_DISCOVERY_RULE = acceptUdp(NEIGHBOUR_PORT);
 
 /** Accepts NAT tunnel packets from nodes behind NAT (net/nat-tunnel). */
-export function passageRule(dataPathPort: number): string {
-  return acceptUdp(passagePort(dataPathPort));
+export function natTunnelRule(dataPathPort: number): string {
+  return acceptUdp(natTunnelPort(dataPathPort));
 }
 
 /** Exempts packets from the VXLAN devices from Docker's raw rules (see `planRaw`). Shoal's own chains filter them. */
@@ -131,8 +131,8 @@ export function planFirewall(
     ...userChainCommands(chains),
     ...inputCommands(chains, policies, inputRules(dataPathPort, backendRules), [
       ...OLD_DNS_RULES,
-      WHEREABOUTS_RULE,
-      passageRule(dataPathPort),
+      PEER_DISCOVERY_RULE,
+      natTunnelRule(dataPathPort),
     ]),
   ];
 }
@@ -218,8 +218,8 @@ export function planFirewallRemoval(output: string, dataPathPort: number): strin
     ...inputRules(dataPathPort, [IPVS_INPUT_RULE]),
     ...encryptionInputRules(encryptedPort(dataPathPort)),
     ...OLD_DNS_RULES,
-    WHEREABOUTS_RULE,
-    passageRule(dataPathPort),
+    PEER_DISCOVERY_RULE,
+    natTunnelRule(dataPathPort),
   ]);
 }
 

@@ -73,7 +73,7 @@ export async function readChainCounts(
     sequence += 1;
     // Yield, so that a long traversal does not delay mesh updates.
     if (sequence % CHAINS_AT_ONCE === 0) await new Promise((resolve) => setImmediate(resolve));
-    const rules = askRules(socket, family, chain, sequence);
+    const rules = listRules(socket, family, chain, sequence);
     if (!rules) return undefined;
     for (const { packets, target } of rules) {
       if (isLeaf(target)) counts.set(target, (counts.get(target) ?? 0) + packets);
@@ -85,7 +85,7 @@ export async function readChainCounts(
 }
 
 /** Returns the chain's rules that jump to other chains, or undefined if the kernel rejects the request. */
-function askRules(
+function listRules(
   socket: NetlinkSocket,
   family: Family,
   chain: string,

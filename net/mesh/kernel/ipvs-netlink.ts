@@ -5,7 +5,7 @@
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { addressDigits, formatDigits, wordsOf } from "../plan/family.ts";
+import { addressDigits, formatDigits, syntaxOf } from "../plan/family.ts";
 import type { IpvsCommand, IpvsScheduling, IpvsService } from "./ipvs-services.ts";
 import { IPVS_MARK } from "../plan/names.ts";
 import {
@@ -227,7 +227,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
       for (const answer of answers) {
         const target = parseAttributes(answer.get(ATTR.target) ?? none);
         const bytes = target.get(TARGET.address) ?? Buffer.alloc(16);
-        const digits = bytes.toString("hex", 0, wordsOf(wanted).bits / 8);
+        const digits = bytes.toString("hex", 0, syntaxOf(wanted).bits / 8);
         const port = target.get(TARGET.port)?.readUInt16BE(0) ?? 0;
         const weight = target.get(TARGET.weight)?.readUInt32LE(0) ?? 0;
         const isNat = (target.get(TARGET.method)?.readUInt32LE(0) ?? 0) === METHOD_NAT;

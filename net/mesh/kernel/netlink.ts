@@ -94,11 +94,11 @@ export function parseAttributes(bytes: Buffer): Map<number, Buffer> {
   return new Map(attributeList(bytes).map(({ type, value }) => [type, value]));
 }
 
-export type NetlinkAnswer = { type: number; sequence: number; payload: Buffer };
+export type NetlinkResponse = { type: number; sequence: number; payload: Buffer };
 
 /** Parses the messages in a datagram, ignoring a truncated last message. */
-export function parseMessages(bytes: Buffer): NetlinkAnswer[] {
-  const answers: NetlinkAnswer[] = [];
+export function parseMessages(bytes: Buffer): NetlinkResponse[] {
+  const answers: NetlinkResponse[] = [];
   let offset = 0;
   while (offset + HEADER_BYTES <= bytes.length) {
     const length = bytes.readUInt32LE(offset);
@@ -114,7 +114,7 @@ export function parseMessages(bytes: Buffer): NetlinkAnswer[] {
 }
 
 /** Returns the errno of an NLMSG_ERROR message. 0 acknowledges success. */
-export function errorNumber(answer: NetlinkAnswer): number {
+export function errorNumber(answer: NetlinkResponse): number {
   return -answer.payload.readInt32LE(0);
 }
 
@@ -125,7 +125,7 @@ export type NetlinkSocket = {
    * Blocks until the next datagram arrives.
    * @throws {ClusterError} unavailable after 5 s.
    */
-  receive(): NetlinkAnswer[];
+  receive(): NetlinkResponse[];
   close(): void;
 };
 

@@ -6,7 +6,7 @@
  * fields are big-endian, while marks, zones and generated numbers are in host byte order.
  */
 import { assert, AssertionError, unreachable } from "../../../core/assert.ts";
-import { addressDigits, wordsOf } from "../plan/family.ts";
+import { addressDigits, syntaxOf } from "../plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../plan/names.ts";
 import type { Family } from "../plan/plan.ts";
 
@@ -46,11 +46,11 @@ export type NftElementChange = {
 const JOINT = " . ";
 const DEVICE_BYTES = 16;
 /** An expression for `typeof` whose type fits any target index. */
-const TURN_WORDS = "numgen random mod 65536";
+const TARGET_INDEX_EXPRESSION = "numgen random mod 65536";
 
 /** Returns a field's `nft` syntax. Some fields have only a type name, and some only an expression for `typeof`. */
-function wordsOfField(field: NftField, family: Family): { type?: string; expression?: string } {
-  const { family: ip, addressType } = wordsOf(family).nft;
+function fieldSyntax(field: NftField, family: Family): { type?: string; expression?: string } {
+  const { family: ip, addressType } = syntaxOf(family).nft;
   switch (field) {
     case "address":
       return { type: addressType, expression: `${ip} daddr` };
@@ -65,7 +65,7 @@ function wordsOfField(field: NftField, family: Family): { type?: string; express
     case "protocol":
       return { type: "inet_proto", expression: "meta l4proto" };
     case "turn":
-      return { expression: TURN_WORDS };
+      return { expression: TARGET_INDEX_EXPRESSION };
     case "verdict":
       return { type: "verdict" };
     case "zone":
@@ -77,13 +77,13 @@ function wordsOfField(field: NftField, family: Family): { type?: string; express
 /** Returns the `nft` type and flags declaration for a set of this shape. */
 export function nftDeclaration(family: Family, shape: NftShape): string {
   const { key, value = [], hasCounter } = shape;
-  const way = [...key, ...value].every((field) => wordsOfField(field, family).type !== undefined)
+  const way = [...key, ...value].every((field) => fieldSyntax(field, family).type !== undefined)
     ? "type"
     : "expression";
   const join = (fields: readonly NftField[]) =>
     fields
       .map((field) => {
-        const words = wordsOfField(field, family)[way];
+        const words = fieldSyntax(field, family)[way];
         assert(words !== undefined, `nftables set field ${field} has no ${way} syntax`);
         return words;
       })

@@ -16,7 +16,7 @@ import {
   RULE_FIRST_PRIORITY,
 } from "../plan/names.ts";
 import { neighbourKey6, neighbourLine6, proxyLine, routeLine6 } from "./ipv6-lines.ts";
-import { pastOthers } from "../plan/node-plan.ts";
+import { bypassRule } from "../plan/node-plan.ts";
 import type { MeshRoute } from "../plan/plan.ts";
 import { fdbLine, neighbourLine, routeLine, ruleLine } from "./render.ts";
 
@@ -248,7 +248,7 @@ export function parseRules(text: string): Map<string, string> {
     if (priority === undefined || !isPlain || (fwmark ?? iif) === undefined) continue;
     const line = lineOfRule({ ...entry, priority });
     const isOurs = isOurPriority(priority) && hasOurSelector(entry);
-    if (isOurs || line === ruleLine(pastOthers)) lines.set(line, line);
+    if (isOurs || line === ruleLine(bypassRule)) lines.set(line, line);
   }
   return lines;
 }

@@ -10,11 +10,11 @@
  *
  * IPv4 and IPv6 each have a table with the same structure (`../plan/family.ts`).
  */
-import { LINK_LOCAL_SOURCES, LINK_LOCAL_TARGETS, wordsOf } from "../plan/family.ts";
+import { LINK_LOCAL_SOURCES, LINK_LOCAL_TARGETS, syntaxOf } from "../plan/family.ts";
 import {
   BRIDGE_PREFIX,
   ENCRYPTED_DEVICE,
-  isPassageAddress,
+  isNatTunnelAddress,
   MARK_NODE_MASK,
   MARK_RETURN,
   MARK_PERMIT,
@@ -27,8 +27,8 @@ import {
   MESH_DEVICE_PREFIX,
   NFT_TABLE,
   nodeMark,
-  PASSAGE_DEVICE,
-  PASSAGE_SUBNETS,
+  NAT_TUNNEL_DEVICE,
+  NAT_TUNNEL_SUBNETS,
   RETURN_MASK,
   ROUTE_PROTOCOL,
 } from "../plan/names.ts";
@@ -76,7 +76,7 @@ const AFFINITY_SEED = "0x73686f61";
 
 /** Returns the table's family and name in `nft` syntax. */
 export function nftTableName(family: Family): string {
-  return `${wordsOf(family).nft.family} ${NFT_TABLE}`;
+  return `${syntaxOf(family).nft.family} ${NFT_TABLE}`;
 }
 
 const hex = (value: number) => `0x${value.toString(16)}`;
@@ -125,7 +125,7 @@ function createSetList(plan: FilterPlan) {
 
 /** Returns the sets that describe peers, networks and local tasks. */
 function topologySets(plan: FilterPlan): NftSet[] {
-  const { family: ip, addressType } = wordsOf(plan.family).nft;
+  const { family: ip, addressType } = syntaxOf(plan.family).nft;
   const { sets, add } = createSetList(plan);
   const { networks, peers } = plan;
   const marked = markedMacs(peers);
@@ -269,7 +269,7 @@ function portKey(port: FilterPlan["ports"][number]): string {
 const COUNTS_BLOCK = 8;
 
 /** Returns all target counts in the block that contains `count`. */
-function countsBeside(count: number): number[] {
+function countsInBlock(count: number): number[] {
   const first = count - ((count - 1) % COUNTS_BLOCK);
   return Array.from({ length: COUNTS_BLOCK }, (_, place) => first + place);
 }
@@ -294,7 +294,7 @@ export function spreadChains(plan: FilterPlan): NftTable["chains"] {
     for (const { hasAffinity, isSnat, targets } of some) {
       const way = { hasAffinity, ...(isSnat ? { isSnat } : {}) };
       if (chains.has(spreadName(kind, { ...way, targets }))) continue;
-      for (const length of countsBeside(targets.length)) {
+      for (const length of countsInBlock(targets.length)) {
         const one = { ...way, targets: { length } };
         chains.set(spreadName(kind, one), spread(plan, one));
       }
@@ -312,24 +312,24 @@ export function spreadChains(plan: FilterPlan): NftTable["chains"] {
 }
 
 /** Returns the expression that picks the target index for a connection. */
-function turn(plan: FilterPlan, { targets, hasAffinity }: Spread): string {
+function targetIndexExpression(plan: FilterPlan, { targets, hasAffinity }: Spread): string {
   const count = targets.length;
   if (!hasAffinity || count === 1) {
     return `numgen ${plan.balance === "increment" ? "inc" : "random"} mod ${count}`;
   }
-  return `jhash ${wordsOf(plan.family).nft.family} saddr mod ${count} seed ${AFFINITY_SEED}`;
+  return `jhash ${syntaxOf(plan.family).nft.family} saddr mod ${count} seed ${AFFINITY_SEED}`;
 }
 
 function spreadAddress(plan: FilterPlan, one: Spread): string {
-  return `dnat to ${wordsOf(plan.family).nft.family} daddr . ${turn(plan, one)} map @slots`;
+  return `dnat to ${syntaxOf(plan.family).nft.family} daddr . ${targetIndexExpression(plan, one)} map @slots`;
 }
 
 function spreadPort(plan: FilterPlan, one: Spread): string {
   const mark = (MARK_PUBLISHED | (one.isSnat ? MARK_SNAT : 0)) >>> 0;
   return (
     `ct mark set ct mark | ${hex(mark)}; ` +
-    `meta l4proto { tcp, udp, sctp } dnat ${wordsOf(plan.family).nft.family} addr . port ` +
-    `to meta l4proto . th dport . ${turn(plan, one)} map @portslots`
+    `meta l4proto { tcp, udp, sctp } dnat ${syntaxOf(plan.family).nft.family} addr . port ` +
+    `to meta l4proto . th dport . ${targetIndexExpression(plan, one)} map @portslots`
   );
 }
 
@@ -340,7 +340,7 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
 
 /** Returns the rule fragments that several chains use. */
 function ruleFragments(plan: FilterPlan) {
-  const words = wordsOf(plan.family);
+  const words = syntaxOf(plan.family);
   const ip = words.nft.family;
   const isIpv4 = plan.family === "ipv4";
   const secure = plan.encryptedPort;
@@ -377,8 +377,8 @@ function inboundChains(plan: FilterPlan): string[] {
             // Match shoal's VNIs (at bit 96 of the UDP header), because other software may use the same port.
             `udp dport ${ports} @th,96,24 { ${MESH_VNI}, ${ENCRYPTED_VNI} } ip saddr != @peers drop`,
             // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
-            plan.peers.some(({ address }) => isPassageAddress(address)) &&
-              `udp dport ${ports} ip saddr { ${PASSAGE_SUBNETS.join(", ")} } iifname != ${quote(PASSAGE_DEVICE)} drop`,
+            plan.peers.some(({ address }) => isNatTunnelAddress(address)) &&
+              `udp dport ${ports} ip saddr { ${NAT_TUNNEL_SUBNETS.join(", ")} } iifname != ${quote(NAT_TUNNEL_DEVICE)} drop`,
             // This backs up the IPsec policies in case they are flushed.
             secure !== undefined && `udp dport ${secure} meta ipsec missing drop`,
           ]),

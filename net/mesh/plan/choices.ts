@@ -9,7 +9,7 @@ import { compareIpv4, isInBlock, isIpv4, parseIpv4, parseIpv4Block } from "../..
 import { bridgeName } from "./names.ts";
 import type { FilterPlan } from "./plan.ts";
 import { sortByAddress } from "./addresses.ts";
-import { asReached, isSeenElsewhere } from "./nat-tunnel-plan.ts";
+import { withReachableAddress, hasOtherPublicAddress } from "./nat-tunnel-plan.ts";
 import { compareText } from "./lists.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
@@ -22,10 +22,10 @@ export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): 
   const byAddress = new Map<string, Peer>();
   const indexes = new Set([self.index]);
   const newestFirst = [...table.peers.values()]
-    .map((peer) => asReached(self, peer))
+    .map((peer) => withReachableAddress(self, peer))
     .sort(
       (a, b) =>
-        Number(isSeenElsewhere(self, a)) - Number(isSeenElsewhere(self, b)) ||
+        Number(hasOtherPublicAddress(self, a)) - Number(hasOtherPublicAddress(self, b)) ||
         Number(a.hostname === "") - Number(b.hostname === "") ||
         compareIpv4(b.meshAddress, a.meshAddress) ||
         b.index - a.index,

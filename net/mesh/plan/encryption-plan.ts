@@ -105,7 +105,7 @@ function planAssociations(
   const one = (key: MeshKey, sender: Peer, receiver: Peer, generation: string): Association => ({
     source: sender.dataPathAddr,
     target: receiver.dataPathAddr,
-    ...recallEsp(key, { sender, receiver, generation }),
+    ...cachedEsp(key, { sender, receiver, generation }),
   });
   for (const peer of peers) {
     const { encryption } = peer;
@@ -132,16 +132,16 @@ function planAssociations(
 }
 
 /** Caches derived keys. Plans are recomputed often, while the keys stay the same for hours. */
-const recalled = new Map<string, Pick<Association, "spi" | "key">>();
-const RECALLED_MAX = 20_000;
+const espCache = new Map<string, Pick<Association, "spi" | "key">>();
+const ESP_CACHE_MAX = 20_000;
 
-function recallEsp(key: MeshKey, parties: EspParties): Pick<Association, "spi" | "key"> {
+function cachedEsp(key: MeshKey, parties: EspParties): Pick<Association, "spi" | "key"> {
   const { sender, receiver, generation } = parties;
   const name = `${key.id} ${key.secret} ${sender.nodeId} ${sender.index} ${receiver.nodeId} ${generation}`;
-  const known = recalled.get(name);
+  const known = espCache.get(name);
   if (known) return known;
-  if (recalled.size >= RECALLED_MAX) recalled.clear();
+  if (espCache.size >= ESP_CACHE_MAX) espCache.clear();
   const derived = deriveEsp(key, parties);
-  recalled.set(name, derived);
+  espCache.set(name, derived);
   return derived;
 }

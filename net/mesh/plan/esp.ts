@@ -13,7 +13,7 @@
 import { hkdfSync } from "node:crypto";
 import { assert } from "../../../core/assert.ts";
 import type { MeshKeys } from "../../../core/dispatcher/assignment.ts";
-import { turnOf } from "../../../core/encryption/key-epochs.ts";
+import { epochOf } from "../../../core/encryption/key-epochs.ts";
 import { KDF_LABELS } from "../../../core/frozen.ts";
 import { isMarked, MARKED_INDEX_MAX, NODE_INDEX_MAX } from "../../../core/objects/node.ts";
 
@@ -33,7 +33,7 @@ const SPI_BITS = 20;
 /** Lower SPIs are reserved (RFC 4303 §2.1). */
 const SPI_MIN = 256;
 /** The bits for two epochs: the key's and the generation's. */
-const TURNS_BITS = 4;
+const EPOCH_BITS = 4;
 
 export type EspParties = {
   sender: { nodeId: string; index: number };
@@ -75,8 +75,8 @@ export function deriveEsp(
  */
 function spiOf(index: number, low: number, [keyId, generation]: [string, string]): number {
   if (isMarked({ index })) return index * 2 ** SPI_BITS + low;
-  const turns = 4 * turnOf(keyId) + turnOf(generation);
-  return SPI_MIN + (index - MARKED_INDEX_MAX - 1) * 2 ** TURNS_BITS + turns;
+  const turns = 4 * epochOf(keyId) + epochOf(generation);
+  return SPI_MIN + (index - MARKED_INDEX_MAX - 1) * 2 ** EPOCH_BITS + turns;
 }
 
 /** Outer IPv4 header. */

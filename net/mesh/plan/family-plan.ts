@@ -20,7 +20,7 @@ import {
   emptyRuns,
   patchRuns,
   patchSorted,
-  placeOf,
+  sortedIndexOf,
   type Runs,
   uniqueSorted,
 } from "./lists.ts";
@@ -314,7 +314,7 @@ function moveServiceClaims(
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();
   for (const one of changed) {
-    const place = placeOf(next, one, compareVirtualIps);
+    const place = sortedIndexOf(next, one, compareVirtualIps);
     if (next[place]?.address === one.address && next[place].chain === one.chain) next[place] = one;
   }
   return next;

@@ -7,7 +7,7 @@ import { formatAddress6, parseAddress6 } from "../../../core/store/cidr6.ts";
 import { formatIpv4, parseIpv4 } from "../../../core/ipv4.ts";
 import type { Family } from "./plan.ts";
 
-export type FamilyWords = {
+export type FamilySyntax = {
   family: Family;
   /** The family's name in messages to users. */
   title: string;
@@ -31,7 +31,7 @@ export type FamilyWords = {
   };
 };
 
-const WORDS: Record<Family, FamilyWords> = {
+const SYNTAX: Record<Family, FamilySyntax> = {
   ipv4: {
     family: "ipv4",
     title: "IPv4",
@@ -68,8 +68,8 @@ const WORDS: Record<Family, FamilyWords> = {
 export const LINK_LOCAL_TARGETS = ["fe80::/10", "ff02::/16"] as const;
 export const LINK_LOCAL_SOURCES = "fe80::/10";
 
-export function wordsOf(family: Family): FamilyWords {
-  return WORDS[family];
+export function syntaxOf(family: Family): FamilySyntax {
+  return SYNTAX[family];
 }
 
 /** Formats an address as fixed-length hex, so that text order equals numeric order. */
@@ -77,14 +77,14 @@ export function addressDigits(family: Family, address: string): string {
   const value = family === "ipv4" ? parseIpv4(address) : parseAddress6(address);
   assert(
     value !== undefined,
-    `"${address}" in the network plan must be an ${WORDS[family].title} address`,
+    `"${address}" in the network plan must be an ${SYNTAX[family].title} address`,
   );
-  return value.toString(16).padStart(WORDS[family].bits / 4, "0");
+  return value.toString(16).padStart(SYNTAX[family].bits / 4, "0");
 }
 
 /** Formats hex digits as an address, padding with zeros on the right. */
 export function formatDigits(family: Family, digits: string): string {
-  return formatValue(family, BigInt(`0x${digits.padEnd(WORDS[family].bits / 4, "0")}`));
+  return formatValue(family, BigInt(`0x${digits.padEnd(SYNTAX[family].bits / 4, "0")}`));
 }
 
 function formatValue(family: Family, value: bigint): string {
@@ -99,7 +99,7 @@ function formatValue(family: Family, value: bigint): string {
 
 /** Parses `address` or `address/n` into a range. Returns undefined if it is malformed. */
 function parseRange(family: Family, text: string): { first: bigint; last: bigint } | undefined {
-  const { bits } = WORDS[family];
+  const { bits } = SYNTAX[family];
   const [address = "", lengthText = String(bits), rest] = text.split("/");
   const value = family === "ipv4" ? parseIpv4(address) : parseAddress6(address);
   const length = Number(lengthText);
@@ -124,7 +124,7 @@ export function mergeBlocks(family: Family, texts: readonly string[]): string[] 
       if (last > before.last) before.last = last;
     } else merged.push({ first, last });
   }
-  const { bits } = WORDS[family];
+  const { bits } = SYNTAX[family];
   return merged.flatMap(({ first, last }) => {
     const blocks: string[] = [];
     let next = first;

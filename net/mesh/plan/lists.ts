@@ -46,7 +46,7 @@ export function patchRuns<Item>(
     offset += length;
   };
   for (const [owner, run] of [...changes].sort(([a], [b]) => compareText(a, b))) {
-    const found = placeOf(list.owners, owner, compareText);
+    const found = sortedIndexOf(list.owners, owner, compareText);
     const old = list.owners[found] === owner ? (list.runs[found] ?? []) : [];
     if (Bun.deepEquals(old, run)) continue;
     keepUntil(found);
@@ -88,18 +88,18 @@ export function patchSorted<Item>(
     return there !== undefined && compare(there, item) === 0;
   };
   for (const item of removed) {
-    const place = placeOf(next, item, compare);
+    const place = sortedIndexOf(next, item, compare);
     if (isAt(place, item)) next.splice(place, 1);
   }
   for (const item of added) {
-    const place = placeOf(next, item, compare);
+    const place = sortedIndexOf(next, item, compare);
     if (!isAt(place, item)) next.splice(place, 0, item);
   }
   return next;
 }
 
 /** Returns the item's index in a sorted list, or the index at which to insert it. */
-export function placeOf<Item>(
+export function sortedIndexOf<Item>(
   list: readonly Item[],
   item: Item,
   compare: (a: Item, b: Item) => number,

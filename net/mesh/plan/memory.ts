@@ -10,40 +10,40 @@ import type { PlanOptions } from "./plan.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /** All inputs of a plan except services and endpoints. */
-export type Ground = Pick<MeshTable, "settings" | "keys"> & {
+export type PlanInputs = Pick<MeshTable, "settings" | "keys"> & {
   /** Peers and networks. */
   entries: unknown[];
   presentNetworkIds: ReadonlySet<NetworkId>;
   options: PlanOptions;
 };
 
-function groundEntries({ peers, networks }: MeshTable): unknown[] {
+function inputEntries({ peers, networks }: MeshTable): unknown[] {
   return [...peers.values(), ...networks.values()];
 }
 
-/** Takes a snapshot of the inputs for `isSameGround`. */
-export function groundOf(
+/** Takes a snapshot of the inputs for `isSameInputs`. */
+export function snapshotInputs(
   table: MeshTable,
   presentNetworkIds: ReadonlySet<NetworkId>,
   options: PlanOptions,
-): Ground {
+): PlanInputs {
   return {
     settings: table.settings,
     keys: table.keys,
-    entries: groundEntries(table),
+    entries: inputEntries(table),
     presentNetworkIds: new Set(presentNetworkIds),
     options: structuredClone(options),
   };
 }
 
 /** Reports whether all inputs other than services and endpoints are unchanged. */
-export function isSameGround(
-  ground: Ground,
+export function isSameInputs(
+  ground: PlanInputs,
   table: MeshTable,
   presentNetworkIds: ReadonlySet<NetworkId>,
   options: PlanOptions,
 ): boolean {
-  const entries = groundEntries(table);
+  const entries = inputEntries(table);
   return (
     ground.settings === table.settings &&
     ground.keys === table.keys &&
@@ -55,10 +55,10 @@ export function isSameGround(
 }
 
 /** A snapshot of a map's keys and values, in insertion order. */
-export type SeenEntries<Entry> = { keys: string[]; entries: Entry[] };
+export type EntrySnapshot<Entry> = { keys: string[]; entries: Entry[] };
 
 /** Takes a snapshot of the map for `changedEntries`. */
-export function seenEntries<Entry>(map: ReadonlyMap<string, Entry>): SeenEntries<Entry> {
+export function snapshotEntries<Entry>(map: ReadonlyMap<string, Entry>): EntrySnapshot<Entry> {
   return { keys: [...map.keys()], entries: [...map.values()] };
 }
 
@@ -72,7 +72,7 @@ export type EntryChange<Entry> = {
  * Returns the entries added, removed or replaced since the snapshot. It is fastest if the map was modified in place.
  */
 export function changedEntries<Entry>(
-  { keys, entries }: SeenEntries<Entry>,
+  { keys, entries }: EntrySnapshot<Entry>,
   map: ReadonlyMap<string, Entry>,
 ): EntryChange<Entry>[] {
   const changes = new Map<string, EntryChange<Entry>>();

@@ -24,7 +24,7 @@ export const ROUTE_PROTOCOL = 117;
  * The priority of the `ip rule` that makes shoal's marked packets skip other software's rules. VPNs route all outbound
  * traffic through their own tables, and Tailscale's mark equals that of node 8. NetBird's rules start at 100.
  */
-export const RULE_PAST_OTHERS_PRIORITY = 90;
+export const RULE_BYPASS_PRIORITY = 90;
 /** The priority of the `ip rule` that lets unmarked packets skip the per-peer rules. */
 export const RULE_GATE_PRIORITY = 19_999;
 /** The return rule of the peer with index i has this priority + i. Peers with an index above 4,095 have no rule. */
@@ -111,7 +111,7 @@ export function encryptedPort(dataPathPort: number): number {
  */
 type IndexBlocks = { marked: number; beyond: number };
 const PROBE_BLOCKS: IndexBlocks = { marked: 0xa9fe_1000, beyond: 0xf054_0000 };
-const PASSAGE_BLOCKS: IndexBlocks = { marked: 0xa9fe_2000, beyond: 0xf053_0000 };
+const NAT_TUNNEL_BLOCKS: IndexBlocks = { marked: 0xa9fe_2000, beyond: 0xf053_0000 };
 
 function indexAddress(blocks: IndexBlocks, index: number): string {
   return formatIpv4((isMarked({ index }) ? blocks.marked : blocks.beyond) + index);
@@ -126,29 +126,29 @@ export function encryptedProbeAddress(index: number): string {
  * The NAT tunnel's tun device (net/nat-tunnel). Its name must not start with `sh`: it carries outer VXLAN packets for
  * this host, which the rules for overlay interfaces must not match.
  */
-export const PASSAGE_DEVICE = "viashoal";
+export const NAT_TUNNEL_DEVICE = "viashoal";
 /** The subnets of the placeholder addresses that stand in for peers reached through the NAT tunnel. */
-export const PASSAGE_SUBNETS = ["169.254.32.0/20", "240.83.0.0/16"] as const;
+export const NAT_TUNNEL_SUBNETS = ["169.254.32.0/20", "240.83.0.0/16"] as const;
 
 /** Returns the placeholder address that routes traffic for this node index into the NAT tunnel. */
-export function passageAddress(index: number): string {
-  return indexAddress(PASSAGE_BLOCKS, index);
+export function natTunnelAddress(index: number): string {
+  return indexAddress(NAT_TUNNEL_BLOCKS, index);
 }
 
 /** Returns the node index of a NAT tunnel placeholder address, or undefined for any other address. */
-export function passageIndex(address: number): number | undefined {
-  const { marked, beyond } = PASSAGE_BLOCKS;
+export function natTunnelIndex(address: number): number | undefined {
+  const { marked, beyond } = NAT_TUNNEL_BLOCKS;
   const index = address - (address < beyond ? marked : beyond);
   const isOne = index >= 1 && index <= NODE_INDEX_MAX && isMarked({ index }) === address < beyond;
   return isOne ? index : undefined;
 }
 
-export function isPassageAddress(address: string): boolean {
-  return passageIndex(parseIpv4(address) ?? 0) !== undefined;
+export function isNatTunnelAddress(address: string): boolean {
+  return natTunnelIndex(parseIpv4(address) ?? 0) !== undefined;
 }
 
 /** Returns the UDP port on which the NAT tunnel listens. It skips port + 2 (4791), which RDMA uses. */
-export function passagePort(dataPathPort: number): number {
+export function natTunnelPort(dataPathPort: number): number {
   return dataPathPort + 3;
 }
 

@@ -21,7 +21,7 @@ import {
   RULE_ENCRYPTED_CLOSE_PRIORITY,
   RULE_ENCRYPTED_PRIORITY,
   RULE_GATE_PRIORITY,
-  RULE_PAST_OTHERS_PRIORITY,
+  RULE_BYPASS_PRIORITY,
   RULE_PEER_PRIORITY,
 } from "./names.ts";
 import type { MeshRoute, MeshRule, MeshSysctl, PlanOptions } from "./plan.ts";
@@ -65,8 +65,8 @@ function returnRoute(
 /**
  * The rule that skips other software's rules. It does not match marks with extra bits, which belong to other software.
  */
-export const pastOthers = {
-  priority: RULE_PAST_OTHERS_PRIORITY,
+export const bypassRule = {
+  priority: RULE_BYPASS_PRIORITY,
   mark: MARK_RETURN,
   mask: ~MARK_NODE_MASK >>> 0,
   goto: RULE_GATE_PRIORITY,
@@ -76,10 +76,10 @@ export const pastOthers = {
 export function planRules(peers: Peer[]): MeshRule[] {
   const mask = RETURN_MASK;
   const rules: MeshRule[] = [
-    pastOthers,
+    bypassRule,
     // Rules are evaluated linearly, so unmarked packets (nearly all) jump over the per-peer rules in one step.
     { priority: RULE_GATE_PRIORITY, mark: 0, mask: MARK_RETURN, goto: RULE_CLOSE_PRIORITY },
-    closing(RULE_CLOSE_PRIORITY),
+    jumpTargetRule(RULE_CLOSE_PRIORITY),
   ];
   for (const { index } of peers.filter(isMarked)) {
     rules.push({
@@ -93,7 +93,7 @@ export function planRules(peers: Peer[]): MeshRule[] {
 }
 
 /** Returns a jump target that never matches, since no node has index 0. */
-function closing(priority: number): MeshRule {
+function jumpTargetRule(priority: number): MeshRule {
   return { priority, mark: returnMark(0), mask: RETURN_MASK, table: RETURN_TABLE };
 }
 
@@ -136,7 +136,7 @@ export function planEncryptedRules(peers: Peer[], present: Network[]): MeshRule[
       mask: MARK_RETURN,
       goto: RULE_ENCRYPTED_CLOSE_PRIORITY,
     },
-    closing(RULE_ENCRYPTED_CLOSE_PRIORITY),
+    jumpTargetRule(RULE_ENCRYPTED_CLOSE_PRIORITY),
   ];
   for (const network of present.filter(isEncrypted)) {
     const from = bridgeName(network.id);

@@ -18,17 +18,17 @@ import { servicesInIpv6 } from "./ipv6-plan.ts";
 import {
   changedEntries,
   type EntryChange,
-  type Ground,
-  type SeenEntries,
-  seenEntries,
+  type PlanInputs,
+  type EntrySnapshot,
+  snapshotEntries,
 } from "./memory.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /** A plan with the state needed to patch it. */
 export type PlanState = {
-  ground: Ground;
-  services: SeenEntries<ServiceEntry>;
-  endpoints: SeenEntries<EndpointEntry>;
+  inputs: PlanInputs;
+  services: EntrySnapshot<ServiceEntry>;
+  endpoints: EntrySnapshot<EndpointEntry>;
   /** Published ports of all services. */
   portsTaken: Set<string>;
   fixed: FixedPlan;
@@ -38,7 +38,7 @@ export type PlanState = {
   inIpv4(key: string, endpoint: EndpointEntry): PlannedTask | undefined;
   inIpv6(task: PlannedTask): PlannedTask | undefined;
   /** The number of local task addresses on each network. */
-  legsHere: Map<NetworkId, number>;
+  localAddressCounts: Map<NetworkId, number>;
   plan: MeshPlan;
 };
 
@@ -79,7 +79,8 @@ export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefi
   for (const task of [...ids].flatMap((id) => last.ipv4.tasksOf.get(id) ?? [])) {
     if (!keys.has(task.key)) tasks.push({ key: task.key, before: task, after: task });
   }
-  if (tasks.length + services.length > CHANGES_MAX || !moveLegsHere(last, tasks)) return undefined;
+  if (tasks.length + services.length > CHANGES_MAX || !updateLocalAddressCounts(last, tasks))
+    return undefined;
   const ipv4 = patchFamily(last.ipv4, { services: ids, tasks, context });
   const ipv6 =
     last.ipv6 &&
@@ -96,8 +97,8 @@ export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefi
   if (!ipv4 || (last.ipv6 && !ipv6)) return undefined;
   return {
     ...last,
-    services: services.length === 0 ? last.services : seenEntries(table.services),
-    endpoints: endpoints.length === 0 ? last.endpoints : seenEntries(table.endpoints),
+    services: services.length === 0 ? last.services : snapshotEntries(table.services),
+    endpoints: endpoints.length === 0 ? last.endpoints : snapshotEntries(table.endpoints),
     ipv4,
     ...(ipv6 ? { ipv6 } : {}),
     plan: withLists(last.fixed, ipv4, ipv6),
@@ -151,8 +152,8 @@ function contextInIpv6(
  * Updates the local address counts. Returns false if that adds a network to this node or removes one, which needs a
  * full plan.
  */
-function moveLegsHere(last: PlanState, changes: readonly TaskChange[]): boolean {
-  const { legsHere } = last;
+function updateLocalAddressCounts(last: PlanState, changes: readonly TaskChange[]): boolean {
+  const { localAddressCounts: legsHere } = last;
   const before = new Map<NetworkId, number>();
   const move = (task: PlannedTask | undefined, by: number) => {
     if (task?.endpoint.nodeId !== last.ipv4.context.selfId) return;
@@ -168,7 +169,7 @@ function moveLegsHere(last: PlanState, changes: readonly TaskChange[]): boolean 
   }
   return [...before].every(
     ([id, count]) =>
-      last.ground.presentNetworkIds.has(id) || count > 0 === (legsHere.get(id) ?? 0) > 0,
+      last.inputs.presentNetworkIds.has(id) || count > 0 === (legsHere.get(id) ?? 0) > 0,
   );
 }
 

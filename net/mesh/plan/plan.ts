@@ -13,7 +13,11 @@
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
-import { compareWaysOut, isEncrypted, type Network } from "../../../core/objects/network.ts";
+import {
+  compareDefaultRoutePriority,
+  isEncrypted,
+  type Network,
+} from "../../../core/objects/network.ts";
 import { isMarked } from "../../../core/objects/node.ts";
 import { overlayMtu } from "./docker-network.ts";
 import { type EncryptionPlan, planEncryption } from "./encryption-plan.ts";
@@ -48,7 +52,7 @@ import {
   taskInIpv6,
 } from "./ipv6-plan.ts";
 import { compareText } from "./lists.ts";
-import { groundOf, isSameGround, seenEntries } from "./memory.ts";
+import { snapshotInputs, isSameInputs, snapshotEntries } from "./memory.ts";
 import {
   deviceSysctls,
   encryptedReturns,
@@ -59,7 +63,7 @@ import {
   planSysctls,
   probeRoutes,
 } from "./node-plan.ts";
-import { type PassagePlan, planPassage } from "./nat-tunnel-plan.ts";
+import { type NatTunnelPlan, planNatTunnel } from "./nat-tunnel-plan.ts";
 import { type FixedPlan, patchPlan, type PlanState, withLists } from "./patch.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
@@ -228,7 +232,7 @@ export type MeshPlan = {
   encryption?: EncryptionPlan;
   ipv6?: Ipv6Plan;
   /** Set if any peer is reached through the NAT tunnel. */
-  passage?: PassagePlan;
+  passage?: NatTunnelPlan;
   /** Each task attachment as `address@nodeId@taskId`. When one disappears, its conntrack entries must be deleted. */
   legs: string[];
   /** The addresses of this node's ready tasks. */
@@ -261,7 +265,7 @@ export function planMesh(
   // Patching consumes the previous state.
   delete memory.last;
   const next =
-    (last && isSameGround(last.ground, table, presentNetworkIds, options)
+    (last && isSameInputs(last.inputs, table, presentNetworkIds, options)
       ? patchPlan(last, table)
       : undefined) ?? planAll(table, presentNetworkIds, options);
   if (next) memory.last = next;
@@ -387,7 +391,7 @@ function planAll(
   );
 
   const { dataPathPort } = settings;
-  const passage = planPassage(table, self, { peers, dataPathPort, mtu: options.underlayMtu });
+  const passage = planNatTunnel(table, self, { peers, dataPathPort, mtu: options.underlayMtu });
   const fixed: FixedPlan = {
     ...meshDevice(self, peers, dataPathPort, options.underlayMtu),
     routes: [
@@ -415,16 +419,16 @@ function planAll(
     conflicts,
   };
   return {
-    ground: groundOf(table, presentNetworkIds, options),
-    services: seenEntries(table.services),
-    endpoints: seenEntries(table.endpoints),
+    inputs: snapshotInputs(table, presentNetworkIds, options),
+    services: snapshotEntries(table.services),
+    endpoints: snapshotEntries(table.endpoints),
     portsTaken,
     fixed,
     ipv4,
     ...(six ? { ipv6: six.state } : {}),
     inIpv4,
     inIpv6: (task) => six?.view(task),
-    legsHere,
+    localAddressCounts: legsHere,
     plan: withLists(fixed, ipv4, six?.state),
   };
 }
@@ -649,7 +653,7 @@ export function publishAddressOf(
   for (const leg of endpoint.addresses) {
     const network = networkById.get(leg.networkId);
     if (!network || network.spec.Internal) continue;
-    if (!best || compareWaysOut(network, best.network) < 0) {
+    if (!best || compareDefaultRoutePriority(network, best.network) < 0) {
       best = { network, address: leg.address };
     }
   }

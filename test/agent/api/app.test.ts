@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { WAVE_MESSAGE } from "../../../core/dispatcher/absence.ts";
+import { MASS_DISCONNECT_MESSAGE } from "../../../core/dispatcher/absence.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { makeNode, NODE_ID, notManager } from "./fake-ports.ts";
@@ -137,7 +137,7 @@ describe("GET /version and /info", () => {
 
   test("warn about a mass disconnect in the list that the CLI prints", async () => {
     const before = await lab.call("GET", "/info");
-    const silent = { state: "disconnected" as const, message: WAVE_MESSAGE, addr: "" };
+    const silent = { state: "disconnected" as const, message: MASS_DISCONNECT_MESSAGE, addr: "" };
     lab.ports.put("node", makeNode("node2", "beta", { status: silent }));
     lab.ports.put("node", makeNode("node3", "gamma", { status: silent }));
     const { body } = await lab.call("GET", "/info");

@@ -7,8 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
 import { connect } from "node:tls";
-import { createReach } from "../../../agent/api/remote/remote-containers.ts";
-import { createVisits } from "../../../agent/api/remote/audit.ts";
+import { createRemoteRouter } from "../../../agent/api/remote/remote-containers.ts";
+import { createContainerAudit } from "../../../agent/api/remote/audit.ts";
 import { serveApp } from "../../../agent/api/inner-server.ts";
 import { createApp } from "../../../agent/api/app.ts";
 import { checkPools, checkServices } from "../../../agent/doctor/check-cluster.ts";
@@ -102,7 +102,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
     socket: { open: (socket) => void socket.end(), data: () => undefined },
   });
 
-  const visits = createVisits(() => ports.nowMs());
+  const visits = createContainerAudit(() => ports.nowMs());
   const clients = USERS.map(({ name, role, isScoped }) => ({
     client: name,
     access: role,
@@ -113,7 +113,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
       innerSocketPath: join(dir, "inner.sock"),
       engineSocket: ports.engineSocket,
       isManager: () => true,
-      choose: createReach(ports, visits),
+      choose: createRemoteRouter(ports, visits),
     },
     limits: { node: ports, visits },
   });
@@ -222,7 +222,7 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
 /** Makes the node's reports mention every service. */
 function addReports({ ports }: FakeCluster): void {
   const { rows } = ports;
-  ports.journal = async () =>
+  ports.readEventLog = async () =>
     rows.services().map(({ id, spec }) => ({
       atMs: ports.nowMs(),
       type: "service",

@@ -11,10 +11,10 @@ import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
 import { composeToModel } from "../../../agent/stacks/compose/compose.ts";
-import type { JournalEntry } from "../../../agent/event-log/entry.ts";
+import type { EventLogEntry } from "../../../agent/event-log/entry.ts";
 import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
 import type {
-  ApiPorts,
+  ApiDeps,
   InitRequest,
   JoinRequest,
   LocalNode,
@@ -26,7 +26,7 @@ import type { Network } from "../../../core/objects/network.ts";
 import { KNOWN_KINDS, type NodeObject } from "../../../core/objects/node.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
-import type { NodeUse } from "../../../net/rpc/methods.ts";
+import type { NodeUsage } from "../../../net/rpc/methods.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -54,14 +54,14 @@ Wv3psU5wAtW4xvJYr9uxkjMLwszGUPQheT0fT9KAPA==
 -----END CERTIFICATE-----
 `;
 
-export type FakePorts = ApiPorts & {
+export type FakePorts = ApiDeps & {
   rows: MemoryRows;
   local: LocalNode;
   raft: RaftStatus;
   proposed: StoreAction[][];
   /** The user who made each proposal. */
   proposers: (string | undefined)[];
-  noted: JournalEntry[];
+  noted: EventLogEntry[];
   /** Each attachment's ID, and whether a container was created with it. */
   settled: [string, boolean][];
   calls: {
@@ -88,7 +88,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   const rows = createMemoryRows();
   const random = seededRandom(7);
   const specVersions = createSpecVersions();
-  const changeListeners = new Set<Parameters<ApiPorts["onChanges"]>[0]>();
+  const changeListeners = new Set<Parameters<ApiDeps["onChanges"]>[0]>();
   let index = 10;
   let nowMs = START_MS;
   // The directory can be removed at once, because the tests use only the keys held in memory.
@@ -182,8 +182,8 @@ export function createFakePorts(engineSocket: string): FakePorts {
               },
             },
       ),
-    note: (entry) => void ports.noted.push(entry),
-    journal: async () => [],
+    writeEventLog: (entry) => void ports.noted.push(entry),
+    readEventLog: async () => [],
     onChanges: (handler) => {
       changeListeners.add(handler);
       return () => void changeListeners.delete(handler);
@@ -238,7 +238,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
       { nodeId: "node7", ports: [], problem: "it has no session with the leader" },
     ],
     use: async ({ nodeId, past }) => {
-      const all: NodeUse[] = [
+      const all: NodeUsage[] = [
         {
           nodeId: "node2",
           host: { cpus: 1.5, memoryBytes: 2e9, memoryLimitBytes: 8e9 },

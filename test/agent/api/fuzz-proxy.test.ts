@@ -9,7 +9,7 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { serveApp } from "../../../agent/api/inner-server.ts";
-import { startFront } from "../../../agent/api/proxy/listener.ts";
+import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 import { type ApiLab, createLab } from "./lab.ts";
@@ -33,7 +33,7 @@ beforeAll(async () => {
   const innerSocketPath = join(dir, "inner.sock");
   const inner = serveApp(lab.app, innerSocketPath);
   const engineSocket = lab.engine.socketPath;
-  const front = await startFront({ socketPath, innerSocketPath, engineSocket });
+  const front = await startApiProxy({ socketPath, innerSocketPath, engineSocket });
   stop = async () => {
     await front.close();
     await inner.stop(true);

@@ -2,9 +2,9 @@
 import { join } from "node:path";
 import {
   type ApiTlsFiles,
-  startTlsFront,
-  type TlsFront,
-  type TlsFrontOptions,
+  startTlsListener,
+  type TlsListener,
+  type TlsListenerOptions,
 } from "../../../agent/api/tls-listener.ts";
 import { makeApiCertificates } from "../../../agent/client/cli/api-certs.ts";
 
@@ -37,9 +37,9 @@ export function tlsFilesIn(folder: string): ApiTlsFiles {
 export async function startTlsApi(
   dir: string,
   clients: readonly CertificateOptions[],
-  options: Pick<TlsFrontOptions, "upstreams" | "limits">,
-): Promise<TlsFront> {
+  options: Pick<TlsListenerOptions, "upstreams" | "limits">,
+): Promise<TlsListener> {
   await makeCertificates(dir, [{ host: ["127.0.0.1"] }, ...clients]);
   const files = tlsFilesIn(join(dir, "server-127.0.0.1"));
-  return startTlsFront({ host: "127.0.0.1", port: 0, files, ...options });
+  return startTlsListener({ host: "127.0.0.1", port: 0, files, ...options });
 }

@@ -6,19 +6,19 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect, type TLSSocket } from "node:tls";
 import {
-  apiListenOf,
+  parseApiListen,
   type ApiTlsFiles,
-  startTlsFront,
-  type TlsFront,
+  startTlsListener,
+  type TlsListener,
 } from "../../../agent/api/tls-listener.ts";
 import { createKeyAndCsr, createRootCa, issueCertificate } from "../../../net/pki/issue.ts";
-import { certificateEndWarning } from "../../../agent/api/authz/certificate-expiry.ts";
+import { certificateExpiryWarning } from "../../../agent/api/authz/certificate-expiry.ts";
 import { makeCertificates, tlsFilesIn } from "./tls-fixture.ts";
 
 const BODY_BYTES = 4 * 1024 * 1024;
 const openssl = Bun.which("openssl");
 let dir = "";
-let front: TlsFront;
+let front: TlsListener;
 let engine: net.Server;
 const problems: string[] = [];
 const at = (...parts: string[]) => join(dir, ...parts);
@@ -86,7 +86,7 @@ beforeAll(async () => {
     socket.on("end", () => socket.end(text.split("\r\n\r\n")[1] ?? ""));
   });
   await new Promise<void>((resolve) => engine.listen(at("engine.sock"), resolve));
-  front = await startTlsFront(options(filesOf("certs/server-127.0.0.1")));
+  front = await startTlsListener(options(filesOf("certs/server-127.0.0.1")));
 });
 afterAll(async () => {
   await front.close();
@@ -133,13 +133,13 @@ describe("the API over TLS", () => {
     const told: string[] = [];
     const files = filesOf("certs/server-127.0.0.1");
     const onProblem = (message: string) => void told.push(message);
-    const other = await startTlsFront({ ...options(files), onProblem });
+    const other = await startTlsListener({ ...options(files), onProblem });
     const { notAfterMs, path } = other.certificateEnd();
     expect(path).toBe(files.tlscert);
     await Bun.sleep(100);
     await other.close();
     expect(told).toEqual([expect.stringContaining(`${path} expires on `)]);
-    const warning = (nowMs: number) => certificateEndWarning({ notAfterMs, path }, nowMs);
+    const warning = (nowMs: number) => certificateExpiryWarning({ notAfterMs, path }, nowMs);
     expect(warning(notAfterMs - 31 * 86_400_000)).toBeUndefined();
     expect(warning(notAfterMs + 1)).toContain("expired on ");
   });
@@ -183,7 +183,7 @@ describe("the API over TLS", () => {
     writeFileSync(at("ca.pem"), ca.certificatePem);
     writeFileSync(at("cert.pem"), certificate);
     writeFileSync(at("key.pem"), keyPem);
-    const other = await startTlsFront(options(filesOf(".")));
+    const other = await startTlsListener(options(filesOf(".")));
     const identity = { ca: ca.certificatePem, cert: certificate, key: keyPem };
     await expectRefusal(
       () => until(connect({ host: "127.0.0.1", port: other.port, ...identity })),
@@ -202,7 +202,7 @@ describe("the API over TLS", () => {
       copyFileSync(tlscacert, files.tlscacert);
     };
     use("certs/server-127.0.0.1");
-    const own = await startTlsFront(options(files));
+    const own = await startTlsListener(options(files));
     const idle = Array.from({ length: 300 }, () => net.connect(own.port, "127.0.0.1"));
     for (const socket of idle) socket.on("error", () => undefined);
     const alice = dial("certs/client-alice", own.port);
@@ -260,19 +260,19 @@ describe("invalid TLS configuration", () => {
   const tls = { tlscacert: "a", tlscert: "b", tlskey: "c" };
 
   test("is rejected with a remedy", () => {
-    expect(apiListenOf({})).toBeUndefined();
-    expect(apiListenOf({ apiListen: "tcp://:2376", ...tls })).toMatchObject({ host: "0.0.0.0" });
-    expect(apiListenOf({ apiListen: "tcp://[::]:2376", ...tls })).toMatchObject({ host: "::" });
-    expect(() => apiListenOf({ apiListen: "0.0.0.0:2376", ...tls })).toThrow("use tcp://");
-    expect(() => apiListenOf({ apiListen: "tcp://a:99999", ...tls })).toThrow("use tcp://");
-    expect(() => apiListenOf({ apiListen: "tcp://a:1" })).toThrow("without client certificates");
-    expect(() => apiListenOf(tls)).toThrow("require --api-listen");
+    expect(parseApiListen({})).toBeUndefined();
+    expect(parseApiListen({ apiListen: "tcp://:2376", ...tls })).toMatchObject({ host: "0.0.0.0" });
+    expect(parseApiListen({ apiListen: "tcp://[::]:2376", ...tls })).toMatchObject({ host: "::" });
+    expect(() => parseApiListen({ apiListen: "0.0.0.0:2376", ...tls })).toThrow("use tcp://");
+    expect(() => parseApiListen({ apiListen: "tcp://a:99999", ...tls })).toThrow("use tcp://");
+    expect(() => parseApiListen({ apiListen: "tcp://a:1" })).toThrow("without client certificates");
+    expect(() => parseApiListen(tls)).toThrow("require --api-listen");
   });
 
   test("names the file that cannot be used", async () => {
     const good = filesOf("certs/client-alice");
     const start = async (files: Partial<ApiTlsFiles>) =>
-      startTlsFront(options({ ...good, ...files })).catch(String);
+      startTlsListener(options({ ...good, ...files })).catch(String);
     expect(await start({ tlskey: at("none.pem") })).toMatch(/--tlskey ".*none.pem": ENOENT/);
     expect(await start({ tlscert: good.tlskey })).toContain("not a PEM certificate");
     expect(await start({ tlskey: good.tlscert })).toContain("not an unencrypted PEM private key");

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { decideFormation, type PeerReport } from "../../../agent/bootstrap/decide.ts";
-import type { FormAnswer } from "../../../agent/bootstrap/message.ts";
+import { decideBootstrap, type PeerReport } from "../../../agent/bootstrap/decide.ts";
+import type { BootstrapResponse } from "../../../agent/bootstrap/message.ts";
 
 const DIGEST = "the list";
 const me = { bootId: "b1", peersDigest: DIGEST, role: "auto" } as const;
-const says = (bootId: string, more: Partial<FormAnswer> = {}): PeerReport => ({
+const says = (bootId: string, more: Partial<BootstrapResponse> = {}): PeerReport => ({
   addr: `h${bootId.slice(1)}`,
   answer: {
     number: "1",
@@ -24,11 +24,11 @@ const stranger: PeerReport = {
 const tokens = { manager: "M", worker: "W" };
 const member = (bootId: string) => says(bootId, { state: "member", tokens });
 
-describe("decideFormation()", () => {
+describe("decideBootstrap()", () => {
   test("the first peer initializes once all others report that they were never in a cluster", () => {
     const all = [says("b1"), says("b2"), says("b3")];
-    expect(decideFormation(me, all)).toEqual({ type: "found", self: "h1" });
-    expect(decideFormation(me, [says("b1")])).toEqual({ type: "found", self: "h1" });
+    expect(decideBootstrap(me, all)).toEqual({ type: "found", self: "h1" });
+    expect(decideBootstrap(me, [says("b1")])).toEqual({ type: "found", self: "h1" });
   });
 
   const waits: [string, PeerReport[], string][] = [
@@ -61,27 +61,27 @@ describe("decideFormation()", () => {
   ];
   for (const [when, reports, why] of waits) {
     test(`waits while ${when}`, () => {
-      const decision = decideFormation(me, reports);
+      const decision = decideBootstrap(me, reports);
       expect(decision.type === "wait" ? decision.why : decision).toContain(why);
     });
   }
 
   test("joins an existing cluster, even as the first peer: as a manager if listed, otherwise as a worker", () => {
-    expect(decideFormation(me, [says("b1"), member("b2"), fails("h3")])).toEqual({
+    expect(decideBootstrap(me, [says("b1"), member("b2"), fails("h3")])).toEqual({
       type: "join",
       addrs: ["h2"],
       token: "M",
       self: "h1",
     });
-    const decision = decideFormation(me, [member("b2"), member("b3")]);
+    const decision = decideBootstrap(me, [member("b2"), member("b3")]);
     expect(decision).toEqual({ type: "join", addrs: ["h2", "h3"], token: "W" });
-    expect(decideFormation({ ...me, role: "manager" }, [member("b2")])).toMatchObject({
+    expect(decideBootstrap({ ...me, role: "manager" }, [member("b2")])).toMatchObject({
       token: "M",
     });
-    expect(decideFormation({ ...me, role: "worker" }, [says("b1"), member("b2")])).toMatchObject({
+    expect(decideBootstrap({ ...me, role: "worker" }, [says("b1"), member("b2")])).toMatchObject({
       token: "W",
     });
-    expect(decideFormation({ ...me, role: "worker" }, [says("b1")]).type).toBe("wait");
+    expect(decideBootstrap({ ...me, role: "worker" }, [says("b1")]).type).toBe("wait");
   });
 
   test("at most one host initializes, and never next to an existing cluster, under any partition or name resolution", () => {
@@ -108,7 +108,7 @@ describe("decideFormation()", () => {
             const answer = { state: found, self: `h${there}`, ...told };
             return { ...says(`b${there}`, answer), addr: `h${place}` };
           });
-          return decideFormation({ ...me, bootId: `b${index}` }, reports).type === "found";
+          return decideBootstrap({ ...me, bootId: `b${index}` }, reports).type === "found";
         });
         expect(founders.length).toBeLessThanOrEqual(1);
         if (states.includes("member") || states.includes("left")) expect(founders).toEqual([]);

@@ -1,35 +1,37 @@
 import { describe, expect, test } from "bun:test";
 import {
-  formKey,
-  openAnswer,
-  openAsk,
-  sealAnswer,
-  sealAsk,
+  deriveBootstrapKey,
+  openResponse,
+  openRequest,
+  sealResponse,
+  sealRequest,
 } from "../../../agent/bootstrap/message.ts";
 import { parsePeers } from "../../../agent/bootstrap/bootstrap.ts";
 
-const key = formKey("a".repeat(32));
-const other = formKey("b".repeat(32));
+const key = deriveBootstrapKey("a".repeat(32));
+const other = deriveBootstrapKey("b".repeat(32));
 const ask = { number: "n1", bootId: "b1", peersDigest: "d" };
 const answer = { ...ask, state: "member", tokens: { manager: "M", worker: "W" } } as const;
 
 describe("bootstrap messages", () => {
   test("are decrypted with the same secret, ignoring whitespace around it", () => {
-    expect(openAsk(formKey(` ${"a".repeat(32)}\n`), sealAsk(key, ask))).toEqual(ask);
-    expect(openAnswer(key, sealAnswer(key, answer), ask)).toEqual(answer);
+    expect(openRequest(deriveBootstrapKey(` ${"a".repeat(32)}\n`), sealRequest(key, ask))).toEqual(
+      ask,
+    );
+    expect(openResponse(key, sealResponse(key, answer), ask)).toEqual(answer);
   });
 
   test("are rejected with another secret, or if modified, truncated or replayed", () => {
-    const sealed = sealAsk(key, ask);
+    const sealed = sealRequest(key, ask);
     const changed = Uint8Array.from(sealed, (byte, place) => (place === 20 ? byte ^ 1 : byte));
     const refused = "the two hosts have different bootstrap secrets";
     for (const bad of [changed, sealed.subarray(0, 20), new Uint8Array(0), new Uint8Array(9_000)]) {
-      expect(() => openAsk(key, bad)).toThrow(refused);
+      expect(() => openRequest(key, bad)).toThrow(refused);
     }
-    expect(() => openAsk(other, sealed)).toThrow(refused);
+    expect(() => openRequest(other, sealed)).toThrow(refused);
     // Neither a request nor the response to an earlier request is accepted as the response.
-    expect(() => openAnswer(key, sealed, ask)).toThrow(refused);
-    expect(() => openAnswer(key, sealAnswer(key, answer), { ...ask, number: "n2" })).toThrow(
+    expect(() => openResponse(key, sealed, ask)).toThrow(refused);
+    expect(() => openResponse(key, sealResponse(key, answer), { ...ask, number: "n2" })).toThrow(
       refused,
     );
   });
@@ -37,12 +39,12 @@ describe("bootstrap messages", () => {
   test("contain no plaintext tokens", () => {
     const long = "SWMTKN-1-manager";
     const tokens = { manager: long, worker: "W" };
-    expect(Buffer.from(sealAnswer(key, { ...answer, tokens })).includes(long)).toBe(false);
+    expect(Buffer.from(sealResponse(key, { ...answer, tokens })).includes(long)).toBe(false);
   });
 
   test("a secret that is too short or too long is rejected", () => {
-    expect(() => formKey("short")).toThrow("it has 5 characters");
-    expect(() => formKey("x".repeat(2_000))).toThrow("2000 characters");
+    expect(() => deriveBootstrapKey("short")).toThrow("it has 5 characters");
+    expect(() => deriveBootstrapKey("x".repeat(2_000))).toThrow("2000 characters");
   });
 });
 

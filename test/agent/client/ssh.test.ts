@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { delimiter, join } from "node:path";
-import { startFront } from "../../../agent/api/proxy/listener.ts";
+import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
 import { type ClusterApi, createClusterApi } from "../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../agent/client/endpoint.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
@@ -65,7 +65,7 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
   let exec: FakeExec;
   /** The API socket on the simulated remote host. */
   const socket = join(dir, "docker.sock");
-  let front: Awaited<ReturnType<typeof startFront>>;
+  let front: Awaited<ReturnType<typeof startApiProxy>>;
   beforeAll(async () => {
     writeFileSync(join(dir, "ssh"), SSH, { mode: 0o755 });
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
@@ -75,7 +75,7 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     cluster = startFakeCluster();
     await fillCluster(cluster);
     exec = await startFakeExec(join(dir, "exec.sock"));
-    front = await startFront({
+    front = await startApiProxy({
       socketPath: socket,
       innerSocketPath: cluster.socket,
       engineSocket: join(dir, "exec.sock"),

@@ -146,7 +146,7 @@ async function callUsage(call: Call, ports: FakePorts): Promise<void> {
 
 async function callEventLog(call: Call, ports: FakePorts): Promise<void> {
   const { id } = ports.rows.serviceByName("shop_app") ?? expect.unreachable();
-  ports.journal = async () => [
+  ports.readEventLog = async () => [
     { atMs: START_MS - 1_000, type: "task", id, name: "shop_app.1", text: "failed: exit 1" },
     {
       atMs: START_MS + 1_000,
@@ -195,8 +195,8 @@ function fakeUpgrade(activations: unknown[]): HostUpgrade {
       received: 0,
       trial: { sha256: DIGEST, atMs: START_MS, failure: "failure" },
     }),
-    take: async () => 0,
-    exchange: async (request) => void activations.push(request),
+    putChunk: async () => 0,
+    activate: async (request) => void activations.push(request),
     start: () => {},
   };
 }

@@ -5,7 +5,7 @@ import {
   checkPools,
   checkServices,
   checkUnderlays,
-  unanswered,
+  unresponsiveNodeFinding,
 } from "../../../agent/doctor/check-cluster.ts";
 import type { NetNodeReport } from "../../../net/rpc/methods.ts";
 import {
@@ -212,7 +212,7 @@ describe("cross-node checks", () => {
 
   test("reports a node that does not respond", () => {
     const node = makeNode("node2aaaaaaaaaaaaaaaaaaaa", "h2");
-    expect(unanswered(node, "h2", "timed out after 5000 ms")).toMatchObject({
+    expect(unresponsiveNodeFinding(node, "h2", "timed out after 5000 ms")).toMatchObject({
       severity: "error",
       seen: "h2 did not respond: timed out after 5000 ms (docker node ls: ready)",
       fix: expect.stringContaining("last seen at 192.168.77.11"),

@@ -2,11 +2,11 @@ import { describe, expect, test } from "bun:test";
 import {
   createNodeDoctor,
   examineCluster,
-  examineHere,
+  examineLocalNode,
   type NodeDoctor,
 } from "../../../agent/doctor/doctor.ts";
 import { renderReport } from "../../../agent/doctor/render.ts";
-import { error, inOrder, ok, sanitizeReport, warning } from "../../../agent/doctor/report.ts";
+import { error, sortFindings, ok, sanitizeReport, warning } from "../../../agent/doctor/report.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { emptyTable } from "../../../net/endpoints/table.ts";
@@ -136,7 +136,7 @@ describe("a node", () => {
   });
 
   test("explains why a report covers only this node", async () => {
-    const report = await examineHere({
+    const report = await examineLocalNode({
       doctor: doctorOf([ok("mesh", "data path", "fine")]),
       nodeId: NODE_ID,
       hostname: "h3",
@@ -155,7 +155,7 @@ describe("reports", () => {
     const many = Array.from({ length: FINDINGS_MAX + 10 }, (_, i) =>
       i % 2 === 0 ? ok("a", String(i), "fine") : warning("b", String(i), "bad", "fix it"),
     );
-    const bounded = inOrder(many);
+    const bounded = sortFindings(many);
     expect(bounded).toHaveLength(FINDINGS_MAX);
     expect(bounded[0]?.severity).toBe("warning");
     expect(bounded.reduce((sum, { count }) => sum + count, 0)).toBe(many.length);

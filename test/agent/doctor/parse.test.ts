@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import {
-  parseAsked,
+  parseDnsOutcome,
   parseListeners,
   parseNumber,
   parseRules,
@@ -42,11 +42,11 @@ describe("parsers", () => {
   });
 
   test("output of shoal net ask", () => {
-    expect(parseAsked('{"type":"silent"}\n')).toEqual({ type: "silent" });
+    expect(parseDnsOutcome('{"type":"silent"}\n')).toEqual({ type: "silent" });
     expect(
-      parseAsked('{"type":"answered","code":"NOERROR","isAuthority":true,"ms":1}'),
+      parseDnsOutcome('{"type":"answered","code":"NOERROR","isAuthority":true,"ms":1}'),
     ).toMatchObject({ code: "NOERROR" });
-    expect([parseAsked(""), parseAsked("{}"), parseAsked("{")]).toEqual([
+    expect([parseDnsOutcome(""), parseDnsOutcome("{}"), parseDnsOutcome("{")]).toEqual([
       undefined,
       undefined,
       undefined,

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { chooseTargets, ENDPOINTS_MAX, PEERS_MAX, window } from "../../../agent/doctor/targets.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import { emptyTable } from "../../../net/endpoints/table.ts";
-import { beyondMarks, labTable, networkId } from "../../net/mesh/lab-state.ts";
+import { withUnmarkedIndex, labTable, networkId } from "../../net/mesh/lab-state.ts";
 
 describe("targets", () => {
   test("selects peers, ready tasks behind published TCP ports, those ports and local DNS servers", () => {
@@ -40,7 +40,7 @@ describe("targets", () => {
   });
 
   test("flags a node with an index above 4,095 as masquerading its clients", () => {
-    const { self, peers } = chooseTargets(beyondMarks(labTable(1), 1), new Set(), 0);
+    const { self, peers } = chooseTargets(withUnmarkedIndex(labTable(1), 1), new Set(), 0);
     expect(self?.hidesClients).toBe(true);
     expect(peers.filter(({ hidesClients }) => hidesClients)).toEqual([]);
   });

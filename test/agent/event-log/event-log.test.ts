@@ -2,9 +2,9 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createTeller, entryOfEvent } from "../../../agent/event-log/entries.ts";
-import { sentenceOf } from "../../../agent/event-log/entry.ts";
-import { type Journal, keepJournal } from "../../../agent/event-log/event-log.ts";
+import { createEntryBuilder, entryOfEvent } from "../../../agent/event-log/entries.ts";
+import { formatEntry } from "../../../agent/event-log/entry.ts";
+import { type EventLog, openEventLog } from "../../../agent/event-log/event-log.ts";
 import type { ClusterEvent } from "../../../agent/manager/cluster-events.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -15,7 +15,7 @@ const KEY = new Uint8Array(32).fill(7);
 const ALL = { sinceMs: 0, untilMs: Number.POSITIVE_INFINITY };
 const START_MS = Date.now() - 1_000_000;
 let dir = "";
-let journal: Journal | undefined;
+let journal: EventLog | undefined;
 let tell: (event: ClusterEvent) => void = () => undefined;
 beforeEach(() => {
   dir = mkdtempSync(join(tmpdir(), "shoal-journal-"));
@@ -24,8 +24,8 @@ afterEach(async () => {
   await journal?.close();
   rmSync(dir, { recursive: true });
 });
-function open(fileBytesMax?: number): Journal {
-  journal = keepJournal({
+function open(fileBytesMax?: number): EventLog {
+  journal = openEventLog({
     dir,
     storageKey: KEY,
     ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
@@ -88,7 +88,7 @@ test("the log is bounded and keeps the newest entries", async () => {
 });
 
 test("a service entry lists the changed spec fields without secrets", () => {
-  const teller = createTeller();
+  const teller = createEntryBuilder();
   const { TaskTemplate } = aService("web").spec;
   const withImage = (Image: string, Env: string[]) => ({
     Mode: { Replicated: { Replicas: Env.length } },
@@ -107,7 +107,7 @@ test("a service entry lists the changed spec fields without secrets", () => {
 });
 
 test("an OOM kill has its own entry, even just after another failure of the service", () => {
-  const teller = createTeller();
+  const teller = createEntryBuilder();
   const failed = (id: string, err: string, isOomKilled: boolean) => {
     const task = aTask(aService("web"), { id, state: "failed", err });
     const object = { ...task, status: { ...task.status, isOomKilled } };
@@ -135,7 +135,7 @@ test("options of drivers are named without their values, and each entry has its 
       ContainerSpec: { ...TaskTemplate.ContainerSpec, Mounts: [mount(secret)] },
     },
   });
-  const entry = createTeller()(update(of("hunter2"), of("hunter3")));
+  const entry = createEntryBuilder()(update(of("hunter2"), of("hunter3")));
   expect(entry?.text).toContain("splunk-token set");
   expect(entry?.text).toContain("Mounts");
   expect(entry?.text).not.toContain("hunter");
@@ -145,17 +145,17 @@ test("options of drivers are named without their values, and each entry has its 
     serviceLabels: { "com.docker.stack.namespace": "shop" },
   });
   const failed = { index: 9, kind: "update", table: "task", id: task.id, object: task } as const;
-  expect(createTeller()(failed)?.stack).toBe("shop");
+  expect(createEntryBuilder()(failed)?.stack).toBe("shop");
 });
 
 test("entries name the user who made a change, and skip the managers' own updates", () => {
-  const teller = createTeller();
+  const teller = createEntryBuilder();
   const change = update({}, { Mode: { Replicated: { Replicas: 3 } } });
   expect(teller({ ...change, by: "alice" })).toMatchObject({ by: "alice" });
   expect(teller(change)?.by).toBeUndefined();
   const event = { ...created("web"), by: "alice" };
   const entry = entryOfEvent(event);
-  expect(entry && sentenceOf(entry)).toBe("created (by alice)");
+  expect(entry && formatEntry(entry)).toBe("created (by alice)");
   const labels = { ...event, type: "node" as const, action: "update" as const };
   expect(entryOfEvent(labels)?.text).toBe("settings changed");
   expect(entryOfEvent({ ...created("h3"), type: "node", action: "update" })).toBeUndefined();
@@ -166,7 +166,7 @@ test("entries name the user who made a change, and skip the managers' own update
 });
 
 test("repeated task failures are counted", () => {
-  const teller = createTeller();
+  const teller = createEntryBuilder();
   const fail = (id: string, atMs: number) => {
     const object = { ...aTask(aService("web"), { state: "failed", atMs, err: "exit 1" }), id };
     return teller({ index: 1, kind: "update", table: "task", id, object })?.text;
@@ -243,7 +243,7 @@ test("consecutive moves produce one line on disk, with the final count", async (
 test("a failure entry names the host", () => {
   const object = aTask(aService("web"), { state: "failed", err: "exit 1", nodeId: "n3" });
   const change: Change = { index: 1, kind: "update", table: "task", id: object.id, object };
-  expect(createTeller(() => "h3")(change)?.text).toBe("failed on h3: exit 1");
+  expect(createEntryBuilder(() => "h3")(change)?.text).toBe("failed on h3: exit 1");
 });
 
 test("node, leader and update events get readable texts", () => {
@@ -263,7 +263,7 @@ test("node, leader and update events get readable texts", () => {
 });
 
 test("a local restart is logged once, with the node's timestamp", () => {
-  const teller = createTeller();
+  const teller = createEntryBuilder();
   const told = (count: number, atMs: number) => {
     const status = { state: "running" as const, atMs: 900, message: "started" };
     const startedAgain = { count, atMs, why: "it had ended by task: non-zero exit (137)" };

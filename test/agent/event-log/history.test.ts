@@ -1,14 +1,14 @@
 /** Tests the reconstruction of past services and nodes from the event log. */
 import { expect, test } from "bun:test";
-import { createTeller, entryOfEvent } from "../../../agent/event-log/entries.ts";
-import type { Facts, JournalEntry } from "../../../agent/event-log/entry.ts";
-import { lastingFacts, pastOf } from "../../../agent/event-log/history.ts";
+import { createEntryBuilder, entryOfEvent } from "../../../agent/event-log/entries.ts";
+import type { Facts, EventLogEntry } from "../../../agent/event-log/entry.ts";
+import { lastingFacts, objectsAt } from "../../../agent/event-log/history.ts";
 import { createClusterEvents, describeService } from "../../../agent/manager/cluster-events.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Change } from "../../../core/store/action.ts";
 import { aService } from "../../fixtures/cluster.ts";
 
-const entry = (atMs: number, text: string, set: Partial<JournalEntry> = {}): JournalEntry => ({
+const entry = (atMs: number, text: string, set: Partial<EventLogEntry> = {}): EventLogEntry => ({
   atMs,
   type: "service",
   id: "web",
@@ -18,8 +18,8 @@ const entry = (atMs: number, text: string, set: Partial<JournalEntry> = {}): Jou
 });
 const web = (image: string, replicas = "3"): Facts => ({ image, replicas });
 /** Returns the service at a given time. `now` is its current state. */
-const at = (atMs: number, entries: JournalEntry[], now?: Facts) =>
-  pastOf("service", atMs, {
+const at = (atMs: number, entries: EventLogEntry[], now?: Facts) =>
+  objectsAt("service", atMs, {
     entries,
     now: now ? [{ id: "web", name: "web", facts: now }] : [],
   })[0];
@@ -71,11 +71,11 @@ test("a task failure is reported for an hour and does not change the service's a
 });
 
 test("entries written by managers include the state before and after", () => {
-  const written: JournalEntry[] = [];
-  const write = (one: JournalEntry | undefined) => one && written.push(one);
+  const written: EventLogEntry[] = [];
+  const write = (one: EventLogEntry | undefined) => one && written.push(one);
   const events = createClusterEvents(() => 40);
   events.listen((event) => write(entryOfEvent(event)));
-  const tell = createTeller();
+  const tell = createEntryBuilder();
   const first = aService("web");
   const take = (kind: Change["kind"], object: Service) => {
     const change: Change = {
@@ -98,9 +98,9 @@ test("entries written by managers include the state before and after", () => {
   take("create", { ...first, createdAtMs: 10 });
   take("update", scaled);
   take("remove", scaled);
-  const then = (atMs: number) => pastOf("service", atMs, { entries: written, now: [] })[0]?.was;
+  const then = (atMs: number) => objectsAt("service", atMs, { entries: written, now: [] })[0]?.was;
   expect(then(5)).toBeUndefined();
-  expect(then(20)).toEqual(lastingFacts(describeService(first).told));
+  expect(then(20)).toEqual(lastingFacts(describeService(first).tracked));
   expect(then(35)).toMatchObject({ replicas: "7" });
   expect(then(50)).toBeUndefined();
 });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { readTemplate, runTemplate } from "../../../agent/go-template/evaluate.ts";
+import { checkTemplate, runTemplate } from "../../../agent/go-template/evaluate.ts";
 import { TemplateError } from "../../../agent/go-template/value.ts";
 import golden from "./golden.json" with { type: "json" };
 
@@ -68,17 +68,17 @@ describe("runTemplate()", () => {
   });
 });
 
-describe("readTemplate()", () => {
+describe("checkTemplate()", () => {
   test.each([
     ["{{if false}}{{.Nam}}{{end}}", "unknown field"],
     ["{{with 1}}{{$.Nam}}{{end}}", "unknown field"],
     ["{{if false}}{{upper 1}}{{end}}", "unknown function"],
     ["{{if true}}", "missing {{end}}"],
   ])("finds the error in %j without executing it", (text, why) => {
-    expect(() => readTemplate(text, data)).toThrow(why);
+    expect(() => checkTemplate(text, data)).toThrow(why);
   });
 
   test("does not check fields that depend on the data", () => {
-    expect(() => readTemplate("{{.Labels.x}}{{with .Labels}}{{.y}}{{end}}", data)).not.toThrow();
+    expect(() => checkTemplate("{{.Labels.x}}{{with .Labels}}{{.y}}{{end}}", data)).not.toThrow();
   });
 });

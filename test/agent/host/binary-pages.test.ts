@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { programMappings, releaseProgramPages } from "../../../agent/host/binary-pages.ts";
+import { binaryMappings, releaseBinaryPages } from "../../../agent/host/binary-pages.ts";
 
 /** Returns a field of /proc/self/status in kB. */
 const memory = (name: string) =>
@@ -8,7 +8,7 @@ const memory = (name: string) =>
     new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(readFileSync("/proc/self/status", "utf8"))?.[1],
   );
 
-test("programMappings() skips writable, modified and other files' mappings", () => {
+test("binaryMappings() skips writable, modified and other files' mappings", () => {
   const entry = (head: string, anonymousKb: number) =>
     `${head}\nSize:  64 kB\nRss:  64 kB\nAnonymous:  ${anonymousKb} kB\nVmFlags: rd ex mr\n`;
   const smaps = [
@@ -19,16 +19,16 @@ test("programMappings() skips writable, modified and other files' mappings", () 
     entry("7f0000000000-7f0000010000 r-xp 00000000 fe:00 54 /usr/lib/libc.so.6", 0),
     entry("7f0000010000-7f0000020000 r-xp 00000000 00:00 0 ", 0),
   ].join("");
-  expect(programMappings(smaps, "/usr/bin/a program")).toEqual([
+  expect(binaryMappings(smaps, "/usr/bin/a program")).toEqual([
     { begin: 0x200000n, end: 0x300000n },
     { begin: 0x300000n, end: 0x400000n },
   ]);
-  expect(programMappings("", "/usr/bin/a program")).toEqual([]);
+  expect(binaryMappings("", "/usr/bin/a program")).toEqual([]);
 });
 
-test("releaseProgramPages() lowers resident file memory without harming the process", () => {
+test("releaseBinaryPages() lowers resident file memory without harming the process", () => {
   const before = memory("RssFile");
-  releaseProgramPages();
+  releaseBinaryPages();
   expect(memory("RssFile")).toBeLessThan(before - 5_000);
   expect(JSON.parse(JSON.stringify({ a: [1, "é"] }))).toEqual({ a: [1, "é"] });
 });

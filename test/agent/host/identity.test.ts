@@ -13,7 +13,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { loadIdentity, removeIdentity, saveIdentity } from "../../../agent/host/identity.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import { isOtherFormat } from "../../../core/other-format.ts";
+import { isUnsupportedFormatError } from "../../../core/other-format.ts";
 
 const IDENTITY = {
   nodeId: "n1",
@@ -104,7 +104,7 @@ describe("node.json", () => {
   test("is rejected if its format is newer, naming both formats", () => {
     const dir = withText(JSON.stringify({ ...IDENTITY, formatVersion: 2 }));
     const error = refusalOf(() => loadIdentity(dir));
-    expect(isOtherFormat(error)).toBe(true);
+    expect(isUnsupportedFormatError(error)).toBe(true);
     expect(error.message).toBe(
       `Cannot use "${dir}/node.json": it has format 2, but this shoal supports format 1. Start the version that wrote it`,
     );

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { createTurns } from "../../../agent/host/serial-queue.ts";
+import { createSerialQueue } from "../../../agent/host/serial-queue.ts";
 
 test("changes run in order, even after a failure", async () => {
-  const inTurn = createTurns(60_000);
+  const inTurn = createSerialQueue(60_000);
   const seen: string[] = [];
   const change = (name: string) =>
     inTurn(async () => {
@@ -18,7 +18,7 @@ test("changes run in order, even after a failure", async () => {
 });
 
 test("a hung change delays the next only until the timeout", async () => {
-  const inTurn = createTurns(5);
+  const inTurn = createSerialQueue(5);
   void inTurn(() => new Promise(() => undefined));
   expect(await inTurn(async () => "next")).toBe("next");
 });

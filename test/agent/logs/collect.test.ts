@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { collectLogs, type LogPorts, type LogWish } from "../../../agent/logs/collect.ts";
+import { collectLogs, type LogDeps, type LogRequest } from "../../../agent/logs/collect.ts";
 import { encodeRecords, recordBytes } from "../../../agent/logs/record.ts";
 import type { LogItem } from "../../../agent/logs/render.ts";
 import type { LogSink } from "../../../agent/logs/stream.ts";
@@ -32,7 +32,7 @@ const SERVICE = {
   },
   specVersion: 1,
 } as Service;
-const WISH: LogWish = {
+const WISH: LogRequest = {
   kind: "service",
   id: "s1",
   stdout: true,
@@ -48,7 +48,7 @@ function world() {
   const streams: FakeStream[] = [];
   const listeners = new Set<() => void>();
   const state = { isLinkClosed: false };
-  const ports: LogPorts = {
+  const ports: LogDeps = {
     link: async () => {
       return {
         open: (open, sink) => {

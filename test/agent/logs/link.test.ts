@@ -56,7 +56,7 @@ async function overStream(serve = (socket: TLSSocket) => serveLogs(socket, sourc
     random: seededRandom(3),
   });
   const listen = { host: "127.0.0.1", port: 0, tls: manager, handlers: {} };
-  const server = await startRpcServer({ ...listen, onLine: streams.accept });
+  const server = await startRpcServer({ ...listen, onStream: streams.accept });
   cleanups.push(() => server.close());
   return linkWith({ openStream: (nodeId) => streams.open(nodeId, "logs") });
 }

@@ -1,11 +1,11 @@
 import { expect, jest, test } from "bun:test";
-import { createApplied } from "../../../agent/manager/applied.ts";
+import { createApplyTracker } from "../../../agent/manager/applied.ts";
 
 test("the state thread is notified once for a series of awaited writes", async () => {
   jest.useFakeTimers();
   try {
     const told: boolean[] = [];
-    const applied = createApplied({ onAwaited: (isAwaited) => told.push(isAwaited) });
+    const applied = createApplyTracker({ onAwaited: (isAwaited) => told.push(isAwaited) });
     for (let index = 1; index <= 20; index++) {
       const waiting = applied.wait(index, 1_000);
       applied.take({ type: "applied", index, outcomes: [], changes: [] });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { chooseFree } from "../../../agent/manager/choose-free.ts";
+import { allocateWithRetry } from "../../../agent/manager/choose-free.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
 /** Chooses 1, 2, 3 and so on. Numbers up to `taken` conflict when proposed. */
@@ -18,9 +18,9 @@ const numbers = (taken: number) => {
 
 test("a conflicting allocation is retried, up to the limit", async () => {
   const { choose, take } = numbers(3);
-  expect(await chooseFree(choose, take)).toBe("got 4");
+  expect(await allocateWithRetry(choose, take)).toBe("got 4");
   const endless = numbers(Infinity);
-  expect(chooseFree(endless.choose, endless.take)).rejects.toThrow("100 is taken");
+  expect(allocateWithRetry(endless.choose, endless.take)).rejects.toThrow("100 is taken");
   expect(endless.asked()).toBe(100);
 });
 
@@ -30,7 +30,7 @@ test("an exhausted pool fails immediately", async () => {
     asked += 1;
     throw new ClusterError("failed-precondition", "all in use");
   };
-  expect(chooseFree(choose, async () => {})).rejects.toThrow("all in use");
+  expect(allocateWithRetry(choose, async () => {})).rejects.toThrow("all in use");
   expect(asked).toBe(1);
 });
 
@@ -39,6 +39,6 @@ test("an error other than a conflict is not retried", async () => {
   const take = async () => {
     throw new ClusterError("not-leader", "nobody leads");
   };
-  expect(chooseFree(choose, take)).rejects.toThrow("nobody leads");
+  expect(allocateWithRetry(choose, take)).rejects.toThrow("nobody leads");
   expect(asked()).toBe(1);
 });

@@ -163,10 +163,10 @@ test("the most recent events are kept in order, with distinct timestamps", () =>
   for (let at = 0; at < 3 * PAST_EVENTS_MAX; at += 1) {
     events.take([ofService("update", service({ specVersion: at }))]);
   }
-  expect(events.past()).toHaveLength(PAST_EVENTS_MAX);
-  const nanoseconds = events.past().map((event) => event.nanoseconds);
+  expect(events.recent()).toHaveLength(PAST_EVENTS_MAX);
+  const nanoseconds = events.recent().map((event) => event.nanoseconds);
   expect(nanoseconds).toEqual([...nanoseconds].sort((a, b) => a - b));
   expect(new Set(nanoseconds).size).toBe(PAST_EVENTS_MAX);
   events.clear();
-  expect(events.past()).toEqual([]);
+  expect(events.recent()).toEqual([]);
 });

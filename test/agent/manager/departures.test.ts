@@ -74,7 +74,7 @@ test("nodes missing from a snapshot count as removed", async () => {
 });
 
 test("a doubtful manager is checked linearizably, because the local state may be stale", async () => {
-  const { take, doubt, ended } = watched(nodeOf("a", "manager"));
+  const { take, verifyManager: doubt, ended } = watched(nodeOf("a", "manager"));
   take(change("update", nodeOf("b", "worker")));
   doubt("a");
   expect(await ended()).toEqual([]);

@@ -45,7 +45,7 @@ describe("leader watch", () => {
   test("names the unreachable managers and the quorum size", () => {
     const { clock, made } = watch();
     made.observe(status());
-    made.hear("n2");
+    made.recordMessage("n2");
     expect(made.error().message).toContain(
       "2 of 3 are needed, 2 reachable; missing: host3 (n3) at 192.0.2.3:2377, not seen since this agent started. Start them again",
     );
@@ -61,18 +61,18 @@ describe("leader watch", () => {
 
   test("tracks only current Raft members", () => {
     const { made } = watch();
-    made.hear("stranger");
+    made.recordMessage("stranger");
     made.observe(status());
-    made.hear("n2");
+    made.recordMessage("n2");
     expect([
-      made.isHeard("n1"),
-      made.isHeard("n2"),
-      made.isHeard("n3"),
-      made.isHeard("stranger"),
+      made.isReachable("n1"),
+      made.isReachable("n2"),
+      made.isReachable("n3"),
+      made.isReachable("stranger"),
     ]).toEqual([true, true, false, false]);
     const { members, ...rest } = status();
     made.observe({ ...rest, members: members.slice(0, 1) });
     made.observe(status());
-    expect(made.isHeard("n2")).toBe(false);
+    expect(made.isReachable("n2")).toBe(false);
   });
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { RAISE_AFTER_MS, startLevelKeeper } from "../../../agent/manager/level-controller.ts";
+import { RAISE_AFTER_MS, startLevelController } from "../../../agent/manager/level-controller.ts";
 import { clusterLevel, OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -16,7 +16,7 @@ test("the leader raises the level once all managers have had it for a while", as
     applyOrThrow(rows, { type: "update", table: "node", id: "m2", set: { level } });
   let nowMs = 0;
   let isLeader = false;
-  const keeper = startLevelKeeper({
+  const keeper = startLevelController({
     manager: {
       status: () => ({ term: 1, isLeader, commitIndex: 1, appliedIndex: 1, members: [] }),
       readLocal: (read) => read(rows),

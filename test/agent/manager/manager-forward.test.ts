@@ -2,22 +2,22 @@
 import { expect, test } from "bun:test";
 import { MessageChannel } from "node:worker_threads";
 import { createLogger } from "../../../agent/host/logger.ts";
-import { type Manager, startManagerOver } from "../../../agent/manager/manager.ts";
+import { type Manager, startManagerWithWorkers } from "../../../agent/manager/manager.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import type { WorkerClient } from "../../../agent/host/worker-client.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   RaftStatus,
-  StateAnswer,
+  StateResponse,
   StateInput,
   StateOutput,
 } from "../../../core/threads/protocol.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
 import { seededRandom } from "../../../core/random.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 
 /** A fake thread that responds immediately with `answer`. `say` emits unsolicited output. */
 function fakeWorker<I, A, O>(answer: (input: I) => A) {
@@ -46,7 +46,7 @@ const led = (term: number, leaderId: string): RaftStatus => ({
 /** Starts follower `a` of leader `b`. `forward` simulates the leaders. */
 async function follower(forward: (leaderId: string, term: number) => Promise<void>) {
   const given: (number | undefined)[] = [];
-  const consensus = fakeWorker<ConsensusInput, ConsensusAnswer, ConsensusOutput>((input) => {
+  const consensus = fakeWorker<ConsensusInput, ConsensusResponse, ConsensusOutput>((input) => {
     if (input.type === "init") return { type: "ready", status: led(1, "b") };
     if (input.type === "propose") {
       given.push(input.term);
@@ -55,11 +55,11 @@ async function follower(forward: (leaderId: string, term: number) => Promise<voi
     }
     return input.type === "read-index" ? { type: "read-ready", index: 1 } : { type: "done" };
   });
-  const state = fakeWorker<StateInput, StateAnswer, StateOutput>((input) =>
+  const state = fakeWorker<StateInput, StateResponse, StateOutput>((input) =>
     input.type === "init" ? { type: "ready", appliedIndex: 1 } : { type: "done" },
   );
   const { port1, port2 } = new MessageChannel();
-  const manager: Manager = await startManagerOver(
+  const manager: Manager = await startManagerWithWorkers(
     {
       nodeId: "a",
       dataDir: "",
@@ -68,7 +68,7 @@ async function follower(forward: (leaderId: string, term: number) => Promise<voi
       sendRaft: () => true,
       lastKnownAddr: () => undefined,
       namedManagers: () => ({ nodeIds: [], asOf: 0 }),
-      onStranger: () => undefined,
+      onUnknownPeer: () => undefined,
       forwardProposal: (leader) => forward(leader.nodeId, leader.term),
       onStateOutput: () => undefined,
       onStatus: () => undefined,
@@ -116,7 +116,7 @@ test("a write to a stalled leader is resent as soon as there is a new leader", a
   expect(await writing).toEqual({ index: 2 });
   expect(asked).toEqual(["b of term 1", "c of term 2"]);
   // The write did not wait for the request to the old leader to time out.
-  expect(performance.now() - startedMs).toBeLessThan(promised(2_000));
+  expect(performance.now() - startedMs).toBeLessThan(scaledForLoad(2_000));
   await stop();
 });
 

@@ -4,7 +4,7 @@ import { createLogger } from "../../../agent/host/logger.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import type { Vault } from "../../../agent/sealing/vault.ts";
-import { chooseNodePlaces } from "../../../core/allocator/node-index.ts";
+import { chooseMeshIdentities } from "../../../core/allocator/node-index.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
@@ -12,7 +12,7 @@ import {
   NODE_LEFT_MESSAGE,
   type NodeObject,
   type NodeRole,
-  type ShownCertificate,
+  type PresentedCertificate,
 } from "../../../core/objects/node.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -47,11 +47,11 @@ function leaderOver(local: Partial<NodeObject>[], all: Partial<NodeObject>[]) {
   const sign = (_cluster: Cluster, { role }: { role: NodeRole }) => Promise.resolve(`a ${role}'s`);
   const { handlers } = managerRpc({ manager, nodeId: "m1", log, random, vault, sign });
   const connection = { peer: { nodeId: "m2", address: "" } } as unknown as RpcConnection;
-  const expired = (certificate: ShownCertificate) =>
+  const expired = (certificate: PresentedCertificate) =>
     ({ peer: { expiredNodeId: "m2", certificate, address: "" } }) as unknown as RpcConnection;
   return {
     renew: () => handlers["renew-certificate"]?.({ csrPem: "" }, connection),
-    renewExpired: (certificate: ShownCertificate) =>
+    renewExpired: (certificate: PresentedCertificate) =>
       handlers["renew-certificate"]?.({ csrPem: "" }, expired(certificate)),
     propose: () => handlers.propose?.({ data: new Uint8Array() }, connection),
     status: () => handlers["cluster-status"]?.({}, connection),
@@ -101,7 +101,7 @@ test("data keys are given only to current managers", async () => {
   );
 });
 
-const certified = (certificate?: ShownCertificate): Partial<NodeObject> =>
+const certified = (certificate?: PresentedCertificate): Partial<NodeObject> =>
   certificate ? { ...manager, certificate } : manager;
 const DAY_MS = 86_400_000;
 const last = { key: "k2", atMs: 60 * DAY_MS };
@@ -147,7 +147,7 @@ test("hosts that join concurrently at two managers get distinct indexes", async 
       state: {
         request: async ({ count }: { count: number }) => {
           await moment();
-          return { type: "places", places: chooseNodePlaces(rows, count) };
+          return { type: "places", places: chooseMeshIdentities(rows, count) };
         },
       },
       propose: async (actions: StoreAction[]) => {

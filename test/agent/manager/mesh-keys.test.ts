@@ -13,7 +13,7 @@ import {
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { MESH_KEY_LIFETIME_MS } from "../../../core/encryption/mesh-keys.ts";
-import { turnOf } from "../../../core/encryption/key-epochs.ts";
+import { epochOf } from "../../../core/encryption/key-epochs.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
@@ -90,10 +90,10 @@ describe("keys of encrypted networks", () => {
       clock.nowMs += MESH_KEY_LIFETIME_MS;
       await look();
       expect(keys()).toEqual([first, expect.objectContaining({ createdAtMs: clock.nowMs })]);
-      const turns = keys().map(({ id }) => turnOf(id));
+      const turns = keys().map(({ id }) => epochOf(id));
       clock.nowMs += MESH_KEY_LIFETIME_MS;
       await look();
-      turns.push(turnOf(keys().at(-1)?.id ?? ""));
+      turns.push(epochOf(keys().at(-1)?.id ?? ""));
       expect(new Set(turns).size).toBe(3);
       applyOrThrow(rows, { type: "remove", table: "network", id: "net1" });
       await look();

@@ -29,7 +29,10 @@ test("an attach response includes the network ID, because the node may have an o
     read: async (read: (view: ClusterView) => unknown) => read(rows),
     propose: async (actions: StoreAction[]) => applyOrThrow(rows, ...actions),
   } as unknown as Manager;
-  const callers = { mustLead: () => {}, node: async () => rows.node("n1") } as unknown as Callers;
+  const callers = {
+    requireLeader: () => {},
+    node: async () => rows.node("n1"),
+  } as unknown as Callers;
   const random = seededRandom(1);
   const handlers = networkHandlers({ manager, callers, netDoctor: undefined, random });
   const connection = {} as RpcConnection;

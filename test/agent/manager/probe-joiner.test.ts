@@ -1,6 +1,6 @@
 /** Tests the reachability probe of a joining manager over loopback. */
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
-import { type Patience, reachJoiner } from "../../../agent/manager/probe-joiner.ts";
+import { type ProbeTimeouts, probeJoiner } from "../../../agent/manager/probe-joiner.ts";
 import { joinListener } from "../../../agent/node/lifecycle/join-listen.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { seededRandom } from "../../../core/random.ts";
@@ -9,8 +9,8 @@ import { connectRpc } from "../../../net/rpc/client.ts";
 import { type RpcHandlers, startRpcServer } from "../../../net/rpc/server.ts";
 import { failureOf, makeCluster, makeNode } from "../../net/rpc/identities.ts";
 
-const LONG: Patience = { withinMs: 30_000, againMs: 20 };
-const SHORT: Patience = { withinMs: 300, againMs: 50 };
+const LONG: ProbeTimeouts = { withinMs: 30_000, againMs: 20 };
+const SHORT: ProbeTimeouts = { withinMs: 300, againMs: 50 };
 const joining = {
   csrPem: "csr",
   token: "t",
@@ -31,7 +31,7 @@ afterEach(async () => {
 /** Joins a manager that runs the probe but issues no certificate. */
 async function join(
   handlers: RpcHandlers,
-  { patience = LONG, mustLead = (): void => undefined } = {},
+  { patience = LONG, requireLeader = (): void => undefined } = {},
 ): Promise<void> {
   const server = await startRpcServer({
     host: "127.0.0.1",
@@ -39,7 +39,7 @@ async function join(
     tls,
     handlers: {
       "issue-certificate": async (_params, connection) => {
-        await reachJoiner(connection, mustLead, patience);
+        await probeJoiner(connection, requireLeader, patience);
         const certificatePem = "";
         return {
           nodeId: "n",
@@ -148,18 +148,18 @@ describe("a host that joins as a manager", () => {
   });
 
   test("is redirected to the leader by a follower", async () => {
-    const mustLead = () => {
+    const requireLeader = () => {
       throw new ClusterError("not-leader", "This manager does not lead");
     };
-    const failure = await failureOf(join(at(answering(() => "word")), { mustLead }));
+    const failure = await failureOf(join(at(answering(() => "word")), { requireLeader }));
     expect(failure.code).toBe("not-leader");
   });
 
   test("joins without a probe if it runs version 0.1.0", async () => {
-    const mustLead = () => {
+    const requireLeader = () => {
       throw new ClusterError("not-leader", "This manager does not lead");
     };
-    await join({}, { mustLead });
+    await join({}, { requireLeader });
   });
 
   test("is rejected if its join-listen response is invalid", async () => {

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { createRaftMember, type RaftMemberPorts } from "../../../agent/manager/raft-member.ts";
+import { createRaftMember, type RaftMemberDeps } from "../../../agent/manager/raft-member.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
 type Parts = Parameters<ReturnType<typeof createRaftMember>["keep"]>[0];
 
 /** Builds only the dependencies that a manager needs up to fetching its keys. */
 const portsOf = (learn: () => Promise<void>) =>
-  ({ keys: { learn }, log: { warn: () => undefined } }) as unknown as RaftMemberPorts;
+  ({ keys: { learn }, log: { warn: () => undefined } }) as unknown as RaftMemberDeps;
 
 test("a node that leaves while fetching keys ignores the resulting errors", async () => {
   let isCurrent = true;

@@ -11,7 +11,7 @@ import { noteToAll } from "../../../net/rpc/relayed.ts";
 import { type RpcHandlers, startRpcServer } from "../../../net/rpc/server.ts";
 import type { ServingOptions } from "../../../net/rpc/serving.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
-import { takeTurn } from "../../../net/rpc/write-scheduler.ts";
+import { requestWriteSlot } from "../../../net/rpc/write-scheduler.ts";
 import { failureOf, makeCluster, makeNode, until } from "../../net/rpc/identities.ts";
 
 /** More connections than may write concurrently. */
@@ -75,7 +75,7 @@ async function startManager(id: string, managers: Managers): Promise<TestManager
     serving: () => serving,
     admitManager: () => undefined,
     notLeader,
-    countAsHeard: (nodes) => heard.push(...nodes.map(({ peer }) => peer.nodeId ?? "")),
+    creditHeartbeats: (nodes) => heard.push(...nodes.map(({ peer }) => peer.nodeId ?? "")),
   });
   const open: RpcHandlers["session-open"] = async (_params, connection) => {
     if (managers.leaderId !== id) throw notLeader();
@@ -201,7 +201,7 @@ test("the leader receives a node's last message before the close, even while oth
   const [session] = leader.sessions;
   session?.connection.onNote("logs-end", () => heard.push("last word"));
   session?.connection.onClose(() => heard.push("end"));
-  for (let line = 0; line < FULL_LINES; line++) takeTurn(() => undefined);
+  for (let line = 0; line < FULL_LINES; line++) requestWriteSlot(() => undefined);
   node.note("logs-data", { stream: 1, data: Buffer.from("line") });
   node.note("logs-end", { stream: 1, taskCount: 1 });
   node.close();

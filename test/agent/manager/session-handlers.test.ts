@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { createLogger } from "../../../agent/host/logger.ts";
 import type { Callers } from "../../../agent/manager/callers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
-import { holdSessions } from "../../../agent/manager/session-handlers.ts";
+import { createNodeSessions } from "../../../agent/manager/session-handlers.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -22,7 +22,7 @@ async function open(
   const told = { managers: [ONE] };
   const ticks: number[] = [];
   let stored: NodeDescription | undefined;
-  const sessions = holdSessions({
+  const sessions = createNodeSessions({
     manager: {
       state: {
         request: async ({ description }: { description: NodeDescription }) => {
@@ -34,7 +34,7 @@ async function open(
       readLocal: () => 2,
     } as unknown as Manager,
     callers: {
-      mustLead: () => undefined,
+      requireLeader: () => undefined,
       idOf: () => "n1",
       node: async () => ({ id: "n1" }),
     } as unknown as Callers,

@@ -2,8 +2,8 @@
 import { createLogger } from "../../../agent/host/logger.ts";
 import { type ManagerRpc, managerRpc } from "../../../agent/manager/manager-handlers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
-import { createLifeCore, type Life } from "../../../agent/node/lifecycle/context.ts";
-import type { LocalParts } from "../../../agent/node/local/components.ts";
+import { createLifecycleCore, type Lifecycle } from "../../../agent/node/lifecycle/context.ts";
+import type { LocalComponents } from "../../../agent/node/local/components.ts";
 import { becomeMember } from "../../../agent/node/lifecycle/member.ts";
 import type { Identity, Member } from "../../../agent/node/lifecycle/state.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
@@ -32,14 +32,14 @@ export const tlsOf = (role: NodeRole) => ({
 });
 
 export type FakeLife = {
-  life: Life;
+  life: Lifecycle;
   /** The recorded calls, in order. */
   done: string[];
   /** The role that the managers put into the next certificate. */
   certified: { role: NodeRole };
   /** Names of the calls that fail the next time. */
   failing: Set<string>;
-  local: LocalParts;
+  local: LocalComponents;
   member(role: NodeRole): Member;
 };
 
@@ -70,12 +70,12 @@ export function fakeLife(): FakeLife {
     read: async (read) => read(rows),
     readLocal: (read) => read(rows),
     leaderLost: () => undefined,
-    aside: () => undefined,
+    withdrawalReason: () => undefined,
     setTls: () => undefined,
   } as Partial<Manager> as Manager;
-  const life: Life = {
-    ...createLifeCore({ log, random }),
-    ports: {
+  const life: Lifecycle = {
+    ...createLifecycleCore({ log, random }),
+    deps: {
       files: {
         saveIdentity: () => act("save identity"),
         saveCertificate: (_, role) => act(`save certificate of a ${role}`),
@@ -83,7 +83,7 @@ export function fakeLife(): FakeLife {
           act("remove manager's state");
           isRebuildPending = false;
         },
-        ceaseManaging: () => {
+        removeManagerData: () => {
           act("remove what only managers have");
           isRebuildPending = false;
         },
@@ -102,7 +102,7 @@ export function fakeLife(): FakeLife {
         role: certificatePem === "manager" ? "manager" : "worker",
         notAfterMs: Number.POSITIVE_INFINITY,
       }),
-      keepCertificate: ({ use }) => ({
+      createCertificateRenewer: ({ use }) => ({
         renew: async () => {
           use(tlsOf(certified.role), certified.role);
           return certified.role;
@@ -128,7 +128,7 @@ export function fakeLife(): FakeLife {
         };
       },
       serve: (): ManagerRpc => managerRpc({ manager, nodeId: "n1", log, random }),
-      startBeside: () => ({
+      startServices: () => ({
         handlers: {},
         logs: {
           open: () => ({ more: () => {}, grant: () => {}, close: () => {} }),
@@ -156,7 +156,7 @@ export function fakeLife(): FakeLife {
       if (error) act(`run jobs by a clock that is ${error.aheadMs} ms ahead`);
     },
     stop: async () => act("wipe"),
-  } as Partial<LocalParts> as LocalParts;
+  } as Partial<LocalComponents> as LocalComponents;
   return {
     life,
     done,

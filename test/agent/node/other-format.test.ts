@@ -33,7 +33,7 @@ test("the node reports why it cannot start, and changes no file", async () => {
     await node.start();
     const why = `Cannot use "${path}": it has format 2, but this shoal supports format 1. Start the version that wrote it. This node's containers keep running`;
     expect(node.api.localNode()).toMatchObject({ state: "error", error: why, isManager: false });
-    expect(node.missing()).toBe(why);
+    expect(node.notReadyReason()).toBe(why);
     const app = createApp(node.api);
     const call = async (method: string, url: string, body?: object) => {
       const answer = await app.request(url, {

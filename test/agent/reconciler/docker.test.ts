@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { ENGINE_API_TESTED } from "../../../agent/engine/api-version.ts";
 import type { ContainerBody } from "../../../agent/reconciler/container-spec.ts";
-import { isEngineAway } from "../../../agent/engine/errors.ts";
+import { isEngineUnavailable } from "../../../agent/engine/errors.ts";
 import { createDocker } from "../../../agent/reconciler/docker.ts";
 
 const SILENCE_MS = 1_000;
@@ -130,7 +130,7 @@ describe("pullImage()", () => {
     const error: unknown = await createDocker(socket)
       .pullImage("app:1", undefined)
       .catch((thrown: unknown) => thrown);
-    expect(isEngineAway(error)).toBe(false);
+    expect(isEngineUnavailable(error)).toBe(false);
     expect(String(error)).toContain(message);
   });
 });

@@ -1,6 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import type { Docker } from "../../../agent/reconciler/docker.ts";
-import { executeStep, type ExecutePorts, type Wanted } from "../../../agent/reconciler/execute.ts";
+import {
+  executeStep,
+  type ExecuteDeps,
+  type DesiredNodeState,
+} from "../../../agent/reconciler/execute.ts";
 import type { ObservedContainer } from "../../../agent/reconciler/observed.ts";
 import type { EngineStep } from "../../../agent/reconciler/task-step.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -37,7 +41,7 @@ function setUp(task: Task, failure?: Error) {
     },
   };
   let pulled = Promise.resolve();
-  const ports: ExecutePorts = {
+  const ports: ExecuteDeps = {
     // The mock has only the expected calls. Any other call throws.
     docker: docker as Docker,
     images: { ensure: () => pulled },
@@ -51,7 +55,7 @@ function setUp(task: Task, failure?: Error) {
       remove: () => void calls.push("remove files"),
     },
   };
-  const wanted: Wanted = {
+  const wanted: DesiredNodeState = {
     settings: aSettings(),
     tasks: new Map([[task.id, task]]),
     networks: new Map([alpha, beta].map((network) => [network.id, network])),

@@ -103,7 +103,7 @@ function follow(task: Task, opensAtMs: number, durationMs: number) {
   while (nowMs < START_MS + durationMs) {
     const tasks = new Map([["t1", task]]);
     const containers = new Map([["t1", aContainer({ startedAtMs: START_MS })]]);
-    const looked = watch.look(containers, tasks, new Map([["t1", record]]), nowMs);
+    const looked = watch.poll(containers, tasks, new Map([["t1", record]]), nowMs);
     const container = looked.containers.get("t1");
     const { step, wakeAtMs } = stepTask("t1", {
       task,

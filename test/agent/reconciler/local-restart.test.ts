@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { startAgain } from "../../../agent/reconciler/local-restart.ts";
+import { planLocalRestart } from "../../../agent/reconciler/local-restart.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
@@ -8,7 +8,7 @@ const DAY_MS = 24 * HOUR_MS;
 /** 02:00 UTC. */
 const MADE_MS = Date.parse("2026-05-04T02:00:00Z");
 
-describe("startAgain()", () => {
+describe("planLocalRestart()", () => {
   const job = aTask("job", {
     jobIteration: 1,
     desiredState: "complete",
@@ -35,10 +35,10 @@ describe("startAgain()", () => {
   ])("a cron job runs on schedule on a host whose clock is %s", (_, aheadMs) => {
     const record = over({ overAtMs: MADE_MS + 5_000 });
     const dueMs = MADE_MS + HOUR_MS;
-    expect(startAgain(job, record, at(MADE_MS + 10_000, aheadMs))).toEqual({
+    expect(planLocalRestart(job, record, at(MADE_MS + 10_000, aheadMs))).toEqual({
       atMs: dueMs + aheadMs,
     });
-    const begun = startAgain(job, record, at(dueMs, aheadMs));
+    const begun = planLocalRestart(job, record, at(dueMs, aheadMs));
     expect(begun).toMatchObject({
       record: {
         again: { runAtMs: dueMs },
@@ -55,9 +55,9 @@ describe("startAgain()", () => {
     const web = { ...base, spec: { ...base.spec, RestartPolicy: policy } };
     const failed = { status: { state: "failed", atMs: MADE_MS, message: "started" } } as const;
     const now = at(MADE_MS, 0);
-    expect(startAgain(web, failed, now)).toEqual({ atMs: MADE_MS + 60_000 });
+    expect(planLocalRestart(web, failed, now)).toEqual({ atMs: MADE_MS + 60_000 });
     const withHost = { ...failed, hasEndedWithHost: true } as const;
-    const again = startAgain(web, withHost, now);
+    const again = planLocalRestart(web, withHost, now);
     expect(again).toMatchObject({
       record: {
         again: { startsMs: [] },
@@ -67,10 +67,10 @@ describe("startAgain()", () => {
     expect(again).not.toHaveProperty("record.hasEndedWithHost");
     // After a reboot the exit code is ignored, except for a job.
     const done = { ...withHost, status: { ...failed.status, state: "complete" } } as const;
-    expect(startAgain(web, done, now)).toHaveProperty("record");
-    expect(startAgain({ ...web, jobIteration: 1 }, done, now)).toBeUndefined();
+    expect(planLocalRestart(web, done, now)).toHaveProperty("record");
+    expect(planLocalRestart({ ...web, jobIteration: 1 }, done, now)).toBeUndefined();
     const never = { ...web, spec: { ...web.spec, RestartPolicy: { Condition: "none" } } } as const;
-    expect(startAgain(never, withHost, now)).toBeUndefined();
+    expect(planLocalRestart(never, withHost, now)).toBeUndefined();
   });
 
   test("a task that the managers have started to withdraw is not restarted", () => {
@@ -79,16 +79,16 @@ describe("startAgain()", () => {
       status: { state: "failed", atMs: MADE_MS, message: "started" },
       hasEndedWithHost: true,
     } as const;
-    expect(startAgain(web, record, at(MADE_MS, 0))).toHaveProperty("record");
+    expect(planLocalRestart(web, record, at(MADE_MS, 0))).toHaveProperty("record");
     // Its slot and addresses may belong to another task by now.
-    expect(startAgain({ ...web, isLeaving: true }, record, at(MADE_MS, 0))).toBeUndefined();
+    expect(planLocalRestart({ ...web, isLeaving: true }, record, at(MADE_MS, 0))).toBeUndefined();
   });
 
   test("a last run in the future, after the clock was set back, counts as now", () => {
     const record = over({ overAtMs: MADE_MS + 800 * DAY_MS });
-    const again = startAgain(job, record, at(MADE_MS, 0));
+    const again = planLocalRestart(job, record, at(MADE_MS, 0));
     expect(again).toEqual({ record: { ...record, overAtMs: MADE_MS } });
     const { record: next } = again as { record: TaskRecord };
-    expect(startAgain(job, next, at(MADE_MS, 0))).toEqual({ atMs: MADE_MS + HOUR_MS });
+    expect(planLocalRestart(job, next, at(MADE_MS, 0))).toEqual({ atMs: MADE_MS + HOUR_MS });
   });
 });

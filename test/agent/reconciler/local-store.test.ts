@@ -3,7 +3,7 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { openJournal } from "../../../agent/reconciler/local-store.ts";
+import { openLocalStore } from "../../../agent/reconciler/local-store.ts";
 import { smallDisk } from "../../fixtures/small-disk.ts";
 import { until } from "../../net/rpc/identities.ts";
 import { aTask, items } from "./wanted.ts";
@@ -19,7 +19,7 @@ const record = { status: { state: "running", atMs: 1, message: "started" } } as 
 describe("node.db", () => {
   test("keeps assignments and records across a reopen, readable only by root", () => {
     const [a, b] = [items.task(aTask("a")), items.task(aTask("b"))];
-    const journal = openJournal(dir);
+    const journal = openLocalStore(dir);
     expect(journal.hasCompleteSet()).toBe(false);
     journal.putAssignments({ isComplete: true, put: [a, b], removed: [] });
     journal.putAssignments({ isComplete: false, put: [], removed: [a.key] });
@@ -28,7 +28,7 @@ describe("node.db", () => {
       expect(statSync(join(dir, file)).mode & 0o777).toBe(0o600);
     }
     journal.close();
-    const reopened = openJournal(dir);
+    const reopened = openLocalStore(dir);
     expect(reopened.hasCompleteSet()).toBe(true);
     expect(reopened.assignments()).toEqual([b]);
     expect(reopened.records()).toEqual(new Map([["b", record]]));
@@ -39,7 +39,7 @@ describe("node.db", () => {
   });
 
   test("a complete set replaces the stored assignments", () => {
-    const journal = openJournal(dir);
+    const journal = openLocalStore(dir);
     journal.putAssignments({ isComplete: false, put: [items.task(aTask("a"))], removed: [] });
     expect(journal.hasCompleteSet()).toBe(false);
     const b = items.task(aTask("b"));
@@ -50,7 +50,7 @@ describe("node.db", () => {
 
   test("a corrupt file is moved aside, and no complete set is assumed", () => {
     writeFileSync(join(dir, "node.db"), "this is no database, but long enough to be read as one");
-    const journal = openJournal(dir);
+    const journal = openLocalStore(dir);
     expect(journal.hasCompleteSet()).toBe(false);
     expect(existsSync(join(dir, "node.db.broken"))).toBe(true);
     journal.close();
@@ -70,7 +70,7 @@ describe("node.db", () => {
     db.run("INSERT INTO record VALUES (?, ?)", ["a", JSON.stringify(record)]);
     db.run("INSERT INTO meta VALUES ('complete', '1')");
     db.close();
-    const journal = openJournal(dir);
+    const journal = openLocalStore(dir);
     expect(journal.assignments()).toEqual([task]);
     expect(journal.records()).toEqual(new Map([["a", record]]));
     expect(journal.hasCompleteSet()).toBe(true);
@@ -79,14 +79,14 @@ describe("node.db", () => {
     const later = new Database(join(dir, "node.db"));
     later.run("PRAGMA user_version = 9");
     later.close();
-    expect(() => openJournal(dir)).toThrow(
+    expect(() => openLocalStore(dir)).toThrow(
       /format is version 9, but this version of shoal reads 0 to 1/,
     );
   });
 });
 
 test("a locked node.db continues in memory and is then replaced by a new file", async () => {
-  const journal = openJournal(dir);
+  const journal = openLocalStore(dir);
   const other = new Database(join(dir, "node.db"));
   try {
     other.run("BEGIN IMMEDIATE");
@@ -97,7 +97,7 @@ test("a locked node.db continues in memory and is then replaced by a new file", 
   }
   await until("a new file", () => existsSync(join(dir, "node.db")));
   journal.close();
-  const reopened = openJournal(dir);
+  const reopened = openLocalStore(dir);
   expect([...reopened.records().keys()]).toEqual(["a"]);
   reopened.close();
 });
@@ -106,7 +106,7 @@ describe.skipIf(process.getuid?.() !== 0)("node.db on a full disk", () => {
   test("continues in memory, and recreates the file when space is available", async () => {
     const disk = smallDisk(1024 * 1024);
     try {
-      const journal = openJournal(disk.dir);
+      const journal = openLocalStore(disk.dir);
       journal.putAssignments({ isComplete: true, put: [items.task(aTask("a"))], removed: [] });
       disk.fill();
       const big = { status: { ...record.status, message: "x".repeat(100_000) } };
@@ -121,7 +121,7 @@ describe.skipIf(process.getuid?.() !== 0)("node.db on a full disk", () => {
         await Bun.sleep(20);
       }
       journal.close();
-      const reopened = openJournal(disk.dir);
+      const reopened = openLocalStore(disk.dir);
       expect(reopened.hasCompleteSet()).toBe(true);
       expect(reopened.assignments()).toEqual([b]);
       expect([...reopened.records().keys()]).toEqual(["a", "b", "c"]);

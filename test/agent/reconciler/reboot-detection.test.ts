@@ -2,7 +2,10 @@ import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createHostEnds, isFirstSinceBoot } from "../../../agent/reconciler/reboot-detection.ts";
+import {
+  createRebootDetector,
+  isFirstSinceBoot,
+} from "../../../agent/reconciler/reboot-detection.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { TaskState } from "../../../core/objects/task.ts";
 import { aContainer } from "./wanted.ts";
@@ -21,7 +24,7 @@ test("tasks that were alive before a reboot and have exited are marked as stoppe
   const all = new Map<string, TaskRecord>(
     Object.entries(states).map(([id, state]) => [id, { status: { state, atMs: 1, message: "" } }]),
   );
-  const look = createHostEnds({ all, put: (id, record) => void all.set(id, record) });
+  const look = createRebootDetector({ all, put: (id, record) => void all.set(id, record) });
   const ended = () => [...all].filter(([, one]) => one.hasEndedWithHost).map(([id]) => id);
   const exited = (taskId: string) => [taskId, aContainer({ taskId, state: "exited" })] as const;
   look(new Map([exited("ran"), exited("dead")]));

@@ -9,12 +9,12 @@ import type { RestartPolicy, Task, TaskStatus } from "../../../core/objects/task
 import { taskName } from "../../../core/objects/task.ts";
 import { createDocker } from "../../../agent/reconciler/docker.ts";
 import { createImages } from "../../../agent/reconciler/image.ts";
-import { openJournal } from "../../../agent/reconciler/local-store.ts";
+import { openLocalStore } from "../../../agent/reconciler/local-store.ts";
 import { createLivenessProbes } from "../../../agent/reconciler/liveness-probes.ts";
 import { createDockerNetworks } from "../../../agent/reconciler/networks.ts";
 import { readOpenPorts } from "../../../agent/reconciler/open-ports.ts";
 import type {
-  ReconcilerAnswer,
+  ReconcilerResponse,
   ReconcilerInput,
   ReconcilerOutput,
 } from "../../../agent/reconciler/protocol.ts";
@@ -612,7 +612,7 @@ describe.skipIf(reason !== undefined)("reconciler", () => {
 
   test("the worker thread implements the protocol", async () => {
     const worker = new Worker(new URL("../../../agent/reconciler-worker.ts", import.meta.url));
-    const client = workerClient<ReconcilerInput, ReconcilerAnswer, ReconcilerOutput>(
+    const client = workerClient<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
       worker,
       "reconciler",
     );
@@ -654,7 +654,7 @@ function startNode(
   const real = createDocker(engine.socket);
   const docker = { ...real, info: async () => ({ ...(await real.info()), name: host.name }) };
   const descriptions: NodeDescription[] = [];
-  const journal = openJournal(join(engine.dir, "node"));
+  const journal = openLocalStore(join(engine.dir, "node"));
   const reported: { taskId: string; status: TaskStatus }[] = [];
   const last = new Map([...journal.records()].map(([id, record]) => [id, record.status]));
   let networkIds: string[] = [];

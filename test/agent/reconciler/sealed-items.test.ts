@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { openJournal } from "../../../agent/reconciler/local-store.ts";
+import { openLocalStore } from "../../../agent/reconciler/local-store.ts";
 import { aSecret, aTask, items } from "./wanted.ts";
 
 let dir = "";
@@ -17,7 +17,7 @@ const put = [secret, task, items.config(aSecret("c1", "conf", "public"))];
 
 test("node.db stores secrets and credentials encrypted, and decrypts them", () => {
   const keyPath = join(dir, "apart", "journal.key");
-  const journal = openJournal(join(dir, "node"), keyPath);
+  const journal = openLocalStore(join(dir, "node"), keyPath);
   journal.putAssignments({ isComplete: true, put, removed: [] });
   for (const name of readdirSync(join(dir, "node"))) {
     const bytes = readFileSync(join(dir, "node", name));
@@ -27,7 +27,7 @@ test("node.db stores secrets and credentials encrypted, and decrypts them", () =
   }
   expect(statSync(keyPath).mode & 0o777).toBe(0o600);
   journal.close();
-  const again = openJournal(join(dir, "node"), keyPath);
+  const again = openLocalStore(join(dir, "node"), keyPath);
   expect(again.assignments().toSorted((a, b) => (a.key < b.key ? -1 : 1))).toEqual(
     put.toSorted((a, b) => (a.key < b.key ? -1 : 1)),
   );
@@ -36,11 +36,11 @@ test("node.db stores secrets and credentials encrypted, and decrypts them", () =
 
 test("without its key, node.db is moved aside and no complete set is assumed", () => {
   const keyPath = join(dir, "journal.key");
-  const journal = openJournal(dir, keyPath);
+  const journal = openLocalStore(dir, keyPath);
   journal.putAssignments({ isComplete: true, put, removed: [] });
   journal.close();
   rmSync(keyPath);
-  const again = openJournal(dir, keyPath);
+  const again = openLocalStore(dir, keyPath);
   expect(again.hasCompleteSet()).toBe(false);
   expect(again.assignments()).toEqual([]);
   expect(existsSync(join(dir, "node.db.broken"))).toBe(true);

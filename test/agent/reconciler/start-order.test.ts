@@ -3,7 +3,7 @@ import {
   AWAITED_MS,
   awaitedServices,
   heldUntilMs,
-  type TaskElsewhere,
+  type RemoteTask,
 } from "../../../agent/reconciler/start-order.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { Task, TaskState } from "../../../core/objects/task.ts";
@@ -18,7 +18,7 @@ function isHeld(needs: string, here: readonly TaskState[], there?: readonly bool
   const db = here.map((_, n) => aTask(`db${n}`, { serviceName: "db", slot: n }));
   const tasks = new Map<string, Task>([shop(needs), ...db].map((task) => [task.id, task]));
   const records = new Map(here.map((state, n) => [`db${n}`, record(state)]));
-  const elsewhere = there?.map((isServing): TaskElsewhere => ({ serviceName: "db", isServing }));
+  const elsewhere = there?.map((isServing): RemoteTask => ({ serviceName: "db", isServing }));
   const untilMs = heldUntilMs(shop(needs), { tasks, records, elsewhere, aloneFromMs: 5_000 });
   if (untilMs !== undefined) expect(untilMs).toBe(5_000 + AWAITED_MS);
   return untilMs !== undefined;

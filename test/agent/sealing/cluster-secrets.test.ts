@@ -7,7 +7,7 @@ import {
   openTokens,
   openUnlockKey,
   sealedParts,
-  sealFounding,
+  sealInitialProposal,
   sealRotation,
   sealTokens,
   sealUnlockKey,
@@ -83,7 +83,7 @@ describe("plaintext secrets in the cluster object", () => {
       mode: "all" as const,
       actions: [create("cluster", object)],
     };
-    const sealed = JSON.stringify(sealFounding(vault, proposal));
+    const sealed = JSON.stringify(sealInitialProposal(vault, proposal));
     expect(sealed).toContain("sealed:");
     expect(sealed).not.toContain(`"${object.rootCa.keyPem}"`);
   });

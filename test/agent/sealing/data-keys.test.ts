@@ -3,10 +3,14 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import * as fc from "fast-check";
-import { openSigningCa, openTokens, sealFounding } from "../../../agent/sealing/cluster-secrets.ts";
+import {
+  openSigningCa,
+  openTokens,
+  sealInitialProposal,
+} from "../../../agent/sealing/cluster-secrets.ts";
 import {
   planActivation,
-  planPossession,
+  planKeyAcknowledgement,
   planReseal,
   planRotation,
   vaultStatus,
@@ -62,7 +66,8 @@ function cluster() {
   for (const name of [1, 2] as const) vaultOf(name).learn(vaultOf(0).keys());
   const founding = { id: "p", atMs: 0, mode: "all" as const, actions: [] };
   apply(
-    sealFounding(vaultOf(0), { ...founding, actions: [create("cluster", clusterDraft())] }).actions,
+    sealInitialProposal(vaultOf(0), { ...founding, actions: [create("cluster", clusterDraft())] })
+      .actions,
   );
   apply(
     MANAGERS.map((name) =>
@@ -78,12 +83,12 @@ function cluster() {
       apply(planRotation(rows.cluster()!, vaultOf(name).prepare(++count)));
     },
     learn: (name: Name) => {
-      if (!vaultOf(name).isWanting()) return;
+      if (!vaultOf(name).isMissingKeys()) return;
       for (const other of MANAGERS) {
         if (isUp[other]) vaultOf(name).learn(vaultOf(other).keys());
       }
     },
-    say: (name: Name) => apply(planPossession(rows, vaultOf(name), `m${name}`)),
+    say: (name: Name) => apply(planKeyAcknowledgement(rows, vaultOf(name), `m${name}`)),
     activate: () => apply(planActivation(rows)),
     reseal: (name: Name) => apply(planReseal(rows, vaultOf(name), () => {}, 2)),
     makeSecret: (name: Name) => {
@@ -144,8 +149,8 @@ test("after any interruptions, managers with the keys can decrypt everything and
         if (what === "stop" && isUp.filter(Boolean).length < 3) continue;
         if (what !== "start" && !isUp[who]) continue;
         if (what === "start" && isUp[who]) continue;
-        if (what === "makeSecret" && vaultOf(who).isWanting()) continue;
-        if (what === "reseal" && vaultOf(who).isWanting()) continue;
+        if (what === "makeSecret" && vaultOf(who).isMissingKeys()) continue;
+        if (what === "reseal" && vaultOf(who).isMissingKeys()) continue;
         steps[what](who);
         follow();
         const sealing = rows.cluster()?.dataKeys?.sealingId;
@@ -189,7 +194,7 @@ test("the next key is not used until a majority, and every manager that is up, h
   follow();
   const nextId = rows.cluster()!.dataKeys!.nextId!;
   expect(nextId).not.toBe(before);
-  expect([vaultOf(0).isWanting(), vaultOf(1).isWanting()]).toEqual([false, true]);
+  expect([vaultOf(0).isMissingKeys(), vaultOf(1).isMissingKeys()]).toEqual([false, true]);
   expect(vaultOf(0).seal("a", new Uint8Array(1))).toStartWith(`${before}.`);
   steps.say(0);
   steps.activate();

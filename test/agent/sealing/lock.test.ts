@@ -32,9 +32,9 @@ await mock.module("node:fs", () => ({
     real.rmSync(path, options);
   },
 }));
-const { keepLock, openLock } = await import("../../../agent/sealing/lock.ts");
+const { startLockController, openLock } = await import("../../../agent/sealing/lock.ts");
 const { openVault } = await import("../../../agent/sealing/vault.ts");
-const { ceaseManaging } = await import("../../../agent/node/lifecycle/demote.ts");
+const { removeManagerData } = await import("../../../agent/node/lifecycle/demote.ts");
 const { loadStorageKey } = await import("../../../agent/sealing/storage-key.ts");
 const { sealUnlockKey } = await import("../../../agent/sealing/cluster-secrets.ts");
 const { makeUnlockKey, parseUnlockKey } = await import("../../../agent/sealing/unlock-key.ts");
@@ -244,7 +244,7 @@ describe("a crash at any point", () => {
     fs.mkdirSync(join(dir, "raft"));
     fs.writeFileSync(join(dir, "raft/raft.db"), "the log");
     const secrets = ["raft", "pki/data-keys.json", "pki/storage-key", "pki/lock.json"];
-    const demote = (of: string) => ceaseManaging(of, start(of, K1));
+    const demote = (of: string) => removeManagerData(of, start(of, K1));
     const seen = crashEverywhere(
       demote,
       (of) => {
@@ -302,7 +302,7 @@ describe("failures", () => {
   });
 });
 
-describe("keepLock()", () => {
+describe("startLockController()", () => {
   const noLog = { info: () => undefined, warn: () => undefined } as unknown as Logger;
   const clusterWith = (unlockKey: string | undefined): Cluster =>
     ({
@@ -327,7 +327,7 @@ describe("keepLock()", () => {
     const [one, two] = [makeUnlockKey(), makeUnlockKey()];
     let cluster: Cluster | undefined;
     let failures = 1;
-    const keeper = keepLock({
+    const keeper = startLockController({
       lock,
       vault,
       manager: {
@@ -364,7 +364,7 @@ describe("keepLock()", () => {
     const now = clusterWith(sealUnlockKey(vault, key));
     let local: Cluster | undefined;
     let reads = 0;
-    const keeper = keepLock({
+    const keeper = startLockController({
       lock,
       vault,
       manager: {

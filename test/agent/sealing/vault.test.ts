@@ -56,7 +56,7 @@ test("decryption needs the right key and context, and fails for modified data", 
 test("data keys are stored in their own file, survive a restart and are deleted at demotion", () => {
   const dir = tempDir();
   const vault = openVault(dir);
-  expect(vault.isWanting()).toBe(true);
+  expect(vault.isMissingKeys()).toBe(true);
   expect(codeOf(() => vault.seal("a", new Uint8Array(1)))).toBe("unavailable");
   vault.make(1);
   const sealed = vault.seal("a", new Uint8Array([7]));
@@ -74,13 +74,13 @@ test("a manager learns other managers' keys, keeps its own and encrypts with the
   older.make(1);
   newer.make(2);
   const sealed = newer.seal("a", new Uint8Array([7]));
-  expect(older.isWanting()).toBe(false);
+  expect(older.isMissingKeys()).toBe(false);
   expect(codeOf(() => older.open("a", sealed))).toBe("unavailable");
-  expect(older.isWanting()).toBe(true);
+  expect(older.isMissingKeys()).toBe(true);
   expect(older.learn(newer.keys())).toBe(true);
   expect(older.learn(newer.keys())).toBe(false);
   expect(older.learn([{ id: "short", createdAtMs: 9, key: "AA==" }])).toBe(false);
-  expect(older.isWanting()).toBe(false);
+  expect(older.isMissingKeys()).toBe(false);
   expect([...older.open("a", sealed)]).toEqual([7]);
   const ownId = newer.keys()[0]?.id ?? "";
   expect(older.seal("a", new Uint8Array(1)).startsWith(`${ownId}.`)).toBe(true);

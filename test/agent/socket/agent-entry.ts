@@ -1,6 +1,6 @@
 /** A minimal agent that only serves its socket, as a process that tests can kill. Arguments: SOCKET ENGINE. */
 import { dirname, join } from "node:path";
-import { startFront } from "../../../agent/api/proxy/listener.ts";
+import { startApiProxy } from "../../../agent/api/proxy/listener.ts";
 import { createLogger } from "../../../agent/host/logger.ts";
 import { outliveAgent } from "../../../agent/socket/held-socket.ts";
 
@@ -15,7 +15,7 @@ async function serve(socketPath: string): Promise<void> {
     .delete()
     .catch(() => undefined);
   Bun.serve({ unix: innerSocketPath, fetch: () => new Response("cluster") });
-  const front = await startFront({ socketPath, innerSocketPath, engineSocket });
+  const front = await startApiProxy({ socketPath, innerSocketPath, engineSocket });
   const held = outliveAgent(
     { path: socketPath, fd: front.fd ?? -1, engine: engineSocket },
     createLogger("warn"),

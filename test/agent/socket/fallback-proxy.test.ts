@@ -4,7 +4,7 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseRequestHead } from "../../../net/http/framing.ts";
-import { createStandIn } from "../../../agent/socket/fallback-proxy.ts";
+import { createFallbackProxy } from "../../../agent/socket/fallback-proxy.ts";
 
 let dir = "";
 let agentSocket = "";
@@ -38,7 +38,7 @@ const SHORT = { clusterMs: 200, mergedMs: 1 };
 const REFUSAL = { status: 503, message: expect.stringContaining("systemctl status shoal") };
 
 test("without an agent, the engine serves its own routes but never cluster routes", async () => {
-  const { choose } = createStandIn(agentSocket, SHORT);
+  const { choose } = createFallbackProxy(agentSocket, SHORT);
   const client = new net.Socket();
   expect(await choose(request("GET /_ping"), client)).toBe("engine");
   expect(await choose(request("POST /containers/x/start"), client)).toBe("engine");
@@ -50,7 +50,7 @@ test("without an agent, the engine serves its own routes but never cluster route
 });
 
 test("requests wait for the agent, and engine-only event streams close when it returns", async () => {
-  const { choose, look } = createStandIn(agentSocket, { clusterMs: 60_000, mergedMs: 1 });
+  const { choose, look } = createFallbackProxy(agentSocket, { clusterMs: 60_000, mergedMs: 1 });
   const watcher = new net.Socket();
   expect(await choose(request("GET /events"), watcher)).toBe("engine");
   const waiting = choose(request("GET /services"), new net.Socket());
@@ -63,7 +63,10 @@ test("requests wait for the agent, and engine-only event streams close when it r
 });
 
 test("container lists go to the agent while it runs, and never wait for it", async () => {
-  const { choose } = createStandIn(agentSocket, { clusterMs: 3_600_000, mergedMs: 3_600_000 });
+  const { choose } = createFallbackProxy(agentSocket, {
+    clusterMs: 3_600_000,
+    mergedMs: 3_600_000,
+  });
   const lines = ["GET /containers/json", "GET /v1.41/containers/x/json"];
   for (const line of lines) expect(await choose(request(line), new net.Socket())).toBe("engine");
   await startAgent();
@@ -72,7 +75,7 @@ test("container lists go to the agent while it runs, and never wait for it", asy
 
 test("a request for a container that this engine lacks goes to the agent", async () => {
   await startAgent();
-  const { choose } = createStandIn(agentSocket, SHORT, async ({ ref }) => ref === "here");
+  const { choose } = createFallbackProxy(agentSocket, SHORT, async ({ ref }) => ref === "here");
   const client = new net.Socket();
   expect(await choose(request("POST /containers/here/exec"), client)).toBe("engine");
   expect(await choose(request("POST /containers/web.2/exec"), client)).toBe("inner");
@@ -81,7 +84,7 @@ test("a request for a container that this engine lacks goes to the agent", async
 
 test("the agent's own requests go to the engine", async () => {
   await startAgent();
-  const { choose } = createStandIn(agentSocket, SHORT);
+  const { choose } = createFallbackProxy(agentSocket, SHORT);
   // This connection's peer process is the agent, as it would be if the agent were the client.
   const client = net.connect(agentSocket);
   await new Promise((resolve) => client.once("connect", resolve));

@@ -8,12 +8,12 @@ import {
   aService,
   aState,
   aTask,
-  type ServiceWish,
+  type ServiceOptions,
   START_MS,
 } from "../../fixtures/cluster.ts";
 
 const META = { version: 1, createdAtMs: START_MS, updatedAtMs: START_MS };
-const inStack = (name: string, wish: ServiceWish) =>
+const inStack = (name: string, wish: ServiceOptions) =>
   aService(name, { ...wish, labels: { [STACK_LABEL]: "s" } });
 
 function statusOf(services: Service[], tasks: Task[]) {

@@ -47,7 +47,7 @@ async function serve(
     port: 0,
     tls: options.tls ?? manager,
     handlers: { "line-open": async () => ({}) },
-    onLine: streams.accept,
+    onStream: streams.accept,
   });
   cleanups.push(() => server.close());
   addr = `127.0.0.1:${server.port}`;

@@ -13,7 +13,7 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { triedPath } from "../../../agent/upgrade/binary.ts";
+import { trialBinaryPath } from "../../../agent/upgrade/binary.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { findTrial, readTrial, type TrialFiles } from "../../../agent/upgrade/trial.ts";
 
@@ -25,7 +25,7 @@ let tried = "";
 beforeEach(() => {
   const root = mkdtempSync(join(tmpdir(), "shoal-trial-"));
   files = { dir: join(root, "upgrade"), program: join(root, "shoal") };
-  tried = triedPath(files.program, SHA256);
+  tried = trialBinaryPath(files.program, SHA256);
   writeFileSync(files.program, "old", { mode: 0o755 });
 });
 afterEach(() => rmSync(join(files.dir, ".."), { recursive: true }));

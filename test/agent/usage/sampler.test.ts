@@ -10,7 +10,7 @@ import {
   hostCounters,
   spaceOf,
 } from "../../../agent/usage/host-counters.ts";
-import { PAST_MS } from "../../../agent/usage/history.ts";
+import { HISTORY_MS } from "../../../agent/usage/history.ts";
 import { type Sampler, startSampler } from "../../../agent/usage/sampler.ts";
 
 const HOUR_MS = 3_600_000;
@@ -21,7 +21,7 @@ let containers: Map<string, Counters>;
 let samplers: Sampler[];
 beforeEach(() => {
   dir = mkdtempSync(join(tmpdir(), "shoal-use-"));
-  nowMs = 1_000 * PAST_MS + HOUR_MS;
+  nowMs = 1_000 * HISTORY_MS + HOUR_MS;
   host = { cpuSeconds: 100, memoryBytes: 4_000 };
   containers = new Map();
   samplers = [];

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { chooseNodePlace, chooseNodePlaces } from "../../../core/allocator/node-index.ts";
+import { chooseMeshIdentity, chooseMeshIdentities } from "../../../core/allocator/node-index.ts";
 import {
   MARKED_INDEX_MAX,
   NODE_LEFT_MESSAGE,
@@ -13,9 +13,9 @@ const node = (id: string, index: number, over: { meshAddress?: string; ageMs?: n
   ...(over.meshAddress ? { meshAddress: over.meshAddress } : {}),
 });
 
-describe("chooseNodePlaces()", () => {
+describe("chooseMeshIdentities()", () => {
   const indexOf = (nodes: ReturnType<typeof node>[]) =>
-    chooseNodePlace(aState({ nodes }).view).index;
+    chooseMeshIdentity(aState({ nodes }).view).index;
 
   test("starts at 1, continues after the newest node's index and wraps around", () => {
     expect(indexOf([])).toBe(1);
@@ -26,16 +26,16 @@ describe("chooseNodePlaces()", () => {
   test("allocates several indexes at once, up to the number available, and reports when none is left", () => {
     const cluster = aCluster({ meshPool: "10.255.0.0/29" });
     const nodes = [3, 5].map((at) => node(`n${at}`, at, { meshAddress: `10.255.0.${at}` }));
-    expect(chooseNodePlaces(aState({ cluster, nodes }).view, 3)).toEqual([
+    expect(chooseMeshIdentities(aState({ cluster, nodes }).view, 3)).toEqual([
       { index: 6, meshAddress: "10.255.0.6" },
       { index: 7, meshAddress: "10.255.0.1" },
       { index: 8, meshAddress: "10.255.0.2" },
     ]);
-    expect(chooseNodePlaces(aState({ cluster, nodes }).view, 9)).toHaveLength(4);
+    expect(chooseMeshIdentities(aState({ cluster, nodes }).view, 9)).toHaveLength(4);
     const all = [1, 2, 3, 4, 5, 6].map((at) =>
       node(`n${at}`, at, { meshAddress: `10.255.0.${at}` }),
     );
-    expect(() => chooseNodePlaces(aState({ cluster, nodes: all }).view, 2)).toThrow(
+    expect(() => chooseMeshIdentities(aState({ cluster, nodes: all }).view, 2)).toThrow(
       "all addresses of the mesh pool 10.255.0.0/29 are in use by 6 nodes",
     );
   });
@@ -48,7 +48,7 @@ describe("chooseNodePlaces()", () => {
     if (!first) throw new Error("no nodes");
     const full: NodeObject[] = [first, ...others];
     const indexes = (nodes: NodeObject[], count: number, level = 2) =>
-      chooseNodePlaces(aState({ cluster: aCluster({ level }), nodes }).view, count).map(
+      chooseMeshIdentities(aState({ cluster: aCluster({ level }), nodes }).view, count).map(
         ({ index }) => index,
       );
     const beyond = (index: number): NodeObject => ({
@@ -61,7 +61,7 @@ describe("chooseNodePlaces()", () => {
       expect(indexes([...full, beyond(4_096), beyond(4_099)], 2)).toEqual([4_100, 4_101]);
       expect(indexes([...others, beyond(4_096)], 3)).toEqual([1, 4_097, 4_098]);
       expect(indexes([...full, beyond(65_535)], 1)).toEqual([4_096]);
-      const [place] = chooseNodePlaces(
+      const [place] = chooseMeshIdentities(
         aState({ cluster: aCluster({ level: 2 }), nodes: full }).view,
         1,
       );

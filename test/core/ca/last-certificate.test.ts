@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isLast, isSuccessor } from "../../../core/ca/last-certificate.ts";
+import { isLatestCertificate, isSuccessor } from "../../../core/ca/last-certificate.ts";
 
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
@@ -17,9 +17,12 @@ test.each([
 });
 
 test("an expired certificate is renewed only if it is the known one or a later one", () => {
-  expect(isLast(known, known)).toBe(true);
-  expect(isLast(known, { key: "k3", atMs: known.atMs + 1 })).toBe(true);
-  expect(isLast(known, { key: "k3", atMs: known.atMs - 60 * MINUTE_MS })).toBe(true);
-  expect(isLast(known, { key: "k1", atMs: known.atMs - DAY_MS })).toBe(false);
-  expect([isSuccessor(undefined, known), isLast(undefined, known)]).toEqual([true, true]);
+  expect(isLatestCertificate(known, known)).toBe(true);
+  expect(isLatestCertificate(known, { key: "k3", atMs: known.atMs + 1 })).toBe(true);
+  expect(isLatestCertificate(known, { key: "k3", atMs: known.atMs - 60 * MINUTE_MS })).toBe(true);
+  expect(isLatestCertificate(known, { key: "k1", atMs: known.atMs - DAY_MS })).toBe(false);
+  expect([isSuccessor(undefined, known), isLatestCertificate(undefined, known)]).toEqual([
+    true,
+    true,
+  ]);
 });

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { createHeldSet } from "../../../agent/node/session/assignment-cache.ts";
+import { createAssignmentCache } from "../../../agent/node/session/assignment-cache.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import {
   applyAssignments,
@@ -14,7 +14,7 @@ import {
   dispatchRound,
   dropReceiver,
 } from "../../../core/dispatcher/dispatch.ts";
-import { createRecent } from "../../../core/dispatcher/recent.ts";
+import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import { isHeld } from "../../../core/dispatcher/withdrawal.ts";
 import { packUpdate, unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
@@ -37,7 +37,7 @@ import { proposals } from "../store/random-actions.ts";
 function simulatedNode(nodeId: string, isOld: boolean) {
   let items = new Map<string, AssignmentItem>();
   let generation = 0;
-  let holding = createHeldSet();
+  let holding = createAssignmentCache();
   const give = (message: AssignmentsMessage) => {
     expect(message.generation).toBe(generation);
     items = applyAssignments(items, message);
@@ -47,7 +47,7 @@ function simulatedNode(nodeId: string, isOld: boolean) {
     open: (dispatch: Dispatch) => {
       dropReceiver(dispatch, nodeId);
       generation = 0;
-      if (isOld) holding = createHeldSet();
+      if (isOld) holding = createAssignmentCache();
       const { held = { mark: "", payloads: [] } } = holding.begin();
       addReceiver(dispatch, nodeId, { nodeId, held: isOld ? undefined : held });
     },
@@ -81,8 +81,12 @@ describe("dispatchRound()", () => {
         (list, perRound, chances) => {
           const rows = createMemoryRows();
           // All managers apply the same entries but remember different amounts of history.
-          const memories = [createRecent(), createRecent(5, 3), createRecent(0, 0)];
-          let recent = createRecent();
+          const memories = [
+            createRecentChanges(),
+            createRecentChanges(5, 3),
+            createRecentChanges(0, 0),
+          ];
+          let recent = createRecentChanges();
           let dispatch = createDispatch(rows, recent, 0);
           const nodes = new Map<string, ReturnType<typeof simulatedNode>>();
           let changes: Change[] = [];
@@ -149,7 +153,7 @@ describe("dispatchRound()", () => {
       create("node", nodeDraft("n1", 1)),
       create("service", serviceDraft("s1")),
     );
-    const dispatch = createDispatch(rows, createRecent(), 0);
+    const dispatch = createDispatch(rows, createRecentChanges(), 0);
     addReceiver(dispatch, "a", { nodeId: "n1", held: undefined });
     expect(dispatchRound(dispatch, rows, [], 0).messages.map((m) => m.message.type)).toEqual([
       "complete",
@@ -173,7 +177,7 @@ describe("dispatchRound()", () => {
       create("service", serviceDraft("s1")),
       ...Array.from({ length: COMPANY }, (_, at) => joined(at + 1)),
     );
-    const dispatch = createDispatch(rows, createRecent(), 0);
+    const dispatch = createDispatch(rows, createRecentChanges(), 0);
     for (const { id } of rows.nodes()) {
       addReceiver(dispatch, id, { nodeId: id, held: { mark: "", payloads: [] } });
     }
@@ -202,7 +206,7 @@ describe("dispatchRound()", () => {
   test("sends nothing to a removed node: an empty set would stop its containers", () => {
     const rows = createMemoryRows();
     applyOrThrow(rows, create("node", nodeDraft("n1", 1)));
-    const dispatch = createDispatch(rows, createRecent(), 0);
+    const dispatch = createDispatch(rows, createRecentChanges(), 0);
     addReceiver(dispatch, "a", { nodeId: "n1", held: undefined });
     dispatchRound(dispatch, rows, [], 0);
     const changes = applyOrThrow(rows, { type: "remove", table: "node", id: "n1" });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { createRecent } from "../../../core/dispatcher/recent.ts";
+import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import type { Change } from "../../../core/store/action.ts";
 
 const entry = (index: number, proposalId: string, ...ids: string[]) => ({
@@ -10,7 +10,7 @@ const entry = (index: number, proposalId: string, ...ids: string[]) => ({
 const idsOf = (touched: { id: string }[] | undefined) => touched?.map(({ id }) => id);
 
 test("returns the objects changed since a mark, each once", () => {
-  const recent = createRecent();
+  const recent = createRecentChanges();
   expect(recent.since(recent.mark())).toBeUndefined();
   recent.take(entry(1, "a", "t1", "t2"));
   const mark = recent.mark();
@@ -21,14 +21,14 @@ test("returns the objects changed since a mark, each once", () => {
 });
 
 test("returns nothing for a mark from a diverged log", () => {
-  const [recent, other] = [createRecent(), createRecent()];
+  const [recent, other] = [createRecentChanges(), createRecentChanges()];
   recent.take(entry(7, "a", "t1"));
   other.take(entry(7, "x", "t1"));
   expect(recent.since(other.mark())).toBeUndefined();
 });
 
 test("evicts the oldest entries and returns nothing for their marks", () => {
-  const recent = createRecent(2, 100);
+  const recent = createRecentChanges(2, 100);
   recent.take(entry(1, "a", "t1"));
   const first = recent.mark();
   recent.take(entry(2, "b", "t2"));

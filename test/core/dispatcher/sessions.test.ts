@@ -3,17 +3,17 @@ import {
   closeSession,
   createSessions,
   expireSessions,
-  forgiveDelay,
+  extendTimeoutsAfterStall,
   hasSession,
   heartbeatPeriodMs,
   openSession,
   planNodeStatus,
   recordHeartbeat,
-  recordTold,
+  recordTasksReported,
   type SessionInfo,
-  takeFarewell,
+  recordShutdownNotice,
 } from "../../../core/dispatcher/sessions.ts";
-import type { ShownCertificate } from "../../../core/objects/node.ts";
+import type { PresentedCertificate } from "../../../core/objects/node.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import {
@@ -127,7 +127,7 @@ describe("sessions", () => {
 
   test("record a node's latest certificate and ignore older ones", () => {
     const w = world();
-    const open = (certificate: ShownCertificate, nowMs: number) => {
+    const open = (certificate: PresentedCertificate, nowMs: number) => {
       openSession(w.sessions, { ...session("n1", String(nowMs)), certificate }, nowMs);
       run(w, nowMs);
       return w.rows.node("n1")?.certificate?.key;
@@ -249,7 +249,7 @@ describe("sessions", () => {
   test("time in which the leader was stalled does not count as missed heartbeats", () => {
     const w = world();
     openSession(w.sessions, session("n1", "a"), 0);
-    forgiveDelay(w.sessions, 20_000, 20_000);
+    extendTimeoutsAfterStall(w.sessions, 20_000, 20_000);
     expect(run(w, 20_000)).toEqual({ ended: [], actionCount: 1 });
     expect(states(w)).toEqual(["ready", "unknown"]);
   });
@@ -316,7 +316,7 @@ describe("a disconnected node", () => {
 
   test("is not marked down for a while after it announced an agent restart", () => {
     const w = labelled({});
-    expect(takeFarewell(w.sessions, "n1", "restarts", 1_000)).toBe("a");
+    expect(recordShutdownNotice(w.sessions, "n1", "restarts", 1_000)).toBe("a");
     const at = [1_000, 30_999, 31_000].map((ms) => stateAt(w, ms));
     expect(at).toEqual(["unknown", "unknown", "down"]);
     openSession(w.sessions, session("n1", "b"), 40_000);
@@ -327,20 +327,20 @@ describe("a disconnected node", () => {
 
   test("gets more time for an upgrade, unless its label sets the time", () => {
     const w = labelled({});
-    takeFarewell(w.sessions, "n1", "upgrades", 0);
+    recordShutdownNotice(w.sessions, "n1", "upgrades", 0);
     expect([0, 149_999, 150_000].map((ms) => stateAt(w, ms))).toEqual([
       "unknown",
       "unknown",
       "down",
     ]);
     const told = labelled({ "shoal.restart-hold": "10s" });
-    takeFarewell(told.sessions, "n1", "upgrades", 0);
+    recordShutdownNotice(told.sessions, "n1", "upgrades", 0);
     expect([9_999, 10_000].map((ms) => stateAt(told, ms))).toEqual(["unknown", "down"]);
   });
 
   test("gets its restart hold from the next leader too, for as long as its label says", () => {
     const w = labelled({ "shoal.restart-hold": "2m" });
-    takeFarewell(w.sessions, "n1", "restarts", 0);
+    recordShutdownNotice(w.sessions, "n1", "restarts", 0);
     run(w, 0);
     const next = { ...w, sessions: createSessions() };
     for (const id of COMPANY) openSession(next.sessions, session(id, id), 1_000);
@@ -349,13 +349,13 @@ describe("a disconnected node", () => {
     expect(stateAt(next, 120_999)).toBe("unknown");
     expect(stateAt(next, 121_000)).toBe("down");
     const hurried = labelled({ "shoal.restart-hold": "0" });
-    takeFarewell(hurried.sessions, "n1", "restarts", 0);
+    recordShutdownNotice(hurried.sessions, "n1", "restarts", 0);
     expect([3_999, 4_000].map((ms) => stateAt(hurried, ms))).toEqual(["ready", "down"]);
   });
 
   test("is marked down immediately when its host shuts down", () => {
     const w = labelled({ "shoal.down-after": "1h" });
-    takeFarewell(w.sessions, "n1", "shuts-down", 1_000);
+    recordShutdownNotice(w.sessions, "n1", "shuts-down", 1_000);
     expect(stateAt(w, 1_000)).toBe("down");
     expect(w.rows.node("n1")?.status.message).toBe("its host was shut down");
   });
@@ -373,7 +373,7 @@ describe("a disconnected node", () => {
       const beat = (nowMs: number) =>
         recordHeartbeat(w.sessions, { nodeId: "n1", sessionId: "b" }, nowMs);
       expect(stateAt(w, 5_000)).toBe("down");
-      if (hasTold) recordTold(w.sessions, "b");
+      if (hasTold) recordTasksReported(w.sessions, "b");
       expect(stateAt(w, 5_001)).toBe(hasTold ? "ready" : "down");
       for (let ms = 6_000; ms <= 15_000; ms += 1_000) beat(ms);
       expect(stateAt(w, 15_000)).toBe("ready");
@@ -461,7 +461,7 @@ describe("a mass disconnect", () => {
     const left = ["o2", "o3", "o4"];
     const heldUp = threeLost();
     recordHeartbeat(heldUp.sessions, { nodeId: "o2", sessionId: "o2" }, 5_000);
-    forgiveDelay(heldUp.sessions, 20_000, 25_000);
+    extendTimeoutsAfterStall(heldUp.sessions, 20_000, 25_000);
     run(heldUp, 28_999);
     expect(statesOf(heldUp, left)).toEqual(["ready", "ready", "ready"]);
     run(heldUp, 29_000);

@@ -8,7 +8,7 @@ import {
 } from "../../../core/dispatcher/dispatch.ts";
 import { ownAssignments } from "../../../core/dispatcher/assignments.ts";
 import { PROXY_DRAIN_MS } from "../../../core/dispatcher/polling-proxy.ts";
-import { createRecent } from "../../../core/dispatcher/recent.ts";
+import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import {
   ACK_WAIT_MS,
   CONNECTION_DRAIN_MS,
@@ -61,7 +61,7 @@ function serving(labels: Record<string, string> = {}, mode: "vip" | "dnsrr" = "v
       }),
     ),
   );
-  const dispatch = createDispatch(rows, createRecent(), 0);
+  const dispatch = createDispatch(rows, createRecentChanges(), 0);
   const round = (nowMs: number, ...actions: StoreAction[]) => {
     const changes = actions.length > 0 ? applyOrThrow(rows, ...actions) : [];
     const { messages, wakeAtMs } = dispatchRound(dispatch, rows, changes, nowMs);
@@ -191,7 +191,7 @@ describe("a serving task that is shut down", () => {
   test("is held for the maximum time by a new leader", () => {
     const { rows, round } = serving();
     round(0, shutdown);
-    const dispatch = createDispatch(rows, createRecent(), 100);
+    const dispatch = createDispatch(rows, createRecentChanges(), 100);
     addReceiver(dispatch, "d", { nodeId: "n1", held: undefined });
     const { messages, wakeAtMs } = dispatchRound(dispatch, rows, [], 100);
     const task = messages[0]?.message.put.find((item) => item.kind === "task");

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import {
-  encryptionLack,
+  whyCannotEncrypt,
   MESH_KEY_LIFETIME_MS,
   MESH_KEY_OVERLAP_MS,
   planMeshKeys,
@@ -84,6 +84,6 @@ describe("planMeshKeys()", () => {
 });
 
 test("a node that has not reported encryption support counts as unable to encrypt", () => {
-  expect(encryptionLack(node("n1"))).toBe("it has not reported encryption support");
-  expect(encryptionLack(node("n1", []))).toBeUndefined();
+  expect(whyCannotEncrypt(node("n1"))).toBe("it has not reported encryption support");
+  expect(whyCannotEncrypt(node("n1", []))).toBeUndefined();
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import type { UpdateConfig } from "../../../core/objects/service.ts";
 import { isTaskDead, type Task, type TaskState } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/disconnected-tasks.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
@@ -80,7 +80,7 @@ function checkSafety(view: ClusterView, wasAway: Set<string>): void {
     if (task.status.state !== "pending" && task.status.state !== "new") {
       capacity.set(task.nodeId, (capacity.get(task.nodeId) ?? 0) - reserved);
     }
-    if (isAway(view, task)) wasAway.add(task.id);
+    if (isDisconnected(view, task)) wasAway.add(task.id);
     // A task that was disconnected may run alongside its replacement until the replacement is running.
     if (task.desiredState !== "running" || wasAway.has(task.id)) continue;
     const key = `${task.serviceId}/${task.slot > 0 ? task.slot : task.nodeId}`;

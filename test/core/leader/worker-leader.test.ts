@@ -1,6 +1,6 @@
 /** Tests the leader loop with the real planners and store. The test provides the clock and stands in for Raft. */
 import { describe, expect, test } from "bun:test";
-import { createRecent } from "../../../core/dispatcher/recent.ts";
+import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
@@ -55,7 +55,7 @@ function lead(world: StoreAction[], planners: readonly Planner[] = PLANNERS) {
     recent.take({ outcomes, changes });
     leader.applied({ outcomes, changes });
   };
-  const recent = createRecent();
+  const recent = createRecentChanges();
   const leader = startLeader({
     view: rows,
     planners,

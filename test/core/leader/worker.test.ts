@@ -10,7 +10,7 @@ import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import {
   type ConsensusToState,
   PULSE_MS,
-  type StateAnswer,
+  type StateResponse,
   type StateInput,
   type StateOutput,
   type StateToConsensus,
@@ -71,7 +71,10 @@ function waiter() {
  */
 async function startWorker(dir: string, log: Uint8Array[] = []) {
   const worker = new Worker(new URL("./state-worker-entry.ts", import.meta.url));
-  const client: WorkerClient<StateInput, StateAnswer, StateOutput> = workerClient(worker, "state");
+  const client: WorkerClient<StateInput, StateResponse, StateOutput> = workerClient(
+    worker,
+    "state",
+  );
   const { port1, port2 } = new MessageChannel();
   const { wake, until } = waiter();
   const outputs: StateOutput[] = [];

@@ -4,10 +4,10 @@ import {
   dependencyProblem,
   dependsOnText,
 } from "../../../core/objects/start-order.ts";
-import { aServiceSpec, type ServiceWish } from "../../fixtures/cluster.ts";
+import { aServiceSpec, type ServiceOptions } from "../../fixtures/cluster.ts";
 
 const LABEL = "shoal.depends-on";
-const waiting = (name: string, text: string, wish: ServiceWish = {}) =>
+const waiting = (name: string, text: string, wish: ServiceOptions = {}) =>
   aServiceSpec(name, { replicas: 1, ...wish, labels: { [LABEL]: text } });
 const problemOf = (text: string, others = [aServiceSpec("db", { replicas: 1 })]) =>
   dependencyProblem(waiting("web", text), others);

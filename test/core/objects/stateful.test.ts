@@ -11,10 +11,12 @@ import {
   slotNameProblem,
   statefulProblem,
 } from "../../../core/objects/stateful.ts";
-import { aService, aServiceSpec, aTask, type ServiceWish } from "../../fixtures/cluster.ts";
+import { aService, aServiceSpec, aTask, type ServiceOptions } from "../../fixtures/cluster.ts";
 
-const spec = (labels: Record<string, string>, wish: ServiceWish = { replicas: 3 }): ServiceSpec =>
-  aServiceSpec("db", { ...wish, labels });
+const spec = (
+  labels: Record<string, string>,
+  wish: ServiceOptions = { replicas: 3 },
+): ServiceSpec => aServiceSpec("db", { ...wish, labels });
 const on = { "shoal.stateful": "true" };
 
 describe("stateful labels", () => {

@@ -5,7 +5,7 @@ import { PROGRESS_DEADLINE_DEFAULT_MS } from "../../../core/orchestrator/progres
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import {
   aNode,
@@ -16,7 +16,7 @@ import {
   runningTasks,
   runToQuiet,
   scaleTo,
-  type ServiceWish,
+  type ServiceOptions,
   setAvailability,
   setImage,
   stoppingIn,
@@ -28,7 +28,7 @@ const planners = PLANNERS;
 const SECOND_NS = 1_000_000_000;
 
 /** Starts all replicas on n1, adds the nodes `others`, and drains n1. */
-function drained(wish: ServiceWish, others = ["n2", "n3"]) {
+function drained(wish: ServiceOptions, others = ["n2", "n3"]) {
   const service = aService("web", { replicas: 6, ...wish });
   const cluster = aState({ nodes: [aNode({ id: "n1" })], services: [service] });
   const nowMs = runToQuiet(cluster, { planners });
@@ -108,7 +108,7 @@ describe("a drained node", () => {
           const { state } = task.status;
           const isPreparing =
             taskStateAtLeast(state, "assigned") && !taskStateAtLeast(state, "ready");
-          if (task.nodeId === "n1" || !isPreparing || !isWanted(task)) return after(task, atMs);
+          if (task.nodeId === "n1" || !isPreparing || !shouldRun(task)) return after(task, atMs);
           if (atMs - task.createdAtMs < PULL_MS) {
             return { state: "preparing", atMs, message: "preparing" };
           }

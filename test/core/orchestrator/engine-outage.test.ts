@@ -12,14 +12,14 @@ import {
   aTask,
   liveTasks,
   runToQuiet,
-  type ServiceWish,
+  type ServiceOptions,
   set,
   setAvailability,
   START_MS,
 } from "../../fixtures/cluster.ts";
 
 /** One task on n1, whose engine goes down at START_MS. The fixture's agents report nothing from such a node. */
-function withOutage(wish: ServiceWish, state: TaskState, over: Partial<Task> = {}) {
+function withOutage(wish: ServiceOptions, state: TaskState, over: Partial<Task> = {}) {
   const service = aService("web", wish);
   const serviceLabels = wish.labels ?? {};
   const task = aTask(service, { id: "old", nodeId: "n1", state, serviceLabels, ...over });
@@ -80,7 +80,7 @@ describe("a node whose engine is down", () => {
     expect(desired()).toBe("shutdown");
   });
 
-  test.each<[string, ServiceWish, Partial<Task>]>([
+  test.each<[string, ServiceOptions, Partial<Task>]>([
     ["global", {}, { slot: 0 }],
     ["stateful", { replicas: 1, labels: STATEFUL }, {}],
     ["stay", { replicas: 1, labels: STAY }, {}],

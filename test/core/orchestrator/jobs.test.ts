@@ -8,9 +8,9 @@ import {
   type TaskState,
   taskName,
 } from "../../../core/objects/task.ts";
-import { isAway } from "../../../core/placement/disconnected-tasks.ts";
+import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { planJobs } from "../../../core/orchestrator/jobs.ts";
-import { isWanted, slotKeyOf } from "../../../core/placement/slot.ts";
+import { shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -21,7 +21,7 @@ import {
   aService,
   aState,
   aTask,
-  type NodeWish,
+  type NodeOptions,
   runToQuiet,
   set,
   setAvailability,
@@ -59,12 +59,12 @@ const inState = (view: ClusterView, state: TaskState) =>
   tasksOf(view).filter((task) => task.status.state === state);
 /** Returns the slots that have a desired task that has not ended. */
 function activeSlots(view: ClusterView, id = "job"): Set<string> {
-  const active = tasksOf(view, id).filter((t) => isWanted(t) && !isTaskDead(t.status.state));
+  const active = tasksOf(view, id).filter((t) => shouldRun(t) && !isTaskDead(t.status.state));
   return new Set(active.map(slotKeyOf));
 }
 const removeNode = (cluster: TestCluster, id: string, nowMs: number) =>
   cluster.apply([{ type: "remove", table: "node", id }], nowMs);
-const addNode = (cluster: TestCluster, wish: NodeWish, nowMs: number) =>
+const addNode = (cluster: TestCluster, wish: NodeOptions, nowMs: number) =>
   cluster.apply([{ type: "create", table: "node", object: aNode(wish) }], nowMs);
 const job = (restart?: RestartPolicy, wish = {}) =>
   aService("job", { job: JOB, ...(restart ? { restart } : {}), ...wish });
@@ -145,7 +145,7 @@ describe("planJobs() for replicated jobs", () => {
     setNodeState(cluster, nodes[0] ?? "", "down", nowMs);
     setAvailability(cluster, nodes[1] ?? "", "drain", nowMs);
     nowMs = runToQuiet(cluster, { planners, agent: neverEnding, nowMs });
-    const isHeard = (task: Task) => isWanted(task) && !isAway(cluster.view, task);
+    const isHeard = (task: Task) => shouldRun(task) && !isDisconnected(cluster.view, task);
     const wanted = tasksOf(cluster.view).filter(isHeard);
     expect(wanted.map(slotKeyOf).sort()).toEqual(["1", "2"]);
     expect(wanted.every((task) => !nodes.includes(task.nodeId ?? ""))).toBe(true);
@@ -449,7 +449,7 @@ test("planJobs() respects its limits in random histories, loses no completion, a
           if (id === "job") expect(known.size).toBeLessThanOrEqual(total);
           // A planner working on the previous round's state may have started a task before it saw a completion.
           const wanted = tasksOf(view, id).filter(
-            (t) => isWanted(t) && !isTaskDead(t.status.state),
+            (t) => shouldRun(t) && !isTaskDead(t.status.state),
           );
           if (!isTogether) expect(wanted.length).toBe(activeSlots(view, id).size);
         }
@@ -469,7 +469,7 @@ test("planJobs() respects its limits in random histories, loses no completion, a
       const slots = Array.from({ length: total }, (_, index) => String(index + 1));
       expect([...new Set(completedSlots(cluster.view))]).toEqual(slots);
       expect([...new Set(completedSlots(cluster.view, "everywhere"))]).toEqual(NODES);
-      expect(tasksOf(cluster.view).filter(isWanted).length).toBeLessThanOrEqual(total);
+      expect(tasksOf(cluster.view).filter(shouldRun).length).toBeLessThanOrEqual(total);
     }),
     { numRuns: 150 },
   );

@@ -8,7 +8,7 @@ import {
   aService,
   aState,
   runToQuiet,
-  type ServiceWish,
+  type ServiceOptions,
   set,
   setImage,
   START_MS,
@@ -20,7 +20,7 @@ const HOUR_MS = 3_600_000;
 const FIRST_MS = Date.parse("2023-11-14T23:00:00Z");
 
 /** Creates an hourly job. Its tasks end in the state `end` one round after they start, or keep running with "never". */
-function hourly(wish: ServiceWish = {}, end: TaskState | "never" = "complete") {
+function hourly(wish: ServiceOptions = {}, end: TaskState | "never" = "complete") {
   const labels = { "shoal.schedule": "@hourly", ...wish.labels };
   const cluster = aState({
     nodes: ["n1", "n2"].map((id) => aNode({ id })),

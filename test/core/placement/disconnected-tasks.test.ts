@@ -14,7 +14,7 @@ import {
   runningTasks,
   runToQuiet,
   scaleTo,
-  type ServiceWish,
+  type ServiceOptions,
   set,
   setAvailability,
   setImage,
@@ -27,7 +27,7 @@ const DAY_MS = 86_400_000;
 const NODES = ["n1", "n2", "n3"];
 
 /** Starts a service `web` on three nodes and returns the cluster and its tasks. */
-function running(wish: ServiceWish = { replicas: 3 }) {
+function running(wish: ServiceOptions = { replicas: 3 }) {
   const cluster = aState({
     nodes: NODES.map((id) => aNode({ id })),
     services: [aService("web", wish)],

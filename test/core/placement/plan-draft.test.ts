@@ -15,7 +15,7 @@ test("stopping a task ignores concurrent status reports, while other changes req
   updateTask(draft, task, { desiredState: "remove", status: task.status });
   const versions = draft.actions.map((action) => "ifVersion" in action && action.ifVersion);
   expect(versions).toEqual([false, task.version, task.version]);
-  expect(draft.endedIds).toEqual(new Set(["t1"]));
+  expect(draft.stoppedIds).toEqual(new Set(["t1"]));
 });
 
 test("all changes of a service in one plan are one action", () => {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import type { Task, TaskState } from "../../../core/objects/task.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
 import { waitOf } from "../../../core/placement/start-order.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import {
@@ -12,7 +12,7 @@ import {
   runningTasks,
   runToQuiet,
   scaleTo,
-  type ServiceWish,
+  type ServiceOptions,
   set,
   setAvailability,
   setImage,
@@ -26,7 +26,7 @@ const after = (text: string) => ({ "shoal.depends-on": text });
 const JOB = { total: 1, max: 1 };
 const NEVER = { Condition: "none" } as const;
 
-type Wishes = Record<string, ServiceWish>;
+type Wishes = Record<string, ServiceOptions>;
 const clusterOf = (wishes: Wishes) =>
   aState({
     nodes: ["n1", "n2"].map((id) => aNode({ id })),
@@ -52,7 +52,7 @@ function play(fates: Record<string, TaskState | "hangs"> = {}) {
 }
 
 const errOf = ({ view }: TestCluster, id: string) =>
-  view.tasksByService(id).find((task) => isWanted(task) && task.status.state === "pending")?.status
+  view.tasksByService(id).find((task) => shouldRun(task) && task.status.state === "pending")?.status
     .err;
 const imagesOf = ({ view }: TestCluster, id: string) =>
   runningTasks(view, id).map((task) => task.spec.ContainerSpec.Image);
@@ -177,7 +177,7 @@ test.each([
     "db:completed",
     "waits for db to complete, for which there is no node: see shoal why db",
   ],
-] satisfies [ServiceWish, string, string | undefined][])("%j as %s: %s", (db, text, why) => {
+] satisfies [ServiceOptions, string, string | undefined][])("%j as %s: %s", (db, text, why) => {
   const cluster = clusterOf({ db, web: { labels: after(text) } });
   runToQuiet(cluster, { planners });
   expect(errOf(cluster, "web")).toBe(why);
@@ -320,7 +320,7 @@ describe("an update", () => {
     const nowMs = runToQuiet(cluster, { planners });
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs);
     runToQuiet(cluster, { planners, nowMs });
-    const wanted = cluster.view.tasksByService("web").filter(isWanted);
+    const wanted = cluster.view.tasksByService("web").filter(shouldRun);
     expect(wanted.map((task) => task.spec.ContainerSpec.Image)).toEqual(["busybox:2"]);
     expect(errOf(cluster, "web")).toBe("waits for db, which does not exist: create it");
   });

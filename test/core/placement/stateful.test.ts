@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { forgetSlot, moveSlot } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../../../core/objects/task.ts";
-import { isWanted } from "../../../core/placement/slot.ts";
-import { homeOf, wantedSlots } from "../../../core/placement/stateful.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import { pinnedNodeOf, desiredSlots } from "../../../core/placement/stateful.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { moveVerdicts } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -20,7 +20,7 @@ import {
   runningTasks,
   runToQuiet,
   scaleTo,
-  type ServiceWish,
+  type ServiceOptions,
   set,
   setAvailability,
   setImage,
@@ -37,7 +37,7 @@ const HOUR_MS = 3_600_000;
 const network = aNetwork("net", { subnet: "10.0.1.0/26", gateway: "10.0.1.1" });
 
 /** Starts a stateful service `db` on three nodes. */
-function started(wish: ServiceWish = {}, nodes = ["n1", "n2", "n3"]) {
+function started(wish: ServiceOptions = {}, nodes = ["n1", "n2", "n3"]) {
   const service = aService("db", { replicas: 3, networks: ["net"], labels: LABELS, ...wish });
   const cluster = aState({
     nodes: nodes.map((id) => aNode({ id })),
@@ -83,7 +83,7 @@ test("a service that becomes stateful is pinned to the nodes where it serves, no
       aTask(service, { id: "b", nodeId: "n2", state: "starting", createdAtMs: START_MS - 5_000 }),
     ],
   });
-  expect(homeOf(view, service, 1, START_MS)).toBe("n1");
+  expect(pinnedNodeOf(view, service, 1, START_MS)).toBe("n1");
 });
 
 describe("a slot of a stateful service", () => {
@@ -236,7 +236,7 @@ describe("a slot of a stateful service", () => {
       const { cluster, nowMs } = started({ networks });
       const { nodeId = "", id } = taskIn(cluster.view, 3);
       const stubborn: AgentModel = (task, atMs) =>
-        isWanted(task) ? anAgent()(task, atMs) : undefined;
+        shouldRun(task) ? anAgent()(task, atMs) : undefined;
       updateSpec(cluster, "db", (spec) => setImage(spec, "busybox:2"), nowMs);
       const untilMs = nowMs + 1_000;
       runToQuiet(cluster, { planners, nowMs, agent: stubborn, untilMs });
@@ -478,10 +478,10 @@ describe("an update that removes the stateful label", () => {
   });
 });
 
-test("wantedSlots() returns the slots that the planner keeps or creates", () => {
+test("desiredSlots() returns the slots that the planner keeps or creates", () => {
   const db = aService("db", { replicas: 3, labels: LABELS });
   const inSlots = (...slots: number[]) => slots.map((one) => aTask(db, { slot: one }));
-  const numbers = (tasks: Task[]) => [...wantedSlots(db, tasks)].sort((a, b) => a - b);
+  const numbers = (tasks: Task[]) => [...desiredSlots(db, tasks)].sort((a, b) => a - b);
   expect(numbers([])).toEqual([1, 2, 3]);
   expect(numbers(inSlots(2, 3, 4, 5))).toEqual([2, 3, 4]);
   expect(numbers(inSlots(4))).toEqual([1, 2, 4]);
@@ -547,7 +547,7 @@ function watcher() {
       if (task.desiredState === "running") released.add(task.id);
       const { state } = task.status;
       const isPlaced = taskStateAtLeast(state, "assigned") && !isTaskDead(state);
-      const isHome = homeOf(view, service, task.slot, nowMs) === node?.id;
+      const isHome = pinnedNodeOf(view, service, task.slot, nowMs) === node?.id;
       if (node?.status.state === "down" && !isHome) abandoned.add(task.id);
       if (isPlaced && node && released.has(task.id) && !abandoned.has(task.id)) {
         mayRun.set(task.slot, [...(mayRun.get(task.slot) ?? []), task.id]);
@@ -710,7 +710,7 @@ function play(cluster: TestCluster, event: SlotEvent, nowMs: number): void {
       // Apply the same check as the API.
       const service = view.service("db") ?? expect.unreachable();
       const tasks = view.tasksByService("db");
-      const isWantedSlot = wantedSlots(service, tasks).has(event.slot);
+      const isWantedSlot = desiredSlots(service, tasks).has(event.slot);
       if (isWantedSlot || tasks.some((one) => one.slot === event.slot)) return;
       return set(cluster, "service", "db", { slots: forgetSlot(service, event.slot) }, nowMs);
     }

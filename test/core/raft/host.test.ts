@@ -9,19 +9,19 @@ import {
   pushInput,
   runTurn,
 } from "../../../core/raft/host.ts";
-import type { RaftAnswer } from "../../../core/raft/raft.ts";
+import type { RaftResponse } from "../../../core/raft/raft.ts";
 import { bootstrapBatch } from "../../../core/raft/sqlite-log.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createDisk, type Disk } from "../../sim/disk.ts";
 
-type Recorded = { host: Host; duties: string[]; answers: RaftAnswer[]; restored: Uint8Array[] };
+type Recorded = { host: Host; duties: string[]; answers: RaftResponse[]; restored: Uint8Array[] };
 
 function start(
   disk: Disk,
   options: { appliedIndex?: number; snapshotEntries?: number } = {},
 ): Recorded {
   const duties: string[] = [];
-  const answers: RaftAnswer[] = [];
+  const answers: RaftResponse[] = [];
   const restored: Uint8Array[] = [];
   const host = createHost(
     {

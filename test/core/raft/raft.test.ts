@@ -6,7 +6,7 @@ import { type Entry, type Message, NO_BYTES } from "../../../core/raft/messages.
 import {
   createRaft,
   type Raft,
-  type RaftAnswer,
+  type RaftResponse,
   type RaftInput,
   type RaftOptions,
   raftStatus,
@@ -67,7 +67,7 @@ function member(
   return raft;
 }
 
-type Done = { sent: { to: string; message: Message }[]; answers: RaftAnswer[]; readies: Ready[] };
+type Done = { sent: { to: string; message: Message }[]; answers: RaftResponse[]; readies: Ready[] };
 
 /** Processes all pending `Ready` batches, as the host does. */
 function carryOut(raft: Raft): Done {
@@ -717,7 +717,7 @@ describe("leadership transfer", () => {
     const raft = member("a b c");
     elect(raft, "b");
     give(raft, { type: "transfer", requestId: 1, to: "c" });
-    const answers: RaftAnswer[] = [];
+    const answers: RaftResponse[] = [];
     for (let i = 0; i < ELECTION_TICKS; i++) {
       accept(raft, "b", 2);
       answers.push(...ticks(raft, 1).answers);

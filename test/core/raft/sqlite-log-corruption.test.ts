@@ -98,7 +98,7 @@ describe("sqlite-log after a kill", () => {
     const dir = killed(5, 4);
     flip(dir, 1);
     expect(inspectWal(walOf(dir))).toMatchObject({ hasTornTail: true });
-    expect(inspectWal(walOf(dir))?.rot).toBeUndefined();
+    expect(inspectWal(walOf(dir))?.corruption).toBeUndefined();
     expect(lastIndex(open(dir))).toBe(4);
     expect(inspectWal(walOf(dir))?.hasTornTail ?? false).toBe(false);
   });
@@ -130,7 +130,7 @@ describe("sqlite-log after a kill", () => {
       const dir = killed(6);
       rmSync(join(dir, "witness"));
       flip(dir, frameFromEnd);
-      expect(inspectWal(walOf(dir))?.rot).toMatch(/later transactions follow/);
+      expect(inspectWal(walOf(dir))?.corruption).toMatch(/later transactions follow/);
       expect(isRefusedAsDamaged(dir)).toBe(true);
     }
   });

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { MessageChannel, type MessagePort, Worker } from "node:worker_threads";
 import { type WorkerClient, workerClient } from "../../../agent/host/worker-client.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   ConsensusToState,
@@ -19,12 +19,12 @@ import type {
 } from "../../../core/threads/protocol.ts";
 import { PROPOSAL_BYTES_MAX } from "../../../core/store/proposal.ts";
 import { HANG_MS, waitFor } from "../../../scripts/lab/command.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { smallDisk } from "../../fixtures/small-disk.ts";
 
 type Node = {
   id: string;
-  client: WorkerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>;
+  client: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
   worker: Worker;
   state: FakeState;
   status: RaftStatus | undefined;
@@ -67,7 +67,7 @@ async function start(
   > = {},
 ): Promise<Node> {
   const worker = new Worker(new URL("./worker-entry.ts", import.meta.url));
-  const client = workerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>(worker, id);
+  const client = workerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>(worker, id);
   const state = states.get(id) ?? {
     appliedIndex: 0,
     log: [],
@@ -91,7 +91,7 @@ async function start(
   serveState(channel.port1, state);
   running.set(id, node);
   const answer = await client.request(
-    { type: "init", nodeId: id, dir, electionTicks: 10, tickMs: promised(20), ...extra },
+    { type: "init", nodeId: id, dir, electionTicks: 10, tickMs: scaledForLoad(20), ...extra },
     { port: channel.port2, timeoutMs: HANG_MS },
   );
   if (answer.type === "ready") node.status = answer.status;

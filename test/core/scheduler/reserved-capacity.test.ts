@@ -4,7 +4,10 @@ import type { PortConfig, Service } from "../../../core/objects/service.ts";
 import type { Task } from "../../../core/objects/task.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { seededRandom } from "../../../core/random.ts";
-import { observeRoom, openKeptRoom } from "../../../core/scheduler/reserved-capacity.ts";
+import {
+  observeCapacity,
+  releaseSlotReservation,
+} from "../../../core/scheduler/reserved-capacity.ts";
 import { planSchedule } from "../../../core/scheduler/schedule.ts";
 import { verdictsOn } from "../../../core/scheduler/why.ts";
 import {
@@ -15,7 +18,7 @@ import {
   runningTasks,
   runToQuiet,
   scaleTo,
-  type ServiceWish,
+  type ServiceOptions,
   setAvailability,
   setNodeState,
   START_MS,
@@ -31,7 +34,7 @@ const PORT: Required<Omit<PortConfig, "Name">> = {
 };
 
 /** Returns a stateful service `db` with one slot pinned to each of these nodes. */
-function aDatabase(homes: string[], wish: ServiceWish = {}): Service {
+function aDatabase(homes: string[], wish: ServiceOptions = {}): Service {
   const replicas = homes.length;
   const service = aService("db", { replicas, reserve: { cpus: 3 }, labels: LABELS, ...wish });
   const slots = Object.fromEntries(homes.map((nodeId, index) => [index + 1, { nodeId }]));
@@ -160,17 +163,17 @@ describe("the reserved capacity of a slot whose task is not scheduled", () => {
   });
 });
 
-test("openKeptRoom() releases a reservation and restores it", () => {
+test("releaseSlotReservation() releases a reservation and restores it", () => {
   const db = aDatabase(["n1"]);
   const { view } = aState({ nodes: [aNode({ id: "n1" })], services: [db] });
-  const info = observeRoom(view, START_MS).get("n1") ?? expect.unreachable();
+  const info = observeCapacity(view, START_MS).get("n1") ?? expect.unreachable();
   const free = () => info.free.get("nanoCpus");
   expect(free()).toBe(1e9);
-  const keepAgain = openKeptRoom(info, { serviceId: "db", slot: 1 });
-  expect([free(), info.kept.size]).toEqual([4e9, 0]);
+  const keepAgain = releaseSlotReservation(info, { serviceId: "db", slot: 1 });
+  expect([free(), info.slotReservations.size]).toEqual([4e9, 0]);
   keepAgain();
   expect(free()).toBe(1e9);
-  openKeptRoom(info, { serviceId: "other", slot: 1 })();
+  releaseSlotReservation(info, { serviceId: "other", slot: 1 })();
   expect(free()).toBe(1e9);
 });
 

@@ -19,7 +19,7 @@ import {
   set,
   START_MS,
 } from "../../fixtures/cluster.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 
 function pending(service: Service, count: number, over: Partial<Task> = {}): Task[] {
   return Array.from({ length: count }, (_, index) =>
@@ -393,7 +393,7 @@ describe("planSchedule()", () => {
       );
       expect(new Set(used).size).toBe(1_000);
       // The target is 1 s.
-      expect(tookMs).toBeLessThan(promised(5_000));
+      expect(tookMs).toBeLessThan(scaledForLoad(5_000));
     }
   });
 });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { decodeProposal } from "../../../core/store/proposal.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { apply } from "../../../core/store/apply.ts";
-import { cutPlan } from "../../../core/store/cut-plan.ts";
+import { splitPlan } from "../../../core/store/cut-plan.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { applyOrThrow, create, secretDraft, serviceDraft, taskDraft, taskSpec } from "./objects.ts";
@@ -17,7 +17,7 @@ const secrets = (count: number, dataBytes: number) => {
 const idsIn = (actions: StoreAction[]) =>
   actions.map((a) => (a.type === "create" ? a.object.id : a.id));
 const cut = (actions: StoreAction[]) => {
-  const { proposals, oversized } = cutPlan(actions, 7, seededRandom(1));
+  const { proposals, oversized } = splitPlan(actions, 7, seededRandom(1));
   return {
     oversized,
     proposals: proposals.map(({ id, data }) => {
@@ -28,7 +28,7 @@ const cut = (actions: StoreAction[]) => {
   };
 };
 
-describe("cutPlan()", () => {
+describe("splitPlan()", () => {
   test("puts 200 actions into a proposal, in order", () => {
     const { proposals } = cut(secrets(450, 1));
     expect(proposals.map(({ ids }) => ids.length)).toEqual([200, 200, 50]);

@@ -9,7 +9,7 @@ import type { Proposal } from "../../../core/store/action.ts";
 import { claimsOf, referencesOf } from "../../../core/store/claims.ts";
 import { type MemoryRows, TABLE_NAMES } from "../../../core/store/memory-rows.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
-import { CLEAR_ROWS, sealedRows } from "../../../core/store/sqlite-row-form.ts";
+import { PLAINTEXT_ROWS, sealedRows } from "../../../core/store/sqlite-row-form.ts";
 import { bodiesOf } from "../../../core/store/sqlite-snapshot.ts";
 import {
   type Entry,
@@ -137,7 +137,7 @@ describe("StateStore", () => {
         fc.boolean(),
         (list, batchSize, isSealed) => {
           const path = newPath();
-          const form = isSealed ? SEALED : CLEAR_ROWS;
+          const form = isSealed ? SEALED : PLAINTEXT_ROWS;
           const store = openStateStore(path, undefined, form);
           const reader = openStateReader(path, undefined, isSealed ? SEALED_READER : form);
           const entries = list.map((proposal, i) => entry(i + 1, proposal));
@@ -202,7 +202,7 @@ describe("StateStore", () => {
     opened.store.close();
     expect(contents()).not.toMatch(words);
     for (const [form, why] of [
-      [CLEAR_ROWS, "its rows are encrypted"],
+      [PLAINTEXT_ROWS, "its rows are encrypted"],
       [sealedRows(createRowSealer(new Uint8Array(32))), "Failed to decrypt a stored record"],
     ] as const) {
       const other = openOrRebuildStateStore(path, undefined, form);

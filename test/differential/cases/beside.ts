@@ -16,7 +16,7 @@ const replaced = sh("docker service ps --format '{{.Name}} {{.DesiredState}}' s1
 });
 const again = setup("docker service ls --format '{{.Replicas}}'", { until: /1\/1/ });
 
-export const BESIDE_CASES: readonly Case[] = [
+export const ENGINE_COMMAND_CASES: readonly Case[] = [
   ...table("beside/container", {
     "ps and its filters": [
       ...running("--container-label a=b"),

@@ -29,7 +29,7 @@ const MANAGER_CALLS = [
 ];
 
 /** Resets both sides, in case only one of them accepted the request. */
-const away = sh("docker swarm leave --force", { ignored: true });
+const leaveSwarm = sh("docker swarm leave --force", { ignored: true });
 
 export const INACTIVE_CASES: readonly Case[] = [
   ...MANAGER_CALLS.map((call): Case => {
@@ -104,7 +104,7 @@ export const INACTIVE_CASES: readonly Case[] = [
         DefaultAddrPool: ["10.99.0.0/16", "10.99.1.0/24"],
         SubnetSize: 28,
       }),
-      away,
+      leaveSwarm,
     ],
     "subnet size too large": [
       post("/swarm/init", {
@@ -120,7 +120,7 @@ export const INACTIVE_CASES: readonly Case[] = [
         AdvertiseAddr: "192.168.77.1",
         DefaultAddrPool: ["10.99.0.0/16"],
       }),
-      away,
+      leaveSwarm,
     ],
     "subnet larger than the pool": [
       post("/swarm/init", {
@@ -143,7 +143,7 @@ export const INACTIVE_CASES: readonly Case[] = [
         AdvertiseAddr: "192.168.77.1",
         Spec: { CAConfig: { NodeCertExpiry: 1_000_000_000 } },
       }),
-      away,
+      leaveSwarm,
     ],
     "availability that is none": [
       post("/swarm/init", {

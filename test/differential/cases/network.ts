@@ -40,7 +40,7 @@ const localApi = (set: Record<string, unknown>) => [
 const fromConfig = (flags: string) =>
   `docker network create -d macvlan --scope swarm --config-from l0-cfg ${flags} l0`;
 /** Fields that the engine generates, which differ from run to run. */
-const engineFacts = /Containers|Created|EndpointID|MacAddress|Peers/;
+const engineGeneratedFields = /Containers|Created|EndpointID|MacAddress|Peers/;
 
 /** Networks that each node creates with a local driver of its engine. */
 const LOCAL_CASES: readonly Case[] = [
@@ -49,7 +49,7 @@ const LOCAL_CASES: readonly Case[] = [
       sh("docker network create --config-only --subnet 10.99.40.0/24 -o parent=eth0 l1-cfg", {
         volatile: /stdout/,
       }),
-      sh("docker network inspect l1-cfg", { volatile: engineFacts }),
+      sh("docker network inspect l1-cfg", { volatile: engineGeneratedFields }),
       sh("docker network create --config-only --scope swarm l1-bad"),
       sh("docker network create --config-only --attachable l1-bad"),
       sh("docker network create --config-only --config-from l1-cfg l1-bad"),
@@ -88,8 +88,8 @@ const LOCAL_CASES: readonly Case[] = [
       ...configured("l3", 43, "macvlan"),
       setup(create("--name l3-web --network l3"), { save: "svc" }),
       setup("docker service ps l3-web --format '{{.CurrentState}}'", { until: /^Running/ }),
-      sh("docker network inspect l3", { volatile: engineFacts }),
-      get("/networks/l3", { volatile: engineFacts }),
+      sh("docker network inspect l3", { volatile: engineGeneratedFields }),
+      get("/networks/l3", { volatile: engineGeneratedFields }),
       get("/services/l3-web"),
       get(`/tasks?${filters({ service: ["l3-web"] })}`, { volatile: /Status|CreatedAt|UpdatedAt/ }),
       sh("docker exec $(docker ps -q -f name=l3-web) nslookup l3-web | grep -A1 Name:"),

@@ -15,7 +15,7 @@ const update = (set: Record<string, unknown>, query = "") =>
   post(`/services/s1/update?version=$v${query}`, spec("s1", set));
 const made = post("/services/create", spec("s1"), { save: "svc", setup: true });
 /** Ignores the fields that the allocator and the updater write asynchronously. */
-const calm = { volatile: /^body\.(UpdateStatus|Endpoint)/ };
+const ignoreAsyncFields = { volatile: /^body\.(UpdateStatus|Endpoint)/ };
 
 export const SERVICE_UPDATE_CASES: readonly Case[] = [
   ...table("service update", {
@@ -149,13 +149,13 @@ export const SERVICE_UPDATE_CASES: readonly Case[] = [
       made,
       version,
       update({ Labels: { a: "b" } }),
-      get("/services/s1", calm),
+      get("/services/s1", ignoreAsyncFields),
     ],
     "keeps the previous spec": [
       made,
       version,
       update({ container: { Image: "lab:2" } }),
-      get("/services/s1?insertDefaults=true", calm),
+      get("/services/s1?insertDefaults=true", ignoreAsyncFields),
     ],
     "out of sequence": [made, post("/services/s1/update?version=1", spec("s1"))],
     "with the version before another update": [
@@ -188,7 +188,7 @@ export const SERVICE_UPDATE_CASES: readonly Case[] = [
       made,
       version,
       update({ Mode: undefined, template: { Placement: { Constraints: ["node.labels.no==1"] } } }),
-      get("/services/s1", calm),
+      get("/services/s1", ignoreAsyncFields),
     ],
     "to a job": [made, version, update({ Mode: { ReplicatedJob: {} } })],
     "rollback=previous without one": [made, version, update({}, "&rollback=previous")],
@@ -200,7 +200,7 @@ export const SERVICE_UPDATE_CASES: readonly Case[] = [
       post("/services/s1/update?version=$v&rollback=previous", {}),
       // UpdateStatus is ignored: depending on the machine's speed, the rollback may not have started or may be
       // complete.
-      get("/services/s1", calm),
+      get("/services/s1", ignoreAsyncFields),
     ],
     "rollback=none": [made, version, update({ Labels: { a: "b" } }, "&rollback=none")],
     "rollback=nosuch": [made, version, update({}, "&rollback=nosuch")],

@@ -5,7 +5,7 @@
  */
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { type ClusterState, isLive, readCluster, type TaskState } from "./cluster-state.ts";
 import { createTurn, SERVICES, TURN } from "./services.ts";
 import type { Ownership, Window } from "./verdict.ts";
@@ -18,7 +18,7 @@ const AFTER_RULES_MS = 7_000;
 const AFTER_DEVICE_MS = 2_000;
 const AFTER_START_MS = 2_000;
 /** The longest time that a service may be without running tasks before this counts as a violation. */
-const ALONE_MS_MAX = 30_000;
+const NO_TASK_MS_MAX = 30_000;
 const POLL_MS = 100;
 /** An agent outage longer than this can mark the node down: heartbeats time out after 2 s, and startup takes 1 s. */
 const NODE_DOWN_MS = 1_000;
@@ -35,11 +35,11 @@ export type Chaos = {
   /** Returns the current name of the `turn` service, which is repeatedly recreated as turn1, turn2 and so on. */
   turnName: () => string;
   /** Sets the DNS name under which containers request the `turn` service. undefined pauses those requests. */
-  askTurn(name: string | undefined): Promise<void>;
+  setTurnTarget(name: string | undefined): Promise<void>;
   note(line: string): void;
   violate(text: string): void;
   /** Hosts that are powered off, partitioned, or whose agent is down. */
-  away: Set<Host>;
+  unavailableHosts: Set<Host>;
   agentFlags: string[];
   /** Returns this host's overrides of the lab's daemon.json. */
   engineConfig(host: Host): Record<string, unknown>;
@@ -58,11 +58,13 @@ const between = (chaos: Chaos, fromMs: number, toMs: number) =>
   Math.round(fromMs + chaos.random() * (toMs - fromMs));
 
 /** Reads the cluster state from any available manager, with retries. */
-export async function cluster(chaos: Pick<Chaos, "lab" | "away">): Promise<ClusterState> {
+export async function cluster(
+  chaos: Pick<Chaos, "lab" | "unavailableHosts">,
+): Promise<ClusterState> {
   let last: unknown;
   for (let turn = 0; turn < 20; turn++) {
     for (const host of chaos.lab.hosts.slice(0, 3)) {
-      if (chaos.away.has(host)) continue;
+      if (chaos.unavailableHosts.has(host)) continue;
       try {
         return await readCluster(host);
       } catch (error) {
@@ -78,7 +80,9 @@ export async function cluster(chaos: Pick<Chaos, "lab" | "away">): Promise<Clust
 async function docker(chaos: Chaos, line: string): Promise<void> {
   let last: unknown;
   for (let turn = 0; turn < 20; turn++) {
-    const host = chaos.lab.hosts.slice(0, 3).find((candidate) => !chaos.away.has(candidate));
+    const host = chaos.lab.hosts
+      .slice(0, 3)
+      .find((candidate) => !chaos.unavailableHosts.has(candidate));
     try {
       await host?.docker(...line.split(" "));
       return;
@@ -107,7 +111,7 @@ function open(
     ...reach,
   };
   chaos.windows.push(window);
-  return { closeIn: (ms) => void (window.toMs = Date.now() + promised(ms)) };
+  return { closeIn: (ms) => void (window.toMs = Date.now() + scaledForLoad(ms)) };
 }
 
 /** Returns the names under which streams refer to a service. */
@@ -138,13 +142,13 @@ function watchSolo(
           task.service === "solo" &&
           isUp(task) &&
           !knownIds.includes(task.id) &&
-          ![...chaos.away].some((host) => host.name === task.host),
+          ![...chaos.unavailableHosts].some((host) => host.name === task.host),
       );
       if (fresh) break;
-      if (Date.now() - beganMs > promised(ALONE_MS_MAX)) {
+      if (Date.now() - beganMs > scaledForLoad(NO_TASK_MS_MAX)) {
         const seen = state.tasks.filter(({ service }) => service === "solo");
         chaos.violate(
-          `${fault}: solo does not run ${ALONE_MS_MAX} ms later: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
+          `${fault}: solo does not run ${NO_TASK_MS_MAX} ms later: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
         );
         break;
       }
@@ -195,11 +199,11 @@ export const killAgent: Fault = async (chaos) => {
     open(chaos, "agent, for long", reach).closeIn(downMs + AFTER_HOST_MS);
     if (hasSolo(state, host)) watchSolo(chaos, "agent, for long", [], AFTER_HOST_MS);
   }
-  chaos.away.add(host);
+  chaos.unavailableHosts.add(host);
   await host.killAgent("SIGKILL");
   await Bun.sleep(downMs);
   await host.startAgent(chaos.agentFlags);
-  chaos.away.delete(host);
+  chaos.unavailableHosts.delete(host);
   window.closeIn(AFTER_START_MS);
   return `agent of ${host.name} killed, started ${downMs} ms later`;
 };
@@ -232,14 +236,14 @@ export const cutPower: Fault = async (chaos) => {
   const through = open(chaos, "power", { hosts: [host.name], lookupHosts: [host.name] });
   const others = open(chaos, "power", { services: servicesOn(state, host) });
   if (hasSolo(state, host)) watchSolo(chaos, "power", soloIds(state));
-  chaos.away.add(host);
+  chaos.unavailableHosts.add(host);
   await host.powerOff();
   others.closeIn(AFTER_HOST_MS);
   await Bun.sleep(downMs);
   await host.powerOn();
   await host.startDockerd(chaos.engineConfig(host));
   await host.startAgent(chaos.agentFlags);
-  chaos.away.delete(host);
+  chaos.unavailableHosts.delete(host);
   through.closeIn(AFTER_HOST_MS);
   return `power of ${host.name} cut, back ${downMs} ms later`;
 };
@@ -250,14 +254,14 @@ export const cutNetwork: Fault = async (chaos) => {
   const downMs = between(chaos, 1_000, 20_000);
   const through = open(chaos, "network", { hosts: [host.name], lookupHosts: [host.name] });
   const others = open(chaos, "network", { services: servicesOn(state, host) });
-  chaos.away.add(host);
+  chaos.unavailableHosts.add(host);
   await host.cutOff();
   // Pass no known task IDs, because the same task may be running again after the partition.
   if (hasSolo(state, host)) watchSolo(chaos, "network", [], AFTER_HOST_MS);
   others.closeIn(AFTER_HOST_MS);
   await Bun.sleep(downMs);
   await host.reconnect();
-  chaos.away.delete(host);
+  chaos.unavailableHosts.delete(host);
   through.closeIn(AFTER_HOST_MS);
   // After reconnecting, the host's tasks may briefly run alongside their replacements, and either copy may be stopped.
   open(chaos, "network", { services: servicesOn(state, host) }).closeIn(AFTER_CONTAINER_MS);
@@ -349,10 +353,10 @@ export const update: Fault = async (chaos) => {
 };
 
 /** Removes the `turn` service and recreates it under the next name, reusing its ports and addresses. */
-export const turnOver: Fault = async (chaos) => {
+export const recreateService: Fault = async (chaos) => {
   const old = chaos.turnName();
   const next = `turn${Number(old.slice(TURN.length)) + 1}`;
-  await chaos.askTurn(undefined);
+  await chaos.setTurnTarget(undefined);
   const window = open(chaos, "made again", { services: [TURN, next] });
   await docker(chaos, `service rm ${old}`);
   const owned = chaos.owners.get(TURN) ?? [];
@@ -365,10 +369,10 @@ export const turnOver: Fault = async (chaos) => {
   for (;;) {
     const state = await cluster(chaos);
     if (state.tasks.filter((task) => task.service === next && isUp(task)).length === 2) break;
-    if (Date.now() - beganMs > promised(ALONE_MS_MAX)) {
+    if (Date.now() - beganMs > scaledForLoad(NO_TASK_MS_MAX)) {
       const seen = state.tasks.filter(({ service }) => service === next);
       chaos.violate(
-        `${next} does not run ${ALONE_MS_MAX} ms after it was made: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
+        `${next} does not run ${NO_TASK_MS_MAX} ms after it was made: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
       );
       break;
     }
@@ -376,14 +380,16 @@ export const turnOver: Fault = async (chaos) => {
   }
   window.closeIn(AFTER_START_MS);
   await Bun.sleep(AFTER_START_MS);
-  await chaos.askTurn(next);
+  await chaos.setTurnTarget(next);
   return `${old} removed, ${next} made after it, running in ${Date.now() - AFTER_START_MS - beganMs} ms`;
 };
 
 async function createOn(chaos: Chaos, name: string): Promise<void> {
   let last: unknown;
   for (let turn = 0; turn < 20; turn++) {
-    const host = chaos.lab.hosts.slice(0, 3).find((candidate) => !chaos.away.has(candidate));
+    const host = chaos.lab.hosts
+      .slice(0, 3)
+      .find((candidate) => !chaos.unavailableHosts.has(candidate));
     try {
       if (host) await createTurn(host, name, chaos.workDir);
       return;

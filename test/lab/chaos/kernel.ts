@@ -93,7 +93,7 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
       wrong.push(`container of task ${id} of ${service} runs, and the task does not`);
     }
   }
-  for (const [address, line] of answeringIn(conntrack)) {
+  for (const [address, line] of replySourcesIn(conntrack)) {
     if (isOverlay(address) && !isKnown(address)) {
       wrong.push(`flow answered by ${address}, which nobody holds: ${line}`);
     }
@@ -126,7 +126,7 @@ function addressesIn(text: string): Set<string> {
 }
 
 /** Maps each reply source address in `conntrack -L` output to one line that contains it. */
-function answeringIn(conntrack: string): Map<string, string> {
+function replySourcesIn(conntrack: string): Map<string, string> {
   const answers = new Map<string, string>();
   for (const line of conntrack.split("\n")) {
     // Closed and unanswered flows expire by themselves.

@@ -13,7 +13,7 @@ import { join } from "node:path";
 import { run, waitAtMost, waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { missingTasks } from "./cluster-state.ts";
 import { seededRandom } from "../faults/random.ts";
 import { formSwarm } from "../swarm.ts";
@@ -32,7 +32,7 @@ import {
   killContainer,
   killEngine,
   scale,
-  turnOver,
+  recreateService,
   update,
 } from "./faults.ts";
 import { checkKernel } from "./kernel.ts";
@@ -48,7 +48,7 @@ import {
 import { describeRecord, judge, type Verdict, type Window } from "./verdict.ts";
 
 /** Each fault with its relative probability. */
-const BREAKING: Record<string, [number, Fault]> = {
+const FAULT_WEIGHTS: Record<string, [number, Fault]> = {
   container: [4, killContainer],
   agent: [3, killAgent],
   engine: [3, killEngine],
@@ -59,13 +59,13 @@ const BREAKING: Record<string, [number, Fault]> = {
   vxlan: [1, deleteDevice],
   sysctl: [1, changeSysctl],
 };
-const CHANGING: Record<string, [number, Fault]> = {
+const OPERATOR_ACTION_WEIGHTS: Record<string, [number, Fault]> = {
   scale: [3, scale],
   update: [3, update],
-  "turn-over": [4, turnOver],
+  "turn-over": [4, recreateService],
   drain: [1, drain],
 };
-export const FAULT_NAMES = [...Object.keys(BREAKING), ...Object.keys(CHANGING)];
+export const FAULT_NAMES = [...Object.keys(FAULT_WEIGHTS), ...Object.keys(OPERATOR_ACTION_WEIGHTS)];
 
 /** The cluster must recover within this time after the last fault. */
 const SETTLE_MS = 30_000;
@@ -173,12 +173,12 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
     violate,
     owners: new Map(),
     turnName: () => turnName,
-    askTurn: async (name) => {
+    setTurnTarget: async (name) => {
       ask(name);
       turnName = name ?? turnName;
       await Bun.sleep(1_000);
     },
-    away: new Set(),
+    unavailableHosts: new Set(),
     agentFlags: options.agentFlags,
     engineConfig: engineConfigOf(lab),
     watches: new Set(),
@@ -189,9 +189,9 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   await form(options, workDir);
   await waitFor("all tasks", async () => missingTasks(await cluster(chaos)).length === 0);
   chaos.owners.set(TURN, [{ identity: turnName, fromMs: 0, toMs: Number.POSITIVE_INFINITY }]);
-  await chaos.askTurn(turnName);
+  await chaos.setTurnTarget(turnName);
   const beganMs = Date.now();
-  const asker = startAsker(lab, workDir);
+  const asker = startExternalClient(lab, workDir);
   const at = () => `${((Date.now() - beganMs) / 1_000).toFixed(0).padStart(5)} s`;
   const endMs = beganMs + options.seconds * 1_000;
 
@@ -228,15 +228,15 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
       violate(error instanceof Error ? error.message : String(error));
     }
     const peaceMs = options.sequence ? NO_REPAIR_SHORT_MS : NO_REPAIR_MS;
-    for (const text of await unmended(lab, peaceMs)) violate(text);
+    for (const text of await unexpectedRepairs(lab, peaceMs)) violate(text);
   };
-  const changing = () => choose(CHANGING, options.faults, changeRandom);
+  const changing = () => choose(OPERATOR_ACTION_WEIGHTS, options.faults, changeRandom);
   if (options.sequence) {
     const left = [...options.sequence];
     const state = { isOver: false };
     const next = (): [string, Fault] | undefined => {
       const name = left.shift();
-      const [, fault] = BREAKING[name ?? ""] ?? [];
+      const [, fault] = FAULT_WEIGHTS[name ?? ""] ?? [];
       return name !== undefined && fault ? [name, fault] : undefined;
     };
     await Promise.all([
@@ -253,7 +253,7 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
       const untilMs = Math.min(endMs, Date.now() + options.restSeconds * 1_000);
       const isOver = () => Date.now() >= untilMs;
       await Promise.all([
-        loop(() => choose(BREAKING, options.faults, random), random, BREAK_PAUSE_MS, isOver),
+        loop(() => choose(FAULT_WEIGHTS, options.faults, random), random, BREAK_PAUSE_MS, isOver),
         loop(changing, changeRandom, CHANGE_PAUSE_MS, isOver),
       ]);
       await rest();
@@ -286,7 +286,7 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   return { faults, violations, verdict, settledMs, repairs: await repairsOf(lab) };
 }
 
-function startAsker(lab: Lab, workDir: string) {
+function startExternalClient(lab: Lab, workDir: string) {
   const command = [
     process.execPath,
     join(import.meta.dir, "asker.ts"),
@@ -319,7 +319,7 @@ async function settle(
     let wrong: string[] = [];
     /** The last problem seen before the check passed. */
     let last = "";
-    const timeoutMs = Math.max(1_000, fromMs + promised(SETTLE_MS) - Date.now()) + moreMs;
+    const timeoutMs = Math.max(1_000, fromMs + scaledForLoad(SETTLE_MS) - Date.now()) + moreMs;
     await waitAtMost(
       timeoutMs,
       what,
@@ -346,13 +346,13 @@ async function settle(
   await until("all services through all hosts", QUIET_MS, async () => {
     const sinceMs = Date.now() - QUIET_MS;
     const recent = readRecords(workDir).filter((record) => record.endMs >= sinceMs);
-    return silentStreams(recent, streams, chaos);
+    return failingStreams(recent, streams, chaos);
   });
   return took.join("; ");
 }
 
 /** Describes the recent failures, and the streams that received no response. */
-function silentStreams(
+function failingStreams(
   recent: RequestRecord[],
   streams: ReadonlyMap<string, Stream>,
   chaos: Chaos,
@@ -371,7 +371,7 @@ function silentStreams(
 }
 
 /** Waits for `peaceMs` and returns the repairs that the mesh made meanwhile. An undisturbed mesh must need none. */
-async function unmended(lab: Lab, peaceMs: number): Promise<string[]> {
+async function unexpectedRepairs(lab: Lab, peaceMs: number): Promise<string[]> {
   const before = await repairsByHost(lab);
   await Bun.sleep(peaceMs);
   const after = await repairsByHost(lab);

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { formSwarm } from "../swarm.ts";
 
 /** Size of the separate disk for /var/lib/shoal, which tests fill and throttle. */
@@ -12,7 +12,7 @@ export const DISK_BYTES = 512 * 1024 * 1024;
 export const SERVICE_NAME = "steady";
 export const SERVICE_REPLICAS = 3;
 const WATCH_INTERVAL_MS = 200;
-const LAST_WORDS_MAX = 600;
+const EXIT_MESSAGE_CHARS_MAX = 600;
 /** The agent forwards the status request to the leader and waits up to 2 s. */
 const STATUS_TIMEOUT_MS = 3_000;
 
@@ -25,7 +25,7 @@ export type Cluster = {
   kill(host: Host): Promise<void>;
   start(host: Host): Promise<void>;
   /** Stops reporting this agent's exits as incidents, and stops restarting it. */
-  expectEnd(host: Host): void;
+  expectExit(host: Host): void;
   /** Returns the leader of the highest term that any agent reports, or undefined if there is none. */
   leader(): Promise<Host | undefined>;
   /** Stops monitoring the agents. */
@@ -98,7 +98,7 @@ function watch(lab: Lab): Cluster {
     while (!isOver) {
       for (const host of lab.hosts) {
         if (isExpected.has(host) || host.isAgentAlive()) continue;
-        incidents.push(`the agent of ${host.name} ended unasked: ${lastWords(host.agentLog())}`);
+        incidents.push(`the agent of ${host.name} ended unasked: ${exitMessage(host.agentLog())}`);
         // Restart after a delay, like systemd. If the start fails, the next iteration retries.
         await Bun.sleep(1_000);
         await host.startAgent().catch(() => undefined);
@@ -118,7 +118,7 @@ function watch(lab: Lab): Cluster {
       await host.startAgent();
       isExpected.delete(host);
     },
-    expectEnd: (host) => void isExpected.add(host),
+    expectExit: (host) => void isExpected.add(host),
     leader: () => findLeader(lab.hosts),
     close: async () => {
       isOver = true;
@@ -128,10 +128,10 @@ function watch(lab: Lab): Cluster {
 }
 
 /** Returns the fatal message near the end of an agent's log, or else the last line. */
-function lastWords(log: string): string {
+function exitMessage(log: string): string {
   const lines = log.trimEnd().split("\n").slice(-10);
   const words = lines.findLast((line) => line.includes('"level":"fatal"')) ?? lines.at(-1) ?? "";
-  return words.slice(0, LAST_WORDS_MAX);
+  return words.slice(0, EXIT_MESSAGE_CHARS_MAX);
 }
 
 type Status = {
@@ -144,7 +144,7 @@ async function statusOf(host: Host): Promise<Status | undefined> {
   try {
     const response = await fetch("http://d/shoal/v1/status", {
       unix: host.agentSocket(),
-      signal: AbortSignal.timeout(promised(STATUS_TIMEOUT_MS)),
+      signal: AbortSignal.timeout(scaledForLoad(STATUS_TIMEOUT_MS)),
       keepalive: false,
     });
     const { node, raft } = (await response.json()) as Status;

@@ -7,7 +7,7 @@ import { closeSync, fsyncSync, openSync, readSync, statSync, writeSync } from "n
 import { CRITICAL_BYTES, LOW_BYTES } from "../../../agent/manager/disk-space.ts";
 import { HANG_MS, waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { type Cluster, hostPath, waitLeader } from "./cluster.ts";
 import { createConfig, type Reply, request } from "./load.ts";
 import { slowDown } from "./slow-disk.ts";
@@ -82,7 +82,7 @@ const others = (cluster: Cluster, ...without: Host[]) =>
   cluster.hosts.filter((host) => !without.includes(host));
 
 function lateViolations(writableMs: number): string[] {
-  return writableMs > promised(WRITABLE_MS_MAX)
+  return writableMs > scaledForLoad(WRITABLE_MS_MAX)
     ? [`writable again only after ${ms(writableMs)}`]
     : [];
 }
@@ -144,7 +144,7 @@ async function refusedWrite(host: Host, violations: string[]): Promise<string> {
 const NFT_TABLE = "lab_fault";
 
 /** Drops packets that reach `host` from the given hosts, using a separate nftables table. */
-async function deafen(host: Host, to: readonly Host[]): Promise<void> {
+async function dropIncoming(host: Host, to: readonly Host[]): Promise<void> {
   const addresses = to.map(({ address }) => address).join(", ");
   await host.run(["nft", "-f", "-"], {
     stdin: `
@@ -177,8 +177,9 @@ async function partition(
   let writableMs = 0;
   let stillMs = 0;
   try {
-    if (cut !== "it is not heard") await deafen(victim, rest);
-    if (cut !== "it hears nothing") await Promise.all(rest.map((host) => deafen(host, [victim])));
+    if (cut !== "it is not heard") await dropIncoming(victim, rest);
+    if (cut !== "it hears nothing")
+      await Promise.all(rest.map((host) => dropIncoming(host, [victim])));
     writableMs = await untilWritable(rest, cutMs);
     // The old leader can no longer commit, because it has no two-way contact with a quorum.
     refused = await refusedWrite(victim, violations);
@@ -216,8 +217,8 @@ export async function partitionFlapping({ cluster, holdMs }: FaultOptions): Prom
   })();
   try {
     while (performance.now() < beganMs + holdMs) {
-      await deafen(victim, rest);
-      await Promise.all(rest.map((host) => deafen(host, [victim])));
+      await dropIncoming(victim, rest);
+      await Promise.all(rest.map((host) => dropIncoming(host, [victim])));
       await Bun.sleep(FLAP_CUT_MS);
       await healNetwork(cluster);
       await Bun.sleep(FLAP_OPEN_MS);
@@ -244,10 +245,10 @@ export async function partitionFlapping({ cluster, holdMs }: FaultOptions): Prom
 export const partitionBothWays = (options: FaultOptions) =>
   partition("partition", options, "both ways");
 /** Drops only the leader's incoming traffic, so it must step down by itself. */
-export const partitionDeaf = (options: FaultOptions) =>
+export const partitionInbound = (options: FaultOptions) =>
   partition("deaf", options, "it hears nothing");
 /** Drops only the leader's outgoing traffic. */
-export const partitionMute = (options: FaultOptions) =>
+export const partitionOutbound = (options: FaultOptions) =>
   partition("mute", options, "it is not heard");
 
 // ---- process --------------------------------------------------------------------------------------
@@ -306,9 +307,11 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
     let [write, read] = ["", ""];
     while (performance.now() < endMs) {
       const name = `full-${process.pid}-${probeCount++}`;
-      write = await answerOf(() => createConfig(victim, name, name, FULL_TIMEOUT_MS));
-      read = await answerOf(() => request(victim, "/configs/none", { timeoutMs: FULL_TIMEOUT_MS }));
-      if (phase !== "short of room") isSaid ||= await saysFull(victim);
+      write = await describeResponse(() => createConfig(victim, name, name, FULL_TIMEOUT_MS));
+      read = await describeResponse(() =>
+        request(victim, "/configs/none", { timeoutMs: FULL_TIMEOUT_MS }),
+      );
+      if (phase !== "short of room") isSaid ||= await reportsDiskFull(victim);
       note(`write ${write}`);
       note(`read ${read}`);
       await Bun.sleep(100);
@@ -354,14 +357,14 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
 }
 
 /** Returns true if `docker info` reports the full disk. The call must succeed in any disk state. */
-async function saysFull(host: Host): Promise<boolean> {
+async function reportsDiskFull(host: Host): Promise<boolean> {
   const { text } = await request(host, "/info", { timeoutMs: FULL_TIMEOUT_MS });
   // The response is the engine's, with shoal's Swarm section.
   const { Swarm } = JSON.parse(text) as { Swarm?: { Error?: string } };
   return /rejects changes|MiB/.test(Swarm?.Error ?? "");
 }
 
-async function answerOf(send: () => Promise<Reply>): Promise<string> {
+async function describeResponse(send: () => Promise<Reply>): Promise<string> {
   try {
     const { status, text, isStale } = await send();
     if (isStale) return `${status} (stale)`;
@@ -406,7 +409,7 @@ function median(values: readonly number[]): number {
 const FLIPPED_BYTES = 24;
 const PAGE_BYTES = 4096;
 
-export type RotPlace = "raft.db" | "raft.db-wal";
+export type CorruptibleFile = "raft.db" | "raft.db-wal";
 
 /**
  * Corrupts a stopped manager's Raft log by flipping bits. The manager must rebuild itself from the others, which stay
@@ -414,12 +417,12 @@ export type RotPlace = "raft.db" | "raft.db-wal";
  */
 export async function flipBytes(
   { cluster, random }: FaultOptions,
-  place: RotPlace,
+  place: CorruptibleFile,
 ): Promise<FaultReport> {
   const violations: string[] = [];
   const victim = pick(cluster.hosts, random);
   const rest = others(cluster, victim);
-  cluster.expectEnd(victim);
+  cluster.expectExit(victim);
   // A clean shutdown checkpoints the write-ahead log into raft.db; after SIGKILL the newest entries stay in the WAL.
   await victim.killAgent(place === "raft.db" ? "SIGTERM" : "SIGKILL");
   const stoppedMs = performance.now();
@@ -437,12 +440,12 @@ export async function flipBytes(
       state = "it refuses";
       return true;
     }
-    state = await answerOf(() => request(victim, "/configs/none"));
+    state = await describeResponse(() => request(victim, "/configs/none"));
     if (state !== "404") return false;
     state = "it serves";
     return true;
   }).catch(() => undefined);
-  const said = rotWords(victim.agentLog().slice(logBefore));
+  const said = corruptionMessage(victim.agentLog().slice(logBefore));
   let mended = "";
   if (state !== "it serves") {
     violations.push(`${victim.name} did not rebuild itself (${state}${said})`);
@@ -481,7 +484,7 @@ function flipInFile(path: string, random: () => number): string {
 }
 
 /** Returns the agent's log message about the corruption, if any. */
-function rotWords(log: string): string {
+function corruptionMessage(log: string): string {
   const line = log
     .split("\n")
     .find((text) =>
@@ -496,7 +499,7 @@ function rotWords(log: string): string {
 export async function replace(cluster: Cluster, victim: Host): Promise<void> {
   const [helper] = others(cluster, victim);
   if (!helper) throw new Error("Cannot replace the only manager");
-  cluster.expectEnd(victim);
+  cluster.expectExit(victim);
   if (victim.isAgentAlive()) await victim.killAgent("SIGKILL");
   await victim.run(["sh", "-c", "rm -rf /var/lib/shoal/* /var/lib/shoal/.[!.]*"]);
   const listed = await helper.docker("node", "ls", "--format", "{{.ID}} {{.Hostname}}");

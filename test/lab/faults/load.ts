@@ -10,7 +10,7 @@
  */
 import { STALE_HEADER } from "../../../agent/manager/stale.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import type { Operation, Value } from "../../checkers/linearizability.ts";
 import { hostPath } from "./cluster.ts";
 
@@ -29,7 +29,7 @@ export type LoadOptions = {
 export type Load = {
   readonly history: readonly Operation[];
   /** Counts of errors and unexpected responses, by message. */
-  readonly strange: ReadonlyMap<string, number>;
+  readonly unexpectedResponses: ReadonlyMap<string, number>;
   /** Versions that were observed with two different values. */
   readonly versionFaults: readonly string[];
   /** Stops the clients and waits for in-flight operations. */
@@ -66,7 +66,7 @@ export async function request(
     // Avoid host.agentSocket(), which looks up the namespace holder process on every call.
     unix: hostPath(host, "/run/shoal/docker.sock"),
     keepalive: false,
-    signal: AbortSignal.timeout(promised(options.timeoutMs ?? REQUEST_TIMEOUT_MS)),
+    signal: AbortSignal.timeout(scaledForLoad(options.timeoutMs ?? REQUEST_TIMEOUT_MS)),
     ...(options.body === undefined
       ? {}
       : {
@@ -212,7 +212,7 @@ export function startLoad(options: LoadOptions): Load {
 
   return {
     history,
-    strange,
+    unexpectedResponses: strange,
     versionFaults,
     stop: async () => {
       isOver = true;

@@ -11,7 +11,7 @@ const BLKIO = "/sys/fs/cgroup/blkio";
 const THROTTLE = "blkio.throttle.write_iops_device";
 
 /** Returns why disk throttling is unavailable on this machine, or undefined if it is available. */
-export function slowDiskObstacle(): string | undefined {
+export function slowDiskSkipReason(): string | undefined {
   if (existsSync(join(BLKIO, THROTTLE))) return undefined;
   return `needs ${THROTTLE} of the blkio controller (version 1) in ${BLKIO}`;
 }

@@ -29,7 +29,7 @@ export const ORDERS: Record<string, Move[]> = {
 /** The short form: the bootstrap node is the first leader and is upgraded last. */
 export const SHORT_MOVES: Move[] = ["h2 new", "work", "h3 new", "lead new", "work", "h1 new"];
 
-const BACK_FROM_THE_MIDDLE: Move[] = [
+const PARTIAL_UPGRADE_ROLLBACK: Move[] = [
   "h2 new",
   "h3 new",
   "lead new",
@@ -42,7 +42,7 @@ const BACK_FROM_THE_MIDDLE: Move[] = [
 /**
  * Rolls back immediately, because the feature level rises a minute after the last upgrade and then prevents rollback.
  */
-const BACK_FROM_THE_END: Move[] = [
+const FULL_UPGRADE_ROLLBACK: Move[] = [
   "h1 new",
   "h2 new",
   "h3 new",
@@ -82,8 +82,8 @@ const ofDisk = (name: string, isLocked: boolean): Case => ({
 
 export const CASES: Case[] = [
   ...Object.entries(ORDERS).map(([order, moves]) => ofMoves("order", `order ${order}`, moves)),
-  ofMoves("roll-back", "back from the middle", BACK_FROM_THE_MIDDLE),
-  ofMoves("roll-back", "back from the end", BACK_FROM_THE_END),
+  ofMoves("roll-back", "back from the middle", PARTIAL_UPGRADE_ROLLBACK),
+  ofMoves("roll-back", "back from the end", FULL_UPGRADE_ROLLBACK),
   ofMoves("power", "power cuts", POWER_CUTS),
   { kind: "refusals", name: "refusals", hosts: 3, run: runRefusals },
   ofDisk("files on disk", false),

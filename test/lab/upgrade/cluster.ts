@@ -18,7 +18,7 @@ export type MixedCluster = {
   install(host: Host, version: Version): Promise<void>;
   leader(): Promise<Host>;
   /** Restarts the leader until a manager of this version is elected, and returns that manager. */
-  letLead(version: Version): Promise<Host>;
+  electLeaderOf(version: Version): Promise<Host>;
 };
 
 /**
@@ -97,7 +97,7 @@ export async function formCluster(options: {
       await waitManagers(managers);
     },
     leader,
-    letLead,
+    electLeaderOf: letLead,
   };
 }
 

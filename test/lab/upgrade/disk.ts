@@ -5,7 +5,7 @@
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { formCluster, replaceAgent, waitManagers } from "./cluster.ts";
-import { type Lists, lostWishes } from "./lists.ts";
+import { type Lists, desiredStateChanges } from "./lists.ts";
 import type { Versions } from "./moves.ts";
 import { createSteps, type StepReport } from "./steps.ts";
 import { createAll, mustRead, PASSWORD, waitSettled } from "./work.ts";
@@ -51,7 +51,7 @@ export async function runDisk(
   };
   const sinceBackup = async () => {
     await mustRead(hosts, "steady", PASSWORD.name, PASSWORD.text);
-    return before ? lostWishes(before, await steps.lists()) : [];
+    return before ? desiredStateChanges(before, await steps.lists()) : [];
   };
   const upgradeManager = async () => {
     const problems: string[] = [];

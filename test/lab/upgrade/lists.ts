@@ -48,7 +48,7 @@ export function differences(one: unknown, other: unknown, isSameVersion: boolean
 }
 
 /** Returns the changes to the desired state: service specs, secrets, configs and networks. Ignores nodes and tasks. */
-export function lostWishes(before: Lists, after: Lists): string[] {
+export function desiredStateChanges(before: Lists, after: Lists): string[] {
   const wishesOf = ({ services, secrets, configs, networks }: Lists) => {
     // Compare only the spec, because the managers maintain the other service fields.
     const specs = Object.entries(services).map(([id, { Spec }]) => [id, { Spec }] as const);

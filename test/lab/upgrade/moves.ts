@@ -4,7 +4,7 @@ import { FIRST_LEVEL } from "../../../core/store/levels.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { get } from "../chaos/cluster-state.ts";
 import { formCluster, type MixedCluster, type Version } from "./cluster.ts";
-import { lostWishes } from "./lists.ts";
+import { desiredStateChanges } from "./lists.ts";
 import { createSteps, type StepReport, type Steps } from "./steps.ts";
 import { changedBy, createAll, waitSettled, work } from "./work.ts";
 
@@ -76,7 +76,7 @@ async function makeMove(
     case "lead new": {
       const version = versions[move === "lead old" ? "old" : "new"];
       return steps.step(`a manager of ${version.name} leads`, async () => {
-        await cluster.letLead(version);
+        await cluster.electLeaderOf(version);
       });
     }
     case "h1 old":
@@ -128,5 +128,5 @@ async function cutPower(cluster: MixedCluster, steps: Steps): Promise<string[]> 
     }),
   );
   await waitSettled(await cluster.leader());
-  return lostWishes(before, await steps.lists());
+  return desiredStateChanges(before, await steps.lists());
 }

@@ -6,21 +6,21 @@ import type { Lab } from "../../../scripts/lab/lab.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { formCluster, join, replaceAgent } from "./cluster.ts";
 import { replacements, runningContainers } from "./containers.ts";
-import { lostWishes } from "./lists.ts";
+import { desiredStateChanges } from "./lists.ts";
 import type { Versions } from "./moves.ts";
 import { createSteps, type StepReport } from "./steps.ts";
 import { createAll, waitSettled } from "./work.ts";
 
-const CURE = /Install the cluster's version|install the cluster's version/;
+const UPGRADE_HINT = /Install the cluster's version|install the cluster's version/;
 
 /** Checks that `act` fails with an error that tells the user to upgrade. Returns the problems found. */
-async function refusalProblems(what: string, act: () => Promise<unknown>): Promise<string[]> {
+async function checkRejection(what: string, act: () => Promise<unknown>): Promise<string[]> {
   try {
     await act();
     return [`${what} was not refused`];
   } catch (error) {
     const text = String(error);
-    return CURE.test(text) ? [] : [`${what} is refused without what to do: ${text}`];
+    return UPGRADE_HINT.test(text) ? [] : [`${what} is refused without what to do: ${text}`];
   }
 }
 
@@ -48,8 +48,8 @@ export async function runRefusals(
 
   const refuseJoin = async () => {
     const problems = [
-      ...(await refusalProblems("joining as a manager", () => join(third, first, "manager"))),
-      ...(await refusalProblems("joining as a worker", () => join(third, first, "worker"))),
+      ...(await checkRejection("joining as a manager", () => join(third, first, "manager"))),
+      ...(await checkRejection("joining as a worker", () => join(third, first, "worker"))),
     ];
     const state = await third.docker("info", "-f", "{{.Swarm.LocalNodeState}}");
     if (state !== "inactive") problems.push(`after it ${third.name} is ${state}`);
@@ -68,13 +68,13 @@ export async function runRefusals(
     managers = [first, second];
     await replaceAgent(third, old);
     await waitFor(`${third.name} to say what it needs`, async () =>
-      CURE.test(await third.docker("info", "-f", "{{.Swarm.Error}}")),
+      UPGRADE_HINT.test(await third.docker("info", "-f", "{{.Swarm.Error}}")),
     );
     const write = ["docker", "network", "create", "-d", "overlay", "stray"];
     const { code } = await third.tryRun(write);
     const problems = code === 0 ? [`${third.name} made a network`] : [];
     problems.push(...replacements(running, await runningContainers([third])));
-    return [...problems, ...lostWishes(before, await steps.lists())];
+    return [...problems, ...desiredStateChanges(before, await steps.lists())];
   };
   const comeBackUpgraded = async () => {
     await replaceAgent(third, next);

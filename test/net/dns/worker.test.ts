@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { MessageChannel, Worker } from "node:worker_threads";
 import dnsPacket from "dns-packet";
 import { workerClient } from "../../../agent/host/worker-client.ts";
-import { linkNameService, type NameService } from "../../../net/dns/link.ts";
+import { createDnsLink, type DnsLink } from "../../../net/dns/link.ts";
 import type { NameItem } from "../../../net/endpoints/name-table.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput } from "../../../net/dns/protocol.ts";
 import { saveTable } from "../../../net/endpoints/table.ts";
@@ -19,7 +19,7 @@ afterEach(async () => {
 });
 
 type Served = {
-  names: NameService;
+  names: DnsLink;
   post(message: DnsLinkInput): void;
   port(): Promise<number>;
   ask(name: string): Promise<string[]>;
@@ -39,7 +39,7 @@ async function serve(): Promise<Served> {
   const client = workerClient<DnsInput, DnsAnswer, never>(new Worker(entry), "dns");
   const line = new MessageChannel();
   await client.request({ type: "link" }, { port: line.port1 });
-  const names = linkNameService(line.port2);
+  const names = createDnsLink(line.port2);
   closers.push(async () => {
     names.close();
     await client.stop({ type: "stop" });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
-import { createMoves } from "../../../net/endpoints/moves.ts";
+import { createAddressOverrides } from "../../../net/endpoints/moves.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
 
 const peer = (nodeId: string, dataPathAddr: string): AssignmentItem => ({
@@ -11,7 +11,7 @@ const peer = (nodeId: string, dataPathAddr: string): AssignmentItem => ({
 
 function aTable() {
   const table = emptyTable();
-  const moves = createMoves();
+  const moves = createAddressOverrides();
   const managersTell = (isComplete: boolean, ...put: AssignmentItem[]) =>
     applyAssignments(table, moves.correct({ isComplete, put, removed: [] }));
   const put = (items: AssignmentItem[]) =>
@@ -20,8 +20,8 @@ function aTable() {
   return {
     managersTell,
     moved: (nodeId: string, dataPathAddr: string) =>
-      put(moves.take(table, { nodeId, dataPathAddr })),
-    end: () => put(moves.end(table, "a")),
+      put(moves.record(table, { nodeId, dataPathAddr })),
+    end: () => put(moves.clear(table, "a")),
     addresses: () => [...table.peers.values()].map(({ dataPathAddr }) => dataPathAddr),
   };
 }

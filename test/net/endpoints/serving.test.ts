@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { AssignmentItem, EndpointEntry } from "../../../core/dispatcher/assignment.ts";
-import { createServingWords } from "../../../net/endpoints/serving.ts";
+import { createReadinessOverrides } from "../../../net/endpoints/serving.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
 
 const endpoint = (taskId: string, nodeId: string, isReady = true): EndpointEntry => ({
@@ -14,7 +14,7 @@ const endpoint = (taskId: string, nodeId: string, isReady = true): EndpointEntry
 
 function aTable(...endpoints: EndpointEntry[]) {
   const table = emptyTable();
-  const words = createServingWords();
+  const words = createReadinessOverrides();
   const change = (put: AssignmentItem[]) =>
     applyAssignments(table, { isComplete: false, put, removed: [] });
   const items = (entries: EndpointEntry[]) =>
@@ -22,15 +22,15 @@ function aTable(...endpoints: EndpointEntry[]) {
   change(items(endpoints));
   return {
     take: (nodeId: string, taskIds: string[] | "silent", awaitingIds: string[] = []) =>
-      change(words.take(table, { nodeId, taskIds, awaitingIds })),
+      change(words.record(table, { nodeId, taskIds, awaitingIds })),
     awaiting: () =>
       [...table.endpoints.values()].flatMap((one) => (one.isAwaitingPorts ? [one.taskId] : [])),
     managersTell: (entry: EndpointEntry) => {
       const put = items([entry]);
-      words.managersTold({ isComplete: false, put, removed: [] });
+      words.onAssignments({ isComplete: false, put, removed: [] });
       change(put);
     },
-    end: () => change(words.end()),
+    end: () => change(words.clear()),
     ready: () =>
       [...table.endpoints.values()].filter(({ isReady }) => isReady).map(({ taskId }) => taskId),
   };

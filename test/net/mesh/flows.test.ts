@@ -59,7 +59,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     expect(await flows.translatedSources()).toEqual(new Set(["10.101.0.5", "10.101.0.50"]));
     const found = await flows.find(new Set(["10.101.0.5", "fd01::5", "10.101.0.99"]));
     expect(found.map(flowSource).sort()).toEqual(["10.101.0.5", "10.101.0.5", "fd01::5"]);
-    expect(await flows.forget(found)).toBe(3);
+    expect(await flows.delete(found)).toBe(3);
     expect(await portsTo("10.101.0.5")).toEqual([]);
     expect(await portsTo("10.101.0.50")).toEqual([40_002]);
     expect(await portsTo("fd01::5")).toEqual([]);
@@ -73,7 +73,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     expect(found).toHaveLength(1);
     await must(["conntrack", "-D", "--reply-src", "10.101.0.6"]);
     await insert({ ...client, task: "10.101.0.7" });
-    expect(await flows.forget(found)).toBe(0);
+    expect(await flows.delete(found)).toBe(0);
     expect(await portsTo("10.101.0.7")).toEqual([41_000]);
   });
 
@@ -93,10 +93,12 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
       addresses: new Set(["c0000201"]),
       ports: new Set([portKey("udp", 9_000), portKey("udp", 8_080)]),
     };
-    const found = await flows.findAsked({ ...wanted, family: "ipv4", isTranslated: false });
+    const found = await flows.findByDestination({ ...wanted, family: "ipv4", isTranslated: false });
     expect(found.map(({ askedPort, asked }) => `${asked}:${askedPort}`)).toEqual(["c0000201:9000"]);
-    expect(await flows.forget(found)).toBe(1);
-    expect(await flows.findAsked({ ...wanted, family: "ipv4", isTranslated: false })).toEqual([]);
+    expect(await flows.delete(found)).toBe(1);
+    expect(
+      await flows.findByDestination({ ...wanted, family: "ipv4", isTranslated: false }),
+    ).toEqual([]);
   });
 
   test("deletes more flows than fit in one datagram", async () => {
@@ -104,7 +106,7 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
     for (const port of lines) await insert({ ...four, task: "10.101.0.8", port });
     // This many addresses trigger a full dump instead of individual queries.
     const many = Array.from({ length: 20 }, (_, i) => `10.101.0.${8 + i}`);
-    expect(await flows.forget(await flows.find(new Set(many)))).toBe(lines.length);
+    expect(await flows.delete(await flows.find(new Set(many)))).toBe(lines.length);
     expect(await portsTo("10.101.0.8")).toEqual([]);
   });
 });

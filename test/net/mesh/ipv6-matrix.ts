@@ -18,7 +18,7 @@ import {
   type LabUpOptions,
   labUp,
   NODES,
-  pingPatience,
+  pingTimeoutOption,
 } from "./lab.ts";
 import { CLIENT, networkId, taskId, UNDERLAY } from "./lab-state.ts";
 
@@ -57,7 +57,7 @@ export function describeIpv6Matrix(options: LabUpOptions): void {
       "busybox",
       "ping",
       "-c1",
-      pingPatience(),
+      pingTimeoutOption(),
       ...more,
       address,
     ]);

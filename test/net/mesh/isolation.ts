@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { join } from "node:path";
 import { commandRunner } from "../../../net/mesh/backends/backend.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import { addIpv6, CLIENT6, six, startNode6, UNDERLAY6 } from "./ipv6-lab.ts";
 import {
   FOREIGN,
@@ -224,7 +224,7 @@ export async function expectIsolation(lab: Lab): Promise<void> {
         hosts: ["h1", "h3"].map(namespaceOf),
         probes,
         quietMs: 2_000,
-        timeoutMs: Math.min(promised(15_000), 40_000),
+        timeoutMs: Math.min(scaledForLoad(15_000), 40_000),
       }),
     );
     expect(stderr).toBe("");

@@ -186,7 +186,7 @@ export function labTable(node: number, tasks: LabTask[] = LAB_TASKS): MeshTable 
 }
 
 /** Gives the node an index above 4,095, so that it has no return mark. */
-export function beyondMarks(table: MeshTable, node: number): MeshTable {
+export function withUnmarkedIndex(table: MeshTable, node: number): MeshTable {
   const key = `peer/${NODE_ID(node)}`;
   const peer = table.peers.get(key);
   if (peer) table.peers.set(key, { ...peer, index: 5_000 + node });

@@ -13,7 +13,7 @@ import { MessageChannel, Worker } from "node:worker_threads";
 import { workerClient } from "../../../agent/host/worker-client.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
 import type { DnsAnswer, DnsInput } from "../../../net/dns/protocol.ts";
-import type { MeshAnswer, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
+import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 
 export type ServeList = {
@@ -136,7 +136,7 @@ async function agent(path: string): Promise<void> {
     backend: BackendName;
   };
   const worker = new Worker(new URL("./lab-worker.ts", import.meta.url));
-  const client = workerClient<MeshInput, MeshAnswer, MeshOutput>(worker, "mesh");
+  const client = workerClient<MeshInput, MeshResponse, MeshOutput>(worker, "mesh");
   client.onOutput((output) => console.log(JSON.stringify(output)));
   const { dir } = setup;
   const dnsWorker = new Worker(new URL("./lab-dns-worker.ts", import.meta.url));

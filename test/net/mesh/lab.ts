@@ -19,7 +19,7 @@ import { startMesh, type Mesh } from "../../../net/mesh/mesh.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import type { MeshOutput } from "../../../net/mesh/protocol.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 import {
   type BackendName,
   commandRunner,
@@ -85,7 +85,7 @@ export type Lab = {
 };
 
 /** Returns ping's timeout option, which takes whole seconds. */
-export const pingPatience = () => `-W${Math.ceil(promised(1_000) / 1_000)}`;
+export const pingTimeoutOption = () => `-W${Math.ceil(scaledForLoad(1_000) / 1_000)}`;
 
 export const namespaceOf = (name: string) => `${PREFIX}${name}`;
 const pathOf = (name: string) => `/run/netns/${namespaceOf(name)}`;
@@ -280,7 +280,7 @@ export async function labUp(options: LabUpOptions): Promise<Lab> {
     const script = `exec 3<>/dev/${kind}/${address}/${port} && { ${send} head -n1 <&3; }`;
     const result = await inside(from, [
       "timeout",
-      (promised(PROBE_MS) / 1_000).toFixed(1),
+      (scaledForLoad(PROBE_MS) / 1_000).toFixed(1),
       "bash",
       "-c",
       script,

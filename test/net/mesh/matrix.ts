@@ -15,7 +15,7 @@ import {
   type LabUpOptions,
   labUp,
   NODES,
-  pingPatience,
+  pingTimeoutOption,
 } from "./lab.ts";
 import {
   CLIENT,
@@ -54,7 +54,7 @@ connection.connect((address, 9002))
 connection.sendall((words or ["ask"])[0].encode())
 print(connection.recv(100).decode())
 `;
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 
 /** Awaits all probes and asserts that each returns its expected text. */
 async function expectAll(cases: [string, Promise<string>, string | RegExp][]): Promise<void> {
@@ -93,7 +93,7 @@ export function describeMatrix(options: MatrixOptions): void {
       "busybox",
       "ping",
       "-c1",
-      pingPatience(),
+      pingTimeoutOption(),
       ...options,
       address,
     ]);
@@ -211,7 +211,7 @@ export function describeMatrix(options: MatrixOptions): void {
       const startMs = performance.now();
       expect(await lab.tcp("cA1", "10.101.0.4", 80)).toBe("refused");
       // A lost first SYN would add a second. The IPVS limit is higher because it runs in slow User-Mode Linux.
-      expect(performance.now() - startMs).toBeLessThan(promised(isIpvs ? 3_500 : 700));
+      expect(performance.now() - startMs).toBeLessThan(scaledForLoad(isIpvs ? 3_500 : 700));
     });
 
     if (options.hasSctp) {
@@ -402,7 +402,7 @@ export function describeMatrix(options: MatrixOptions): void {
         ["no task here", lab.tcp("cli", UNDERLAY(1), 8081), "refused"],
         ["udp, no task here", lab.udp("cli", UNDERLAY(1), 9001), "refused"],
       ]);
-      expect(performance.now() - startMs).toBeLessThan(promised(isIpvs ? 3_500 : 700));
+      expect(performance.now() - startMs).toBeLessThan(scaledForLoad(isIpvs ? 3_500 : 700));
       await expectAll([
         ["task here", lab.tcp("cli", UNDERLAY(3), 8081), `far3 ${CLIENT}`],
         ["its client's address", lab.tcp("cli", UNDERLAY(2), 8080), `web2 ${CLIENT}`],
@@ -467,7 +467,7 @@ export function describeMatrix(options: MatrixOptions): void {
           "busybox",
           "ping",
           "-c1",
-          pingPatience(),
+          pingTimeoutOption(),
           "-I",
           source,
           UNDERLAY(1),

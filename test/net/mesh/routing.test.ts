@@ -30,8 +30,8 @@ test("runs no IPv6 command while no network has IPv6", async () => {
   if (!plan) throw new Error("no plan");
   const found = await routing.observe(false);
   await routing.apply(plan, found, async () => {});
-  await routing.mendSysctls(plan, await routing.interfaces());
-  await routing.mendFirewall(4789, [], false);
+  await routing.repairSysctls(plan, await routing.interfaces());
+  await routing.repairFirewall(4789, [], false);
   expect(asked.length).toBeGreaterThan(5);
   expect(asked.filter(isSix)).toEqual([]);
   expect(asked.filter(({ line }) => line.includes("ipv6"))).toEqual([]);
@@ -74,15 +74,15 @@ test("runs ip6tables only while IPv6 is planned, and once more to clean up", asy
     "ip6tables -w -S": "-P INPUT DROP\n-P FORWARD ACCEPT\n",
   });
   const routing = kernelRouting(run);
-  expect(await routing.mendFirewall(4789, [], true)).toBeGreaterThan(0);
+  expect(await routing.repairFirewall(4789, [], true)).toBeGreaterThan(0);
   expect(asked.find(({ line }) => line.startsWith("ip6tables-restore"))?.stdin).toContain(
     "-I INPUT 1 -i sh+ -p ipv6-icmp -j ACCEPT",
   );
   asked.length = 0;
-  await routing.mendFirewall(4789, [], false);
+  await routing.repairFirewall(4789, [], false);
   expect(asked.filter(isSix)).toHaveLength(1);
   asked.length = 0;
-  await routing.mendFirewall(4789, [], false);
+  await routing.repairFirewall(4789, [], false);
   expect(asked.filter(isSix)).toEqual([]);
 });
 
@@ -99,7 +99,7 @@ test("a new bridge port is not drift, but a port that lost hairpin mode is", asy
   const routing = kernelRouting(run);
   const mend = (...ports: unknown[]) => {
     answers["ip -j -d addr"] = JSON.stringify(ports);
-    return routing.mendPorts();
+    return routing.repairPorts();
   };
   expect(await mend(port(1, false))).toBe(0);
   expect(asked.at(-1)?.stdin).toBe("link set dev veth1 hairpin on\n");
@@ -121,7 +121,7 @@ test("enables netfilter per bridge, on shoal's bridges only", async () => {
   const routing = kernelRouting(run);
   const plan = planMesh(labTable(1), new Set(), OPTIONS);
   if (!plan) throw new Error("no plan");
-  await routing.mendSysctls(plan, await routing.interfaces());
+  await routing.repairSysctls(plan, await routing.interfaces());
   expect(asked.at(-1)?.stdin).toBe(
     "link set dev sh01234567 type bridge nf_call_iptables 1 nf_call_ip6tables 1\n",
   );

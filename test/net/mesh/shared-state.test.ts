@@ -5,7 +5,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { commandRunner, type RunCommand } from "../../../net/mesh/backends/backend.ts";
 import { hookChangeText } from "../../../net/mesh/backends/iptables-rules.ts";
-import { encryptedPort, NEIGHBOUR_PORT, passagePort } from "../../../net/mesh/plan/names.ts";
+import { encryptedPort, NEIGHBOUR_PORT, natTunnelPort } from "../../../net/mesh/plan/names.ts";
 import { kernelRouting } from "../../../net/mesh/routing.ts";
 import { labObstacle, namespaceOf } from "./lab.ts";
 
@@ -37,7 +37,7 @@ for (const variant of ["nft", "legacy"] as const) {
       const result = await run(argv, stdin);
       await iptables(...lines.splice(0));
       return result;
-    }).mendFirewall(4789, [], false);
+    }).repairFirewall(4789, [], false);
 
   describe.skipIf(obstacle !== undefined)(title, () => {
     beforeEach(async () => {
@@ -85,7 +85,7 @@ for (const variant of ["nft", "legacy"] as const) {
     });
 
     test("the administrator's accepts of the mesh's ports survive a check and leaving", async () => {
-      const ports = [NEIGHBOUR_PORT, 4789, encryptedPort(4789), passagePort(4789)];
+      const ports = [NEIGHBOUR_PORT, 4789, encryptedPort(4789), natTunnelPort(4789)];
       const accepts = ports.map((port) => `-A INPUT -p udp -m udp --dport ${port} -j ACCEPT`);
       await iptables("-P INPUT DROP", ...accepts);
       await repairDuring();

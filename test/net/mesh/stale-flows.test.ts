@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import type { Asked, Flow, Flows } from "../../../net/mesh/flows.ts";
+import type { FlowQuery, Flow, Flows } from "../../../net/mesh/flows.ts";
 import type { Interface } from "../../../net/mesh/kernel/observe.ts";
 import { addressDigits } from "../../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../../net/mesh/plan/names.ts";
 import { planMesh } from "../../../net/mesh/plan/plan.ts";
-import { forgetStaleFlows } from "../../../net/mesh/stale-flows.ts";
+import { createStaleFlowCleaner } from "../../../net/mesh/stale-flows.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 import { labService, labTable, UNDERLAY } from "./lab-state.ts";
@@ -33,17 +33,17 @@ const flow = (protocol: "tcp" | "udp", askedPort: number, task: string): Flow =>
 });
 
 function fakeFlows(flows: readonly Flow[]) {
-  const asked: Asked[] = [];
+  const asked: FlowQuery[] = [];
   const forgotten: string[] = [];
-  const fake: Pick<Flows, "find" | "findAsked" | "forget"> = {
+  const fake: Pick<Flows, "find" | "findByDestination" | "delete"> = {
     find: async () => [],
-    findAsked: async (wanted) => {
+    findByDestination: async (wanted) => {
       asked.push(wanted);
       const isIt = ({ isTranslated, protocol, askedPort }: Flow) =>
         isTranslated === wanted.isTranslated && wanted.ports.has(`${protocol} ${askedPort}`);
       return flows.filter(isIt);
     },
-    forget: async (found) => {
+    delete: async (found) => {
       forgotten.push(...found.map(({ name }) => name.toString()));
       return found.length;
     },
@@ -65,7 +65,7 @@ test("deletes flows through a port that is unpublished or moved to another servi
     // A flow to a standalone container.
     flow("tcp", 8_082, "172.17.0.5"),
   ]);
-  const stale = forgetStaleFlows(fake, fail);
+  const stale = createStaleFlowCleaner(fake, fail);
   const serve = () => {
     stale.served(planOf(table), INTERFACES);
     return waitFor("the end of it", () => !stale.isBusy());
@@ -83,12 +83,12 @@ test("deletes flows through a port that is unpublished or moved to another servi
 
 test("deletes UDP flows that started while the NAT rules were missing", async () => {
   const { fake, asked } = fakeFlows([]);
-  const stale = forgetStaleFlows(fake, fail);
+  const stale = createStaleFlowCleaner(fake, fail);
   const plan = planOf(labTable(1));
   stale.served(plan, INTERFACES);
   await waitFor("the end of it", () => !stale.isBusy());
   asked.length = 0;
-  stale.mended(plan, INTERFACES);
+  stale.rulesRepaired(plan, INTERFACES);
   await waitFor("the end of it", () => !stale.isBusy());
   const [wanted, ...more] = asked;
   expect([wanted?.isTranslated, more]).toEqual([false, []]);

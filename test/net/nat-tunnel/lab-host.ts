@@ -2,8 +2,8 @@
  * Run by host.test.ts in its own network namespace. It opens the tun device and the port, loses them and reopens them.
  */
 import { commandRunner } from "../../../net/mesh/backends/backend.ts";
-import { passageAddress } from "../../../net/mesh/plan/names.ts";
-import { openPassage, placeOf } from "../../../net/nat-tunnel/host.ts";
+import { natTunnelAddress } from "../../../net/mesh/plan/names.ts";
+import { openTunnelHost, udpEndpointOf } from "../../../net/nat-tunnel/host.ts";
 
 const PORT = 4_792;
 const seen: string[] = [];
@@ -11,7 +11,7 @@ const run = commandRunner([]);
 await run(["ip", "link", "set", "lo", "up"]);
 const heard: string[] = [];
 const open = (index = 1) =>
-  openPassage({
+  openTunnelHost({
     index,
     port: PORT,
     mtu: 1_500,
@@ -31,17 +31,17 @@ seen.push(
 );
 other.close();
 const host = await open();
-host.send(Buffer.from("to itself"), placeOf("127.0.0.1", PORT));
+host.send(Buffer.from("to itself"), udpEndpointOf("127.0.0.1", PORT));
 host.wait(1_000);
-seen.push(heard.join(), `whole: ${host.isWhole()}`);
+seen.push(heard.join(), `whole: ${host.isIntact()}`);
 
 await run(["ip", "link", "del", "viashoal"]);
 host.wait(0);
 // The deleted device must not wake the poll any more.
-seen.push(`whole: ${host.isWhole()}`, `woken: ${host.wait(50)}`);
+seen.push(`whole: ${host.isIntact()}`, `woken: ${host.wait(50)}`);
 host.close();
 const next = await open();
-seen.push(`whole: ${next.isWhole()}`);
+seen.push(`whole: ${next.isIntact()}`);
 next.close();
 
 // Test the highest node index, sending to index 4,096. Both use the second placeholder subnet.
@@ -50,9 +50,9 @@ await run(["ip", "link", "del", "viashoal"]);
 const last = await open(65_535);
 // Retry, because packets are lost until the kernel notices the new device's carrier.
 for (let turns = 0; turns < 100 && heard.length === 0; turns++) {
-  last.send(Buffer.from("to another"), placeOf(passageAddress(4_096), 4_789));
+  last.send(Buffer.from("to another"), udpEndpointOf(natTunnelAddress(4_096), 4_789));
   last.wait(100);
 }
-seen.push(`whole: ${last.isWhole()}`, heard[0] ?? "nothing");
+seen.push(`whole: ${last.isIntact()}`, heard[0] ?? "nothing");
 last.close();
 console.log(JSON.stringify(seen));

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { parseIpv4 } from "../../../core/ipv4.ts";
-import { passageAddress } from "../../../net/mesh/plan/names.ts";
+import { natTunnelAddress } from "../../../net/mesh/plan/names.ts";
 import { innerPacket, outerWriter } from "../../../net/nat-tunnel/packets.ts";
 
 const PORT = 4_789;
@@ -17,7 +17,7 @@ function written(packet: Buffer): Buffer {
 function toPeer(packet: Buffer): Buffer {
   const outer = written(packet);
   outer.writeUInt32BE(parseIpv4(HOST.address) ?? 0, 12);
-  outer.writeUInt32BE(parseIpv4(passageAddress(4_095)) ?? 0, 16);
+  outer.writeUInt32BE(parseIpv4(natTunnelAddress(4_095)) ?? 0, 16);
   return outer;
 }
 
@@ -50,7 +50,7 @@ test("rejects all other packets", () => {
     (outer) => outer.writeUInt32BE(4_097 << 8, 32), // an encrypted network
     (outer) => outer.writeUInt32BE(parseIpv4("169.254.48.0") ?? 0, 16), // no node's address
     (outer) => outer.writeUInt32BE(parseIpv4("172.17.0.2") ?? 0, 12), // forged by a container
-    (outer) => outer.writeUInt32BE(parseIpv4(passageAddress(1)) ?? 0, 12), // forged, then masqueraded by Docker
+    (outer) => outer.writeUInt32BE(parseIpv4(natTunnelAddress(1)) ?? 0, 12), // forged, then masqueraded by Docker
   ];
   expect(changes.map(change)).toEqual(changes.map(() => undefined));
   expect(innerPacket(Buffer.alloc(0), HOST)).toBeUndefined();

@@ -1,8 +1,8 @@
 /** Tests the NAT tunnel on a simulated network with public nodes and nodes behind NAT. */
 import { beforeAll, beforeEach, expect, test } from "bun:test";
 import { randomInt } from "node:crypto";
-import { createPassage, type Passage } from "../../../net/nat-tunnel/tunnel.ts";
-import type { PassagePeer } from "../../../net/nat-tunnel/sessions.ts";
+import { createNatTunnel, type NatTunnel } from "../../../net/nat-tunnel/tunnel.ts";
+import type { TunnelPeer } from "../../../net/nat-tunnel/sessions.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { makeCluster, makeNode } from "../rpc/identities.ts";
 
@@ -23,7 +23,7 @@ let nowMs = 0;
 /** Makes all sessions use the same number. */
 let isCrowded = false;
 /** The node at each UDP address. */
-let there: Map<string, Pick<Passage, "fromNet" | "open">>;
+let there: Map<string, Pick<NatTunnel, "fromNet" | "open">>;
 let sent: { data: Buffer; from: Buffer; to: Buffer }[];
 let arrived: string[];
 beforeEach(() => {
@@ -34,14 +34,14 @@ beforeEach(() => {
 
 function start(name: Name, at: Buffer, identity: string = name) {
   let own = at;
-  const passage = createPassage({
+  const passage = createNatTunnel({
     send: (data, to) => sent.push({ data: Buffer.from(data), from: own, to: Buffer.from(to) }),
     deliver: (index, packet) => arrived.push(`${name} has from ${index}: ${packet.toString()}`),
     nowMs: () => nowMs,
     randomInt: (min, end) => (isCrowded ? min : randomInt(min, end)),
   });
   there.set(at.toString("hex"), passage);
-  const peers: PassagePeer[] =
+  const peers: TunnelPeer[] =
     name === "out" || name === "alt"
       ? [
           { nodeId: "in", index: 2 },
@@ -57,13 +57,13 @@ function start(name: Name, at: Buffer, identity: string = name) {
   const follow = (without?: Name) => {
     const known = tls.get(identity);
     const rest = peers.filter(({ nodeId }) => nodeId !== without);
-    if (known) passage.follow({ nodeId: name, peers: rest }, known);
+    if (known) passage.setPeers({ nodeId: name, peers: rest }, known);
   };
   follow();
   return {
     ...passage,
     follow,
-    trust: (known: TlsIdentity) => passage.follow({ nodeId: name, peers }, known),
+    trust: (known: TlsIdentity) => passage.setPeers({ nodeId: name, peers }, known),
     /** Simulates the NAT assigning the node a new address and port. */
     moveTo: (next: Buffer) => {
       there.delete(own.toString("hex"));
@@ -89,7 +89,7 @@ function run() {
   }
   return seen;
 }
-const pass = (seconds: number, ...all: Pick<Passage, "tick">[]) => {
+const pass = (seconds: number, ...all: Pick<NatTunnel, "tick">[]) => {
   for (let n = 0; n < seconds; n++) {
     nowMs += 1_000;
     for (const one of all) one.tick();

@@ -9,7 +9,7 @@ import {
 import { readCertificate } from "../../../net/pki/read.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
 import { failureOf } from "../rpc/identities.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 
 type Tls = { certificatePem: string; keyPem: string };
 let root: CertificateAuthority;
@@ -174,7 +174,7 @@ test("enforces the timeouts per URL and per call", async () => {
   resolve();
   expect(why).toContain("timed out after 200 ms");
   expect(why).toContain("timed out before trying the remaining URLs");
-  expect(performance.now() - startMs).toBeLessThan(promised(1_500));
+  expect(performance.now() - startMs).toBeLessThan(scaledForLoad(1_500));
 });
 
 test("sends nothing to a server with the wrong root or host name", async () => {

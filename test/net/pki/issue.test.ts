@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { beforeAll, describe, expect, test } from "bun:test";
 import * as x509 from "@peculiar/x509";
-import { proveRoot } from "../../../agent/node/certificates/prove-root.ts";
+import { verifyRootCa } from "../../../agent/node/certificates/prove-root.ts";
 import {
   type CertificateAuthority,
   createKeyAndCsr,
@@ -123,14 +123,14 @@ describe("a user-supplied root", () => {
       expect(isIssuedBy(certificate, [parseCertificate(root.certificatePem)], Date.now())).toBe(
         true,
       );
-      await proveRoot(root);
+      await verifyRootCa(root);
     },
   );
 
   test("is rejected if nodes would not trust its certificates", async () => {
     const forCode = new x509.ExtendedKeyUsageExtension([x509.ExtendedKeyUsage.codeSigning]);
     const root = await foreignRoot("0102", [forCode]);
-    const failure = await failureOf(proveRoot(root));
+    const failure = await failureOf(verifyRootCa(root));
     expect(failure.code).toBe("invalid-argument");
     expect(failure.message).toStartWith("Cannot use the given root CA: a test connection");
   });

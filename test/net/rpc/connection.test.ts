@@ -1,7 +1,7 @@
 import { type Server, type Socket, connect as connectTcp, createServer } from "node:net";
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import { connectRpc } from "../../../net/rpc/client.ts";
-import { tickOfSession } from "../../../net/rpc/keepalive.ts";
+import { sessionKeepaliveMs } from "../../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import {
@@ -335,12 +335,12 @@ test("with a long keepalive interval, nothing is sent between heartbeats", async
   const before = byteCount;
   other?.setTick(5);
   await until("signs of life", () => byteCount > before);
-  for (const end of [connection, other]) end?.setTick(tickOfSession(30_000));
+  for (const end of [connection, other]) end?.setTick(sessionKeepaliveMs(30_000));
   await connection.request("heartbeat", { sessionId: "s" });
   const heard = byteCount;
   await Bun.sleep(100);
   expect(byteCount).toBe(heard);
-  expect(tickOfSession(1_000)).toBe(1_000);
+  expect(sessionKeepaliveMs(1_000)).toBe(1_000);
 });
 
 test("heartbeats overtake log notes, which keep their order", async () => {

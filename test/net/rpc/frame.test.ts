@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { createFrameDecoder, encodeFrameHead } from "../../../net/rpc/frame.ts";
-import { promised } from "../../fixtures/pace.ts";
+import { scaledForLoad } from "../../fixtures/pace.ts";
 
 const frame = (payload: Uint8Array) => Buffer.concat([encodeFrameHead(payload.length), payload]);
 
@@ -45,6 +45,6 @@ describe("createFrameDecoder()", () => {
     }
     expect(count).toBe(1);
     // Concatenating after every chunk would copy 32 GB.
-    expect(performance.now() - startedMs).toBeLessThan(promised(2_000));
+    expect(performance.now() - startedMs).toBeLessThan(scaledForLoad(2_000));
   });
 });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { createPeerLines } from "../../../net/rpc/raft-transport.ts";
+import { createRaftTransport } from "../../../net/rpc/raft-transport.ts";
 import { startRpcServer } from "../../../net/rpc/server.ts";
 import { makeCluster, makeNode, until } from "./identities.ts";
 
@@ -21,7 +21,7 @@ test("sends to the configured peers with the current certificate, and reports un
     onConnection: () => void connectionCount++,
   });
   const failed: string[] = [];
-  const lines = createPeerLines((nodeId) => failed.push(nodeId));
+  const lines = createRaftTransport((nodeId) => failed.push(nodeId));
   const peers = [{ nodeId: "m2", addr: `127.0.0.1:${server.port}` }];
   try {
     expect(lines.send("m2", Uint8Array.of(1))).toBe(false);
@@ -63,7 +63,7 @@ test("does not send to a manager whose version is older than the cluster's", asy
     notes: { raft: () => void receivedCount++ },
   });
   const failed: string[] = [];
-  const lines = createPeerLines((nodeId) => failed.push(nodeId));
+  const lines = createRaftTransport((nodeId) => failed.push(nodeId));
   const peers = [{ nodeId: "m2", addr: `127.0.0.1:${server.port}` }];
   try {
     lines.configure({ tls: ours, peers, level: 1 });

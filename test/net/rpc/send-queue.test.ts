@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { decodeMessage, encodeMessage, type RpcMessage } from "../../../net/rpc/codec.ts";
 import { createFrameDecoder, FRAME_BYTES_MAX } from "../../../net/rpc/frame.ts";
-import { createOutgoing } from "../../../net/rpc/send-queue.ts";
+import { createSendQueue } from "../../../net/rpc/send-queue.ts";
 
 const note = (name: string, size: number) =>
   encodeMessage({ kind: "note", note: name, body: { bytes: new Uint8Array(size).fill(7) } });
@@ -33,7 +33,7 @@ function receiver() {
   };
 }
 
-describe("createOutgoing()", () => {
+describe("createSendQueue()", () => {
   test("delivers every message whole and in order per lane, and ends empty", () => {
     const steps = fc.array(
       fc.record({
@@ -45,7 +45,7 @@ describe("createOutgoing()", () => {
     );
     fc.assert(
       fc.property(steps, fc.boolean(), (list, takesParts) => {
-        const outgoing = createOutgoing(() => takesParts);
+        const outgoing = createSendQueue(() => takesParts);
         const end = receiver();
         for (const [at, { isBulk, size, writes }] of list.entries()) {
           outgoing.add(note(`${isBulk ? "bulk" : "urgent"}${at}`, size), isBulk);
@@ -67,7 +67,7 @@ describe("createOutgoing()", () => {
   });
 
   test("sends urgent messages between the parts of a large message", () => {
-    const outgoing = createOutgoing(() => true);
+    const outgoing = createSendQueue(() => true);
     const end = receiver();
     outgoing.add(note("set", 1_000_000), true);
     end.push(outgoing.next() ?? new Uint8Array());

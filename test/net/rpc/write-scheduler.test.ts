@@ -1,7 +1,7 @@
 /** Tests the scheduling of bulk writes across connections. */
 import { expect, test } from "bun:test";
 import type { TLSSocket } from "node:tls";
-import { takeTurn, type Turn } from "../../../net/rpc/write-scheduler.ts";
+import { requestWriteSlot, type WriteSlot } from "../../../net/rpc/write-scheduler.ts";
 import { createWriter } from "../../../net/rpc/writer.ts";
 import { until } from "./identities.ts";
 
@@ -9,9 +9,9 @@ const MANY = 200;
 
 test("a limited number of connections write at a time, and a slow one soon loses its slot", async () => {
   const began: number[] = [];
-  const turns: Turn[] = [];
+  const turns: WriteSlot[] = [];
   for (let at = 0; at < MANY; at++) {
-    takeTurn((turn) => {
+    requestWriteSlot((turn) => {
       began.push(at);
       turns.push(turn);
     });
@@ -32,8 +32,8 @@ test("a limited number of connections write at a time, and a slow one soon loses
 });
 
 test("a queued bulk message does not suppress the keepalive", async () => {
-  const turns: Turn[] = [];
-  for (let at = 0; at < MANY; at++) takeTurn((turn) => turns.push(turn));
+  const turns: WriteSlot[] = [];
+  for (let at = 0; at < MANY; at++) requestWriteSlot((turn) => turns.push(turn));
   const written: number[] = [];
   const socket = {
     write: (bytes: Uint8Array) => written.push(bytes.length) > 0,

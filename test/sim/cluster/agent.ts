@@ -5,24 +5,27 @@
 import { pino } from "pino";
 import { workerClient } from "../../../agent/host/worker-client.ts";
 import { createLogRelay } from "../../../agent/logs/legacy-relay.ts";
-import { startLevelKeeper } from "../../../agent/manager/level-controller.ts";
+import { startLevelController } from "../../../agent/manager/level-controller.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
-import { type Manager, startManagerOver } from "../../../agent/manager/manager.ts";
+import { type Manager, startManagerWithWorkers } from "../../../agent/manager/manager.ts";
 import type {
-  CertificateKeeper,
-  CertificatePorts,
+  CertificateRenewer,
+  CertificateDeps,
 } from "../../../agent/node/certificates/certificate.ts";
-import { goOn, stopLife } from "../../../agent/node/lifecycle/resume.ts";
+import { resumeMember, stopNode } from "../../../agent/node/lifecycle/resume.ts";
 import {
-  createLifeCore,
-  type Life,
-  type LifePorts,
+  createLifecycleCore,
+  type Lifecycle,
+  type LifecycleDeps,
   type ManagerThreads,
   type NodeFiles,
   type ThreadsOptions,
 } from "../../../agent/node/lifecycle/context.ts";
-import type { LocalParts } from "../../../agent/node/local/components.ts";
-import { meshShare, reconcilerShare } from "../../../agent/node/session/assignment-filter.ts";
+import type { LocalComponents } from "../../../agent/node/local/components.ts";
+import {
+  filterForMesh,
+  filterForReconciler,
+} from "../../../agent/node/session/assignment-filter.ts";
 import { rebuildState } from "../../../agent/node/lifecycle/rebuilding.ts";
 import type { Session } from "../../../agent/node/session/session.ts";
 import { type Identity, managerOf } from "../../../agent/node/lifecycle/state.ts";
@@ -37,11 +40,11 @@ import { clusterLevel, FIRST_LEVEL } from "../../../core/store/levels.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   ConsensusToState,
-  StateAnswer,
+  StateResponse,
   StateInput,
   StateOutput,
   StateToConsensus,
@@ -52,12 +55,12 @@ import { createPool } from "../../../net/rpc/pool.ts";
 import { createDisk } from "../disk.ts";
 import { startConsensusThread } from "./consensus-thread.ts";
 import { createCrashPoints, type CrashPoints } from "./crash-points.ts";
-import type { AgentLife, HostContext, SimHost } from "./host.ts";
+import type { AgentRun, HostContext, SimHost } from "./host.ts";
 import { openSimJournal } from "./journal.ts";
 import type { Certificate } from "./network.ts";
 import { emptyStateFile } from "./state-store.ts";
 import { startStateThread } from "./state-thread.ts";
-import { createLine } from "./threads.ts";
+import { createThreadChannel } from "./threads.ts";
 import type { Process } from "./virtual-time.ts";
 
 const SESSION_CONNECT_TIMEOUT_MS = 2_000;
@@ -74,13 +77,13 @@ type Agent = {
   threads: { raft(): RaftHost | undefined; rows: MemoryRows; closeFile(): void } | undefined;
 };
 
-export function startAgent(host: SimHost, process: Process, context: HostContext): AgentLife {
+export function startAgent(host: SimHost, process: Process, context: HostContext): AgentRun {
   const agent: Agent = { host, process, context, crashes: createCrashPoints(), threads: undefined };
-  const core = createLifeCore({ log: tracingLog(agent), random: context.random });
-  const life: Life = { ...core, ports: simPorts(agent) };
+  const core = createLifecycleCore({ log: tracingLog(agent), random: context.random });
+  const life: Lifecycle = { ...core, deps: simPorts(agent) };
   const { now } = life;
   const given = { identity: identityOf(host), tls: tlsOf(host), local: startLocal(agent) };
-  life.exclusive(() => goOn(life, given)).catch(crash);
+  life.exclusive(() => resumeMember(life, given)).catch(crash);
   return {
     process,
     arm: (point) => {
@@ -95,7 +98,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
     stateDiffers: () => {
       if (now.state.type === "member") rebuildState(life, now.state, 0);
     },
-    stop: () => stopLife(life, Promise.resolve("restarts")),
+    stop: () => stopNode(life, Promise.resolve("restarts")),
   };
 }
 
@@ -142,7 +145,7 @@ function simFiles({ host }: Agent): NodeFiles {
       host.identity = { ...mustHaveJoined(host), role };
     },
     removeManagerState,
-    ceaseManaging: ({ identity: { nodeId } }) => {
+    removeManagerData: ({ identity: { nodeId } }) => {
       host.isRebuildPending = false;
       if (host.raftDisk.persistCount === 0) return;
       host.former = { nodeId, past: host.raftDisk.read() };
@@ -159,7 +162,7 @@ function simFiles({ host }: Agent): NodeFiles {
 
 // ---- injected dependencies ----------------------------------------------------------------------
 
-function simPorts(agent: Agent): LifePorts {
+function simPorts(agent: Agent): LifecycleDeps {
   const { host, process, context } = agent;
   const { random, faults, network } = context;
   const { level } = host;
@@ -185,7 +188,7 @@ function simPorts(agent: Agent): LifePorts {
       ? { max: level, of: clusterLevel }
       : { max: Number.POSITIVE_INFINITY, of: () => FIRST_LEVEL },
     readCertificate: (tls) => ({ role: roleOf(tls), notAfterMs: Number.POSITIVE_INFINITY }),
-    keepCertificate,
+    createCertificateRenewer: keepCertificate,
     sign: async (_cluster, { role }) => role,
     createPool: (options) => createPool({ ...options, connect, jitter: () => random.next() }),
     connect: (_member, addr) => connect({ addr, timeoutMs: SESSION_CONNECT_TIMEOUT_MS }),
@@ -194,10 +197,10 @@ function simPorts(agent: Agent): LifePorts {
     startThreads: (_member, options) => startThreads(agent, options),
     serve: (_life, { identity: { nodeId } }, manager) =>
       managerRpc({ manager, nodeId, log: SILENT_LOG, random, sign: async (_, { role }) => role }),
-    startBeside: (_life, _member, { manager, rpc }) => {
+    startServices: (_life, _member, { manager, rpc }) => {
       const { raiseAfterMs } = faults;
       const keeper = knowsLevels
-        ? startLevelKeeper({ manager, log: SILENT_LOG, ownLevel: level, raiseAfterMs })
+        ? startLevelController({ manager, log: SILENT_LOG, ownLevel: level, raiseAfterMs })
         : undefined;
       let ledTerm = 0;
       return {
@@ -239,7 +242,7 @@ function simPorts(agent: Agent): LifePorts {
 }
 
 /** Fakes certificate renewal, because real cryptography would be too slow. */
-function keepCertificate(ports: CertificatePorts): CertificateKeeper {
+function keepCertificate(ports: CertificateDeps): CertificateRenewer {
   return {
     renew: async () => {
       const answer = await ports.ask({ csrPem: "" });
@@ -280,7 +283,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
     crashes,
     file: host.stateFile,
     observer: context.observer(host),
-    toConsensus: createLine(lines, (message: StateToConsensus) =>
+    toConsensus: createThreadChannel(lines, (message: StateToConsensus) =>
       consensusThread.fromState(message),
     ),
   });
@@ -291,11 +294,13 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
     faults,
     crashes,
     disk: host.raftDisk,
-    toState: createLine(lines, (message: ConsensusToState) => stateThread.fromConsensus(message)),
+    toState: createThreadChannel(lines, (message: ConsensusToState) =>
+      stateThread.fromConsensus(message),
+    ),
   });
   const { rows, closeFile } = stateThread;
   agent.threads = { raft: consensusThread.host, rows, closeFile };
-  const manager: Manager = await startManagerOver(
+  const manager: Manager = await startManagerWithWorkers(
     {
       ...options,
       dataDir: "",
@@ -303,11 +308,14 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
       onCrash: (name) => crash(new Error(`The ${name} thread exited unexpectedly`)),
     },
     {
-      consensus: workerClient<ConsensusInput, ConsensusAnswer, ConsensusOutput>(
+      consensus: workerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>(
         consensusThread.thread.worker,
         "consensus",
       ),
-      state: workerClient<StateInput, StateAnswer, StateOutput>(stateThread.thread.worker, "state"),
+      state: workerClient<StateInput, StateResponse, StateOutput>(
+        stateThread.thread.worker,
+        "state",
+      ),
       // The simulated threads are already connected, and ignore these ports.
       line: { state: {} as never, consensus: {} as never },
       raftDir: "",
@@ -328,10 +336,10 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
 }
 
 /** Starts the real reconciler behind message queues. The mesh is faked by a delayed acknowledgement. */
-function startLocal({ host, process, context, crashes }: Agent): LocalParts {
+function startLocal({ host, process, context, crashes }: Agent): LocalComponents {
   const { time, random, faults } = context;
   const lines = { time, process, random, delayMsMax: () => faults.threadDelayMsMax };
-  const line = () => createLine<() => void>(lines, (act) => act());
+  const line = () => createThreadChannel<() => void>(lines, (act) => act());
   const [toMain, toReconciler] = [line(), line()];
   const docker = host.engine.portFor(process);
   const reconciler = startReconciler({
@@ -356,9 +364,9 @@ function startLocal({ host, process, context, crashes }: Agent): LocalParts {
       context.assigned(host, message);
       if (type === "complete") host.meshTable.clear();
       for (const key of removed) host.meshTable.delete(key);
-      for (const item of meshShare(put)) host.meshTable.set(item.key, item);
+      for (const item of filterForMesh(put)) host.meshTable.set(item.key, item);
       if (isAckWanted) setTimeout(applied, MESH_MS);
-      const share = reconcilerShare(put, mustHaveJoined(host).nodeId);
+      const share = filterForReconciler(put, mustHaveJoined(host).nodeId);
       toReconciler(() =>
         reconciler.assignments({ isComplete: type === "complete", put: share, removed }),
       );

@@ -4,7 +4,7 @@
  * crashes, the user gets no response.
  */
 import type { Manager } from "../../../agent/manager/manager.ts";
-import { chooseNodePlace } from "../../../core/allocator/node-index.ts";
+import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { chooseSubnet } from "../../../core/allocator/ipam.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -383,7 +383,7 @@ export async function joinNode(
     session,
     () => [],
     (view) => ({
-      ...chooseNodePlace(view),
+      ...chooseMeshIdentity(view),
       needed: clusterLevel(view),
     }),
   );

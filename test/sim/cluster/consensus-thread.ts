@@ -6,7 +6,7 @@ import { assert, unreachable } from "../../../core/assert.ts";
 import { type ErrorBody, fromErrorBody, toErrorBody } from "../../../core/errors.ts";
 import type { RaftIndex } from "../../../core/ids.ts";
 import type {
-  ConsensusAnswer,
+  ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   ConsensusToState,
@@ -14,15 +14,15 @@ import type {
 } from "../../../core/threads/protocol.ts";
 import { createHost, type Host, hasWork, pushInput, runTurn } from "../../../core/raft/host.ts";
 import type { HostInput } from "../../../core/raft/host.ts";
-import { type RaftAnswer, raftStatus } from "../../../core/raft/raft.ts";
+import { type RaftResponse, raftStatus } from "../../../core/raft/raft.ts";
 import { type Random, seededRandom } from "../../../core/random.ts";
 import type { Disk } from "../disk.ts";
 import type { ClusterFaults } from "./faults.ts";
 import type { CrashPoints } from "./crash-points.ts";
-import { createThread, type Line, type Thread } from "./threads.ts";
+import { createThread, type ThreadChannel, type Thread } from "./threads.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
 
-type Waiter = { resolve(answer: ConsensusAnswer): void; reject(error: Error): void };
+type Waiter = { resolve(answer: ConsensusResponse): void; reject(error: Error): void };
 
 export type ConsensusThread = {
   thread: Thread<ConsensusOutput>;
@@ -38,7 +38,7 @@ export function startConsensusThread(options: {
   faults: ClusterFaults;
   disk: Disk;
   crashes: CrashPoints;
-  toState: Line<ConsensusToState>;
+  toState: ThreadChannel<ConsensusToState>;
 }): ConsensusThread {
   const { time, process, random, faults, disk, crashes, toState } = options;
   let init: Extract<ConsensusInput, { type: "init" }> | undefined;
@@ -121,7 +121,7 @@ export function startConsensusThread(options: {
     onReady?.();
   };
 
-  const settle = (answer: RaftAnswer) => {
+  const settle = (answer: RaftResponse) => {
     const waiter = waiters.get(answer.requestId);
     assert(waiter, `Request ${answer.requestId} was already answered`);
     waiters.delete(answer.requestId);
@@ -162,7 +162,7 @@ export function startConsensusThread(options: {
   };
 
   const request = (ask: (requestId: number) => void) =>
-    new Promise<ConsensusAnswer>((resolve, reject) => {
+    new Promise<ConsensusResponse>((resolve, reject) => {
       const requestId = nextRequestId++;
       waiters.set(requestId, { resolve, reject });
       ask(requestId);
@@ -170,7 +170,7 @@ export function startConsensusThread(options: {
 
   const handle = (
     input: ConsensusInput,
-  ): Promise<ConsensusAnswer> | ConsensusAnswer | undefined => {
+  ): Promise<ConsensusResponse> | ConsensusResponse | undefined => {
     switch (input.type) {
       case "init":
         init = input;
@@ -226,7 +226,7 @@ export function startConsensusThread(options: {
 
   const thread: Thread<ConsensusOutput> = createThread<
     ConsensusInput,
-    ConsensusAnswer,
+    ConsensusResponse,
     ConsensusOutput
   >({ time, process, random, delayMsMax: () => faults.threadDelayMsMax }, handle);
 

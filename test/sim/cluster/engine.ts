@@ -8,7 +8,7 @@ import type { Random } from "../../../core/random.ts";
 import type { ContainerBody, EndpointConfig } from "../../../agent/reconciler/container-spec.ts";
 import type {
   ContainerDetails,
-  ContainerEnd,
+  ContainerExit,
   Docker,
   EngineEvent,
   NetworkSummary,
@@ -80,7 +80,7 @@ export function createSimEngine(options: {
   const failure = (status: number, text: string) =>
     new ClusterError("docker", text, { details: { status } });
 
-  const emit = (containerId: string | undefined, end?: ContainerEnd) => {
+  const emit = (containerId: string | undefined, end?: ContainerExit) => {
     for (const watcher of watchers) {
       if (random.next() < faults.engineEventLossRate) continue;
       const event = containerId === undefined ? {} : { containerId, ...(end ? { end } : {}) };

@@ -46,7 +46,7 @@ export type SimHost = {
   journal: JournalFile;
   /** The assignments passed to the host's mesh, by key. */
   meshTable: Map<string, AssignmentItem>;
-  life: AgentLife | undefined;
+  life: AgentRun | undefined;
   /** For a demoted manager: its Raft state at the time of demotion, from which a stale process can be started. */
   former: { nodeId: string; past: StoredRaft } | undefined;
   /** When the host was last cut off from all others (`silencesPerSecond` in faults.ts). */
@@ -54,7 +54,7 @@ export type SimHost = {
 };
 
 /** One run of the agent, from its start to its exit. */
-export type AgentLife = {
+export type AgentRun = {
   process: Process;
   /** Makes the agent crash when it reaches this point. */
   arm(point: CrashPoint): void;

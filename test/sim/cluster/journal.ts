@@ -1,5 +1,5 @@
 /** An in-memory node.db. It survives agent crashes, but a power failure may lose the latest writes. */
-import type { Journal, KnownEngine } from "../../../agent/reconciler/local-store.ts";
+import type { LocalStore, KnownEngine } from "../../../agent/reconciler/local-store.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 
@@ -21,7 +21,7 @@ export function emptyJournal(): JournalFile {
 export function openSimJournal(
   file: JournalFile,
   pass: (point: "before-journal" | "after-journal") => void,
-): Journal {
+): LocalStore {
   const remember = (undo: () => void) => {
     file.undo.push(undo);
     if (file.undo.length > JOURNAL_UNDO_MAX) file.undo.shift();

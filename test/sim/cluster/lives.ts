@@ -6,7 +6,7 @@ import { loseStateTail } from "./state-store.ts";
 import type { Process } from "./virtual-time.ts";
 
 /** Kills the host's agent immediately. */
-export function endLife(
+export function killHostAgent(
   host: SimHost,
   context: HostContext,
   how: { isPowerCut: boolean; why: string },
@@ -26,7 +26,7 @@ export function endLife(
   context.trace(host, `dies ${how.why}, state at ${host.stateFile.index}`);
 }
 
-export function startLife(host: SimHost, context: HostContext): void {
+export function startHostAgent(host: SimHost, context: HostContext): void {
   assert(!host.life, "The host's agent is already running");
   assert(host.identity, "Cannot start an agent on a host that has not joined");
   const process: Process = {

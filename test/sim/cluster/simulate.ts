@@ -20,7 +20,7 @@ import { encodeProposal } from "../../../core/store/proposal.ts";
 import { type Random, seededRandom } from "../../../core/random.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
-import { messageOfFormer } from "../formers.ts";
+import { formerMemberMessage } from "../formers.ts";
 import { createWorld, type World } from "../world.ts";
 import { checkAcknowledged } from "./checkers/acknowledged.ts";
 import { runningContainers } from "./checkers/containers.ts";
@@ -58,7 +58,7 @@ import {
 } from "./faults.ts";
 import { createRecorder, type Recorder } from "./history.ts";
 import { createSimHost, type HostContext, type SimHost } from "./host.ts";
-import { endLife, startLife } from "./lives.ts";
+import { killHostAgent, startHostAgent } from "./lives.ts";
 import { createSimNetwork, type SimNetwork } from "./network.ts";
 import { type Clock, EPOCH_MS, installVirtualTime, type VirtualTime } from "./virtual-time.ts";
 
@@ -195,12 +195,12 @@ function controlOf(sim: Simulation): ScenarioControl {
     },
     leader: () => leaderOf(sim),
     user,
-    crash: (host) => endLife(host, context, { isPowerCut: false, why: "by script" }),
+    crash: (host) => killHostAgent(host, context, { isPowerCut: false, why: "by script" }),
     powerCut: (host) => {
-      endLife(host, context, { isPowerCut: true, why: "by a power cut" });
+      killHostAgent(host, context, { isPowerCut: true, why: "by a power cut" });
       host.engine.goAway(100, true);
     },
-    start: (host) => startLife(host, context),
+    start: (host) => startHostAgent(host, context),
     tellDifference: ({ life }) => {
       if (life) time.enter(life.process, life.stateDiffers);
     },
@@ -219,7 +219,7 @@ function controlOf(sim: Simulation): ScenarioControl {
 
 function run(sim: Simulation, isScripted: boolean): void {
   const { world, faults, hosts, context, recorder, stats } = sim;
-  for (const host of hosts) if (host.identity) startLife(host, context);
+  for (const host of hosts) if (host.identity) startHostAgent(host, context);
   if (!isScripted) {
     startUsers(sim);
     startUpgrade(sim);
@@ -417,7 +417,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
       convergedMs: 0,
     },
   };
-  foundCluster(sim);
+  bootstrapCluster(sim);
   if (options.trace) trace("-", JSON.stringify(faults));
   return sim;
 }
@@ -446,7 +446,7 @@ function traceChange(
 }
 
 /** Bootstraps the cluster by giving all managers the same two committed entries. */
-function foundCluster(sim: Simulation): void {
+function bootstrapCluster(sim: Simulation): void {
   const { random, faults, hosts } = sim;
   const first = hosts.slice(0, faults.managerCount + faults.workerCount);
   const identities = first.map((host, at) => ({
@@ -522,7 +522,10 @@ function onThrow(sim: Simulation, name: string, error: unknown): void {
   const isPlanned = error instanceof SimulatedCrash;
   if (!isPlanned) violate(sim, "bug", `${name}: ${textOf(error)}`);
   if (!host?.life) return;
-  endLife(host, sim.context, { isPowerCut: false, why: isPlanned ? error.message : "by a bug" });
+  killHostAgent(host, sim.context, {
+    isPowerCut: false,
+    why: isPlanned ? error.message : "by a bug",
+  });
   if (isPlanned) startLater(sim, host);
 }
 
@@ -636,7 +639,7 @@ function startUsers(sim: Simulation): void {
     const managers = members.map(({ nodeId, addr }) => ({ nodeId, addr }));
     host.identity = { ...joined, managers };
     world.schedule(10, () => {
-      if (!host.life) startLife(host, sim.context);
+      if (!host.life) startHostAgent(host, sim.context);
     });
   });
   if (faults.levelFirst !== faults.levelLast) sometimes(0.5, useNewest);
@@ -753,7 +756,7 @@ function letFormerSpeak(
     const raft = target.life?.raft()?.raft;
     if (!raft) return;
     sim.trace(name, `speaks to ${target.name}`);
-    const data = encodeFrame([messageOfFormer(former.past, raft, random)]);
+    const data = encodeFrame([formerMemberMessage(former.past, raft, random)]);
     connection.note("raft", { data });
   };
   time.enter(process, () => {
@@ -775,7 +778,7 @@ function crashSoon(sim: Simulation, host: SimHost): void {
   // The host may not reach the crash point soon, so kill it after a timeout in any case.
   world.schedule(point === "at-rest" ? 0 : 400, () => {
     if (host.life !== life || sim.isCalm) return;
-    endLife(host, context, { isPowerCut, why: isPowerCut ? "by a power cut" : "at rest" });
+    killHostAgent(host, context, { isPowerCut, why: isPowerCut ? "by a power cut" : "at rest" });
     if (isPowerCut) host.engine.goAway(random.next() * 1_000, true);
     startLater(sim, host);
   });
@@ -783,7 +786,7 @@ function crashSoon(sim: Simulation, host: SimHost): void {
 
 function startLater(sim: Simulation, host: SimHost): void {
   sim.world.schedule(sim.random.next() * sim.faults.downMsMax, () => {
-    if (!host.life) startLife(host, sim.context);
+    if (!host.life) startHostAgent(host, sim.context);
   });
 }
 
@@ -800,7 +803,7 @@ function stopAndStart(sim: Simulation, host: SimHost, level?: number): void {
       if (level !== undefined) install(sim, host, installed.get(host) ?? level);
       return;
     }
-    endLife(host, sim.context, { isPowerCut: false, why: "cleanly" });
+    killHostAgent(host, sim.context, { isPowerCut: false, why: "cleanly" });
     if (level !== undefined) host.level = installed.get(host) ?? level;
     startLater(sim, host);
   };
@@ -823,7 +826,7 @@ function calm(sim: Simulation, isScripted: boolean): void {
     if (!host.identity) continue;
     if (host.life) host.life.arm("at-rest");
     if (host.level !== faults.levelLast) install(sim, host, faults.levelLast);
-    if (!host.life) startLife(host, context);
+    if (!host.life) startHostAgent(host, context);
   }
   // Make no further changes in a scripted scenario, because they could mask the bug under test.
   if (isScripted) return;

@@ -8,7 +8,7 @@ import { FIRST_LEVEL, nodeLevel } from "../../../core/store/levels.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
 import type {
   ConsensusToState,
-  StateAnswer,
+  StateResponse,
   StateInput,
   StateOutput,
   StateToConsensus,
@@ -16,7 +16,7 @@ import type {
 import type { CrashPoints } from "./crash-points.ts";
 import type { ClusterFaults } from "./faults.ts";
 import { openSimStateStore, type StateFile, type StateObserver } from "./state-store.ts";
-import { createThread, type Line, type Thread } from "./threads.ts";
+import { createThread, type ThreadChannel, type Thread } from "./threads.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
 
 export type StateThread = {
@@ -49,7 +49,7 @@ export function startStateThread(options: {
   file: StateFile;
   crashes: CrashPoints;
   observer: StateObserver;
-  toConsensus: Line<StateToConsensus>;
+  toConsensus: ThreadChannel<StateToConsensus>;
 }): StateThread {
   const { time, process, random, ownLevel, faults, file, crashes, observer, toConsensus } = options;
   // The first release has no feature levels: it accepts any cluster level, and does not record the levels of nodes.
@@ -62,7 +62,7 @@ export function startStateThread(options: {
     return loop;
   };
 
-  const init = (): StateAnswer => {
+  const init = (): StateResponse => {
     loop = startStateLoop({
       store,
       levelMax,
@@ -80,7 +80,7 @@ export function startStateThread(options: {
     return { type: "ready", appliedIndex: store.appliedIndex };
   };
 
-  const thread: Thread<StateOutput> = createThread<StateInput, StateAnswer, StateOutput>(
+  const thread: Thread<StateOutput> = createThread<StateInput, StateResponse, StateOutput>(
     { time, process, random, delayMsMax: () => faults.threadDelayMsMax },
     (input) => {
       if (input.type === "init") return init();

@@ -9,12 +9,12 @@ import type { Random } from "../../../core/random.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
 
 /** A one-way channel between two threads. */
-export type Line<M> = (message: M) => void;
+export type ThreadChannel<M> = (message: M) => void;
 
-export function createLine<M>(
+export function createThreadChannel<M>(
   options: { time: VirtualTime; process: Process; random: Random; delayMsMax: () => number },
   receive: (message: M) => void,
-): Line<M> {
+): ThreadChannel<M> {
   const { time, process, random } = options;
   let lastMs = 0;
   return (message) => {
@@ -43,8 +43,9 @@ export function createThread<I, A, O>(
     for (const handler of handlers.get(event) ?? []) handler(value);
   };
   let hasEnded = false;
-  const toMain = createLine<{ event: string; value: unknown }>(options, ({ event, value }) =>
-    tell(event, value),
+  const toMain = createThreadChannel<{ event: string; value: unknown }>(
+    options,
+    ({ event, value }) => tell(event, value),
   );
   const answer = async (id: number, input: I) => {
     try {
@@ -54,7 +55,7 @@ export function createThread<I, A, O>(
       toMain({ event: "message", value: { id, error: toErrorBody(error) } });
     }
   };
-  const toThread = createLine<Message<I>>(options, ({ id, input }) => {
+  const toThread = createThreadChannel<Message<I>>(options, ({ id, input }) => {
     if (hasEnded) return;
     if (id !== undefined) {
       answer(id, input).catch(crash);

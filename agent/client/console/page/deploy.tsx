@@ -2,8 +2,8 @@
 /** The page that deploys a stack from a Compose file. It shows the plan first and then applies exactly that plan. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
-import type { DeployPlan, StackFile, StackWish } from "../messages.ts";
-import { Act, PlanLines, useAnswer } from "./parts.tsx";
+import type { DeployPlan, StackFile, StackForm } from "../messages.ts";
+import { ActionButton, PlanLines, useResponse } from "./parts.tsx";
 import { ask } from "./store.ts";
 
 const LINES = 16;
@@ -14,7 +14,7 @@ export function DeployPage({ name }: { name: string }) {
 }
 
 function Redeploy({ name }: { name: string }) {
-  const { answer, problem } = useAnswer<StackFile>(`stacks/${encodeURIComponent(name)}/file`, "");
+  const { answer, problem } = useResponse<StackFile>(`stacks/${encodeURIComponent(name)}/file`, "");
   if (!answer) return <p class="quiet">{problem || "Loading the Compose file…"}</p>;
   return <Deploy name={name} file={answer.text} />;
 }
@@ -31,7 +31,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
     setPlan(undefined);
     setProblem("");
   };
-  const wish = (): StackWish => ({ text, env: readVariables(variables) });
+  const wish = (): StackForm => ({ text, env: readVariables(variables) });
   const look = async () => {
     try {
       const path = `stacks/${encodeURIComponent(name)}/plan`;
@@ -89,7 +89,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
         <div class="plan">
           <PlanLines lines={plan.lines} />
           {plan.token === undefined ? null : (
-            <Act
+            <ActionButton
               label="Deploy"
               sure="Deploy as a new revision?"
               action={{ do: "deploy", stack: name, token: plan.token, ...wish() }}

@@ -1,11 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Event lists for the cluster or one object, and the changes since a given time with rollback buttons. */
 import { useState } from "hono/jsx/dom";
-import { type JournalEntry, READS } from "../../../event-log/entry.ts";
-import { momentOf } from "../../../specs/parse-time.ts";
+import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../event-log/entry.ts";
+import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
 import type { StackRevisions } from "../messages.ts";
-import { ago, useAnswer, useFirst, useTurns } from "./parts.tsx";
-import { Back } from "./stack.tsx";
+import { ago, useResponse, useFirst, useTicks } from "./parts.tsx";
+import { RollbackButton } from "./stack.tsx";
 import { store } from "./store.ts";
 
 const SHOWN = 100;
@@ -15,28 +15,28 @@ const DAY_MS = 86_400_000;
 const AGAIN_MS = 5_000;
 /** Object types whose events count as changes, whether made by a user or by the managers. */
 const MADE = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
-const LOOKS = new Set<string>(Object.values(READS));
+const LOOKS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
 
 /** `until` is the end of the time range; absent means now. */
-type Wish = { about: string; since: string; until?: number; state: string };
+type EventQuery = { about: string; since: string; until?: number; state: string };
 
-function useJournal({ about, since, until, state }: Wish): {
-  entries: JournalEntry[];
+function useEvents({ about, since, until, state }: EventQuery): {
+  entries: EventLogEntry[];
   problem: string;
 } {
   const end = until === undefined ? "" : `&until=${until / 1_000}`;
   const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
   // Poll as well: a change that is reverted at once leaves the state the same but still adds events.
-  const turn = useTurns(AGAIN_MS);
-  const { answer, problem } = useAnswer<{ entries: JournalEntry[] }>(path, `${state} ${turn}`);
+  const turn = useTicks(AGAIN_MS);
+  const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${turn}`);
   // After an invalid query, show its error instead of the previous query's events.
   return { entries: problem === "" ? (answer?.entries ?? []) : [], problem };
 }
 
 /** Lists events, and reloads them whenever `state` changes. */
-export function Events({ since = "", ...wish }: Omit<Wish, "since"> & { since?: string }) {
+export function Events({ since = "", ...wish }: Omit<EventQuery, "since"> & { since?: string }) {
   const { about } = wish;
-  const { entries, problem } = useJournal({ since, ...wish });
+  const { entries, problem } = useEvents({ since, ...wish });
   const [shown, more] = useFirst(entries.toReversed(), about === "" ? SHOWN : FEW);
   if (entries.length === 0) {
     const span = wish.until ? "in that time" : since === "" ? "in the last day" : "since then";
@@ -51,12 +51,12 @@ export function Events({ since = "", ...wish }: Omit<Wish, "since"> & { since?: 
 }
 
 /** `slot` lists the names under which the task appears in events. `node` is absent until it is scheduled. */
-type TaskWish = { slot: readonly string[]; service: string; node: string | undefined };
+type TaskEventQuery = { slot: readonly string[]; service: string; node: string | undefined };
 
 /** Lists the events of a task's slot, its service and its node. */
-export function TaskEvents({ slot, service, node, state }: TaskWish & { state: string }) {
-  const ofService = useJournal({ about: service, since: "", state });
-  const ofNode = useJournal({ about: node ?? service, since: "", state });
+export function TaskEvents({ slot, service, node, state }: TaskEventQuery & { state: string }) {
+  const ofService = useEvents({ about: service, since: "", state });
+  const ofNode = useEvents({ about: node ?? service, since: "", state });
   const entries = [
     ...ofService.entries.filter(({ type, name }) => type !== "task" || slot.includes(name)),
     ...ofNode.entries.filter(({ type }) => type === "node"),
@@ -80,7 +80,7 @@ function EntryList({
   hasNames,
   isOfAll,
 }: {
-  entries: readonly JournalEntry[];
+  entries: readonly EventLogEntry[];
   hasNames: boolean;
   isOfAll: boolean;
 }) {
@@ -100,7 +100,7 @@ function EntryList({
 }
 
 /** Looks up the name of a node, which is not yet known in its join event. */
-function nameOf({ type, id, name }: Pick<JournalEntry, "type" | "id" | "name">): string {
+function nameOf({ type, id, name }: Pick<EventLogEntry, "type" | "id" | "name">): string {
   const isUnnamed = type === "node" && (name === "" || name === id);
   return (isUnnamed ? store.nodes.get(id)?.name : name) ?? id;
 }
@@ -112,7 +112,7 @@ export function EventsPage({ state }: { state: string }) {
   const [isChanges, setChanges] = useState(false);
   const { atMs } = store;
   const dayBefore = atMs === undefined ? "" : String((atMs - DAY_MS) / 1_000);
-  const moment = momentOf(since, new Date()) || dayBefore;
+  const moment = resolveTimeOfDay(since, new Date()) || dayBefore;
   const span = { since: moment, ...(atMs === undefined ? {} : { until: atMs }), state };
   return (
     <section>
@@ -140,9 +140,9 @@ export function EventsPage({ state }: { state: string }) {
 }
 
 /** Lists changes grouped by object, oldest first. */
-function Changes(span: Omit<Wish, "about">) {
+function Changes(span: Omit<EventQuery, "about">) {
   const { since, state } = span;
-  const { entries, problem } = useJournal({ about: "", ...span });
+  const { entries, problem } = useEvents({ about: "", ...span });
   const made = entries.filter(
     ({ type, by, text }) => MADE.has(type) || (by !== undefined && !LOOKS.has(text)),
   );
@@ -158,7 +158,12 @@ function Changes(span: Omit<Wish, "about">) {
           </h2>
           <EntryList entries={list} hasNames={false} isOfAll={false} />
           {list[0]?.type === "stack" ? (
-            <Then key={since} name={list[0].name} sinceMs={(list[0].atMs ?? 0) - 1} state={state} />
+            <EarlierRevision
+              key={since}
+              name={list[0].name}
+              sinceMs={(list[0].atMs ?? 0) - 1}
+              state={state}
+            />
           ) : null}
         </div>
       ))}
@@ -167,7 +172,7 @@ function Changes(span: Omit<Wish, "about">) {
   );
 }
 
-function ObjectLink({ title, entry }: { title: string; entry: JournalEntry | undefined }) {
+function ObjectLink({ title, entry }: { title: string; entry: EventLogEntry | undefined }) {
   if (entry?.type === "stack")
     return <a href={`#stack/${encodeURIComponent(entry.name)}`}>{title}</a>;
   const isThere = entry?.type === "service" && store.services.has(entry.id);
@@ -175,15 +180,23 @@ function ObjectLink({ title, entry }: { title: string; entry: JournalEntry | und
 }
 
 /** Shows the revision that a stack had at `sinceMs`, with a button to roll back to it. */
-export function Then({ name, sinceMs, state }: { name: string; sinceMs: number; state: string }) {
-  const { answer } = useAnswer<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
+export function EarlierRevision({
+  name,
+  sinceMs,
+  state,
+}: {
+  name: string;
+  sinceMs: number;
+  state: string;
+}) {
+  const { answer } = useResponse<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
   const revisions = answer?.revisions ?? [];
   const then = revisions.findLast(({ atMs }) => atMs <= sinceMs);
   if (!then || then === revisions.at(-1)) return null;
   return (
     <p class="links">
       <span>{`It was at revision ${then.number}.`}</span>
-      <Back name={name} revision={then.number} />
+      <RollbackButton name={name} revision={then.number} />
     </p>
   );
 }

@@ -1,13 +1,13 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows hosts and services as they were at the selected time, and the changes since. */
 import type { Child } from "hono/jsx/dom";
-import type { PastCluster, PastObject } from "../../../event-log/history.ts";
+import type { HistoricalCluster, HistoricalObject } from "../../../event-log/history.ts";
 import type { Severity } from "../severity.ts";
 import { stateOf } from "../severity.ts";
-import { Events, Then } from "./events.tsx";
+import { Events, EarlierRevision } from "./events.tsx";
 import { NAMED_MAX } from "./hosts.tsx";
 import { count } from "../cluster-state.ts";
-import { Act, Facts, timeText, useAnswer } from "./parts.tsx";
+import { ActionButton, Facts, timeText, useResponse } from "./parts.tsx";
 import { store, travelTo } from "./store.ts";
 
 const HOUR_MS = 3_600_000;
@@ -21,8 +21,8 @@ const NAMES: Record<string, string> = {
 };
 
 /** `kind` is the type of the page whose history is shown. */
-export function PastPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
-  const { answer, problem } = useAnswer<PastCluster>(`past/${atMs / 1_000}`, "");
+export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
+  const { answer, problem } = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`, "");
   if (!answer) return <p class="quiet">{problem || "Loading the event log…"}</p>;
   const { nodes, services, beginMs } = answer;
   const limit =
@@ -41,7 +41,7 @@ export function PastPage({ kind, id, atMs }: { kind: string; id: string; atMs: n
       return (
         <>
           <PastServices title={`Stack ${name}`} services={own} />
-          <Then name={name} sinceMs={atMs} state="" />
+          <EarlierRevision name={name} sinceMs={atMs} state="" />
         </>
       );
     }
@@ -52,7 +52,7 @@ export function PastPage({ kind, id, atMs }: { kind: string; id: string; atMs: n
   }
 }
 
-function PastHosts({ nodes }: { nodes: readonly PastObject[] }) {
+function PastHosts({ nodes }: { nodes: readonly HistoricalObject[] }) {
   const sorted = inOrder(nodes);
   const isSmall = nodes.length > NAMED_MAX;
   return (
@@ -87,7 +87,13 @@ function PastHosts({ nodes }: { nodes: readonly PastObject[] }) {
   );
 }
 
-function PastServices({ title, services }: { title: string; services: readonly PastObject[] }) {
+function PastServices({
+  title,
+  services,
+}: {
+  title: string;
+  services: readonly HistoricalObject[];
+}) {
   const there = new Set(services.map(({ id }) => id));
   const made =
     title === "Services" ? [...store.services.values()].filter(({ id }) => !there.has(id)) : [];
@@ -124,7 +130,7 @@ function PastOne({
   id,
   atMs,
 }: {
-  object: PastObject | undefined;
+  object: HistoricalObject | undefined;
   id: string;
   atMs: number;
 }) {
@@ -133,7 +139,7 @@ function PastOne({
     <section>
       <h1>{name}</h1>
       {object ? <Facts facts={rowsOf(object)} /> : <p>It did not exist at that time.</p>}
-      {object && store.services.has(id) ? <WayBack service={object} /> : null}
+      {object && store.services.has(id) ? <RollbackButtons service={object} /> : null}
       <h2>Events in the preceding hour</h2>
       <Events about={id} since={String((atMs - HOUR_MS) / 1_000)} until={atMs} state="" />
       <h2>Events since then</h2>
@@ -143,14 +149,14 @@ function PastOne({
 }
 
 /** Buttons that restore an existing service's earlier image or replica count. */
-function WayBack({ service: { id, name, was, is } }: { service: PastObject }) {
+function RollbackButtons({ service: { id, name, was, is } }: { service: HistoricalObject }) {
   const image = was["image"];
   const replicas = was["replicas"];
   const done = () => travelTo(undefined);
   return (
     <p class="links">
       {image === undefined || valueOf("image", was) === valueOf("image", is ?? {}) ? null : (
-        <Act
+        <ActionButton
           label={`Roll back to ${valueOf("image", was)}`}
           sure={`Update ${name} to the image it had then, using its update settings?`}
           action={{ do: "image", service: id, image }}
@@ -158,7 +164,7 @@ function WayBack({ service: { id, name, was, is } }: { service: PastObject }) {
         />
       )}
       {replicas === undefined || replicas === is?.["replicas"] ? null : (
-        <Act
+        <ActionButton
           label={`Scale back to ${count(Number(replicas), "task")}`}
           sure={`Scale from ${is?.["replicas"] ?? "none"} to ${replicas} tasks?`}
           action={{ do: "scale", service: id, replicas: Number(replicas) }}
@@ -169,7 +175,7 @@ function WayBack({ service: { id, name, was, is } }: { service: PastObject }) {
   );
 }
 
-function rowsOf({ was, is }: PastObject): (readonly [string, Child])[] {
+function rowsOf({ was, is }: HistoricalObject): (readonly [string, Child])[] {
   return Object.keys({ ...is, ...was }).flatMap((fact) => {
     const name = NAMES[fact];
     if (name === undefined) return [];
@@ -187,13 +193,13 @@ function rowsOf({ was, is }: PastObject): (readonly [string, Child])[] {
   });
 }
 
-function valueOf(name: string, facts: PastObject["was"]): string | undefined {
+function valueOf(name: string, facts: HistoricalObject["was"]): string | undefined {
   const value = facts[name];
   return name === "image" ? value?.replace(/@sha256:[0-9a-f]+$/, "") : value;
 }
 
 /** Describes the changes since then, such as `now 5 desired, nginx:2`. Empty if there are none. */
-function sinceText({ was, is }: PastObject): string {
+function sinceText({ was, is }: HistoricalObject): string {
   if (!is) return "removed since";
   const others = Object.keys(NAMES)
     .filter((name) => valueOf(name, was) !== valueOf(name, is) && is[name] !== undefined)
@@ -201,17 +207,17 @@ function sinceText({ was, is }: PastObject): string {
   return others.length === 0 ? "" : `now ${others.join(", ")}`;
 }
 
-function stateThen({ was }: PastObject): string {
+function stateThen({ was }: HistoricalObject): string {
   const { state = "state unknown", availability = "active" } = was;
   return stateOf({ state, availability } as Parameters<typeof stateOf>[0]);
 }
 
-function severityThen({ was }: PastObject): Severity {
+function severityThen({ was }: HistoricalObject): Severity {
   if (was["state"] === "down") return "bad";
   return was["state"] === "ready" && was["availability"] === "active" ? "good" : "warning";
 }
 
-function inOrder(objects: readonly PastObject[]): PastObject[] {
+function inOrder(objects: readonly HistoricalObject[]): HistoricalObject[] {
   return objects.toSorted((one, other) =>
     one.name.localeCompare(other.name, undefined, { numeric: true }),
   );

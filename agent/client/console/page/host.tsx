@@ -1,19 +1,19 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of one host: its state, and the effect of draining it. */
-import type { PictureTask } from "../../../specs/overview.ts";
+import type { OverviewTask } from "../../../specs/overview.ts";
 import { count } from "../cluster-state.ts";
-import { sparesOf } from "../alerts.ts";
+import { toleratedFailures } from "../alerts.ts";
 import { nodeSeverity, stateOf } from "../severity.ts";
 import { Events } from "./events.tsx";
-import { Act, Facts, Mark, useFirst } from "./parts.tsx";
+import { ActionButton, Facts, Mark, useFirst } from "./parts.tsx";
 import { store } from "./store.ts";
 import { TaskList } from "./tasks.tsx";
-import { UseFigures, useUse } from "./usage.tsx";
+import { UsageCharts, useUsage } from "./usage.tsx";
 
 const TASKS_SHOWN = 200;
 
 /** Returns the replicated services whose running tasks are all on this host. */
-function onlyHere(tasks: readonly PictureTask[]): string[] {
+function onlyHere(tasks: readonly OverviewTask[]): string[] {
   const services = new Set(tasks.map((task) => task.serviceId));
   return [...services].flatMap((id) => {
     const service = store.services.get(id);
@@ -25,7 +25,7 @@ function onlyHere(tasks: readonly PictureTask[]): string[] {
 }
 
 /** Returns warnings for a drain, because local volumes stay on their host. */
-function dataHere(tasks: readonly PictureTask[]): string[] {
+function dataHere(tasks: readonly OverviewTask[]): string[] {
   const services = [...new Set(tasks.map(({ serviceId }) => serviceId))].flatMap(
     (id) => store.services.get(id) ?? [],
   );
@@ -55,7 +55,7 @@ function demotionText(id: string): string {
   if (!cluster) return "";
   const managers = cluster.managers.filter(({ nodeId }) => nodeId !== id);
   const left = `${count(managers.length, "manager")} ${managers.length === 1 ? "is" : "are"} left`;
-  const spares = sparesOf({ ...cluster, managers });
+  const spares = toleratedFailures({ ...cluster, managers });
   if (managers.length === 0) return "This is the only manager. Promote another node first.";
   if (spares < 0) return `${left}, but too few are reachable: the cluster would lose quorum.`;
   return spares === 0
@@ -64,7 +64,7 @@ function demotionText(id: string): string {
 }
 
 export function HostPage({ id }: { id: string }) {
-  const found = useUse("nodes", id);
+  const found = useUsage("nodes", id);
   const node = store.nodes.get(id);
   const tasks = [...store.tasks.values()].filter(({ nodeId }) => nodeId === id);
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
@@ -99,22 +99,26 @@ export function HostPage({ id }: { id: string }) {
       />
       <p class="links">
         {node.availability === "active" ? (
-          <Act label="Drain" sure={drain} action={{ do: "availability", node: id, to: "drain" }} />
+          <ActionButton
+            label="Drain"
+            sure={drain}
+            action={{ do: "availability", node: id, to: "drain" }}
+          />
         ) : (
-          <Act
+          <ActionButton
             label="Activate"
             sure="New tasks can be scheduled on this host."
             action={{ do: "availability", node: id, to: "active" }}
           />
         )}
         {node.role === "worker" ? (
-          <Act
+          <ActionButton
             label="Promote to manager"
             sure="The node gets a Raft vote and a copy of the cluster's state."
             action={{ do: "role", node: id, to: "manager" }}
           />
         ) : (
-          <Act
+          <ActionButton
             label="Demote to worker"
             sure={demotionText(id)}
             action={{ do: "role", node: id, to: "worker" }}
@@ -122,7 +126,7 @@ export function HostPage({ id }: { id: string }) {
         )}
       </p>
       <h2>Resource usage</h2>
-      <UseFigures found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
+      <UsageCharts found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
       <h2>Events</h2>
       <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
       <h2>Tasks</h2>

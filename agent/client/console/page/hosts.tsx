@@ -3,8 +3,8 @@
 import { useMemo, useState } from "hono/jsx/dom";
 import { count } from "../cluster-state.ts";
 import { nodeSeverity, stateOf } from "../severity.ts";
-import type { NodeUse } from "../../../../net/rpc/methods.ts";
-import type { UseOfAll } from "../messages.ts";
+import type { NodeUsage } from "../../../../net/rpc/methods.ts";
+import type { ClusterUsage } from "../messages.ts";
 import { percentText, sharesOf } from "../usage.ts";
 import { useEvery } from "./parts.tsx";
 import { store } from "./store.ts";
@@ -20,7 +20,7 @@ const STEPS = 5;
 type Load = { cpu: number; memory: number; text: string; step: number };
 
 /** Returns the load of each host that reported its usage. */
-function loadsOf(nodes: readonly NodeUse[]): Map<string, Load> {
+function loadsOf(nodes: readonly NodeUsage[]): Map<string, Load> {
   const loads = new Map<string, Load>();
   for (const { nodeId, host } of nodes) {
     const node = store.nodes.get(nodeId);
@@ -59,7 +59,7 @@ export function HostsPage() {
       one.localeCompare(other, undefined, { numeric: true }),
   );
   const isSmall = nodes.length > NAMED_MAX;
-  const { answer, problem } = useEvery<UseOfAll>("use", USE_PERIOD_MS);
+  const { answer, problem } = useEvery<ClusterUsage>("use", USE_PERIOD_MS);
   // The page renders on every cluster change, but usage changes only every few seconds.
   const loads = useMemo(() => loadsOf(answer?.nodes ?? []), [answer]);
   return (

@@ -9,10 +9,10 @@ const LINES_MAX = 2_000;
 /** Lines that arrive within this interval are rendered together. */
 const SHOW_MS = 100;
 
-type Wish = { kind: "services" | "tasks"; id: string; tail: number; follow: boolean };
+type LogProps = { kind: "services" | "tasks"; id: string; tail: number; follow: boolean };
 
 /** Reads the log until it ends or `signal` aborts. @throws {Error} with the cluster's error message. */
-async function readLog(wish: Wish, signal: AbortSignal, take: (lines: LogLine[]) => void) {
+async function readLog(wish: LogProps, signal: AbortSignal, take: (lines: LogLine[]) => void) {
   const { kind, id, tail, follow } = wish;
   const answer = await fetch(`logs/${kind}/${id}?tail=${tail}&follow=${follow ? 1 : 0}`, {
     signal,
@@ -32,7 +32,7 @@ async function readLog(wish: Wish, signal: AbortSignal, take: (lines: LogLine[])
   }
 }
 
-export function Log({ kind, id, tail, follow }: Wish) {
+export function Log({ kind, id, tail, follow }: LogProps) {
   const [lines, setLines] = useState<LogLine[]>([]);
   const [problem, setProblem] = useState("");
   const [search, setSearch] = useState("");

@@ -1,10 +1,10 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The start page: the alerts, most severe first. */
 import { useState } from "hono/jsx/dom";
-import { seenOf, summaryOf } from "../cluster-state.ts";
-import { type Need, needsOf } from "../alerts.ts";
+import { snapshotOfState, summaryOf } from "../cluster-state.ts";
+import { type Alert, alertsOf } from "../alerts.ts";
 import { Log } from "./log.tsx";
-import { Act, Mark, useFirst } from "./parts.tsx";
+import { ActionButton, Mark, useFirst } from "./parts.tsx";
 import { ServiceList } from "./services.tsx";
 import { store } from "./store.ts";
 import { Why } from "./why.tsx";
@@ -14,20 +14,20 @@ const OPEN = 2;
 const SHOWN = 50;
 const LOG_LINES = 8;
 
-export function currentNeeds(): Need[] {
-  return needsOf(seenOf(store), Date.now());
+export function currentAlerts(): Alert[] {
+  return alertsOf(snapshotOfState(store), Date.now());
 }
 
-export function LookPage() {
-  const needs = currentNeeds();
+export function AlertsPage() {
+  const needs = currentAlerts();
   const [shown, more] = useFirst(needs, SHOWN);
-  const summary = summaryOf(seenOf(store));
+  const summary = summaryOf(snapshotOfState(store));
   if (needs.length === 0) {
     return (
       <section>
         <h1>No alerts</h1>
         <p class="quiet">{summary}.</p>
-        <UnderWay />
+        <UpdatesInProgress />
       </section>
     );
   }
@@ -37,17 +37,17 @@ export function LookPage() {
       <p class="quiet">{summary}.</p>
       <ol class="needs">
         {shown.map((need, index) => (
-          <NeedItem key={need.id} need={need} isFirst={index < OPEN} />
+          <AlertItem key={need.id} need={need} isFirst={index < OPEN} />
         ))}
       </ol>
       {more}
-      <UnderWay />
+      <UpdatesInProgress />
     </section>
   );
 }
 
 /** Lists updates and rollbacks in progress. A paused update is shown as an alert instead. */
-function UnderWay() {
+function UpdatesInProgress() {
   const services = [...store.services.values()].filter(({ update }) =>
     ["updating", "rollback_started"].includes(update?.state ?? ""),
   );
@@ -60,7 +60,7 @@ function UnderWay() {
   );
 }
 
-function NeedItem({ need, isFirst }: { need: Need; isFirst: boolean }) {
+function AlertItem({ need, isFirst }: { need: Alert; isFirst: boolean }) {
   const [isOpen, setOpen] = useState(isFirst);
   const { severity, title, why, service, node, failedTask, help } = need;
   const known = service === undefined ? undefined : store.services.get(service);
@@ -85,7 +85,7 @@ function NeedItem({ need, isFirst }: { need: Need; isFirst: boolean }) {
             {failedTask === undefined ? null : <a href={`#task/${failedTask}`}>Failed task</a>}
             {node === undefined ? null : <a href={`#host/${node}`}>Host</a>}
             {known?.canUndo ? (
-              <Act
+              <ActionButton
                 label="Roll back"
                 sure={`Roll ${known.name} back to its previous spec?`}
                 action={{ do: "undo", service: known.id }}

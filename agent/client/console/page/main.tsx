@@ -5,10 +5,10 @@ import { DeployPage } from "./deploy.tsx";
 import { EventsPage } from "./events.tsx";
 import { HostPage } from "./host.tsx";
 import { HostsPage } from "./hosts.tsx";
-import { currentNeeds, LookPage } from "./look.tsx";
+import { currentAlerts, AlertsPage } from "./look.tsx";
 import { ManagersPage } from "./managers.tsx";
 import { NetworkPage } from "./network.tsx";
-import { PastPage } from "./history.tsx";
+import { HistoryPage } from "./history.tsx";
 import { accessText } from "./parts.tsx";
 import { ServicePage } from "./service.tsx";
 import { ServicesPage } from "./services.tsx";
@@ -38,7 +38,7 @@ function CurrentPage({ kind, id }: { kind: string; id: string }) {
   const { atMs } = store;
   if (atMs !== undefined && kind !== "events") {
     if (OF_PAST.has(kind))
-      return <PastPage key={kind + id + atMs} kind={kind} id={id} atMs={atMs} />;
+      return <HistoryPage key={kind + id + atMs} kind={kind} id={id} atMs={atMs} />;
     return <p>This page has no history. Return to the present to see it.</p>;
   }
   switch (kind) {
@@ -63,7 +63,7 @@ function CurrentPage({ kind, id }: { kind: string; id: string }) {
     case "network":
       return <NetworkPage state={tenSeconds()} />;
     default:
-      return <LookPage />;
+      return <AlertsPage />;
   }
 }
 
@@ -80,7 +80,7 @@ function Console() {
   }, []);
   const [kind = "", id = ""] = at.split("/");
   const isPast = store.atMs !== undefined;
-  const count = currentNeeds().length;
+  const count = currentAlerts().length;
   document.title = count > 0 ? `(${count}) shoal` : "shoal";
   const section =
     {

@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
-import type { ClusterState, ManagersAnswer } from "../messages.ts";
-import { sparesOf } from "../alerts.ts";
+import type { ClusterState, ManagersResponse } from "../messages.ts";
+import { toleratedFailures } from "../alerts.ts";
 import type { Severity } from "../severity.ts";
-import { ago, Facts, Mark, useAnswer } from "./parts.tsx";
+import { ago, Facts, Mark, useResponse } from "./parts.tsx";
 import { store } from "./store.ts";
 
 /** Warn this long before the API certificate expires, because it is not renewed automatically. */
@@ -11,7 +11,7 @@ const END_NEAR_MS = 30 * 86_400_000;
 
 /** Reloads whenever `state` changes. */
 export function ManagersPage({ state }: { state: string }) {
-  const { answer, problem } = useAnswer<ManagersAnswer>("managers", state);
+  const { answer, problem } = useResponse<ManagersResponse>("managers", state);
   const { cluster } = store;
   if (!cluster) return <p>No information about the managers.</p>;
   const told = new Map(answer?.managers.map((manager) => [manager.nodeId, manager]));
@@ -57,14 +57,14 @@ export function ManagersPage({ state }: { state: string }) {
 }
 
 function sparesText(cluster: ClusterState): string {
-  const spares = sparesOf(cluster);
+  const spares = toleratedFailures(cluster);
   if (spares < 0)
     return "Quorum is lost: the cluster cannot be changed. Running tasks are not affected.";
   if (spares === 0) return "Losing one manager loses quorum.";
   return `${spares} ${spares === 1 ? "manager" : "managers"} can fail without losing quorum.`;
 }
 
-type Told = ManagersAnswer["managers"][number] | undefined;
+type Told = ManagersResponse["managers"][number] | undefined;
 
 function severityOf(one: Told): Severity {
   const { disk, certificateEndMs, apiCertificateEndMs, error } = one?.status ?? {};
@@ -90,7 +90,7 @@ function partsOf(one: Told): string[] {
 }
 
 /** Lists the managers' distinct versions. There are several during an upgrade. */
-function versionsOf(answer: ManagersAnswer | undefined): string {
+function versionsOf(answer: ManagersResponse | undefined): string {
   const versions = answer?.managers.flatMap(({ status }) => status?.version ?? []) ?? [];
   return [...new Set(versions)].map((version) => `shoal ${version}`).join(", ");
 }

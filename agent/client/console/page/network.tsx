@@ -4,9 +4,9 @@ import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NetFinding, NetReport } from "../../../../net/rpc/methods.ts";
 import { count } from "../cluster-state.ts";
-import type { NetUse } from "../messages.ts";
+import type { NetworkUsage } from "../messages.ts";
 import type { Severity } from "../severity.ts";
-import { Mark, useAnswer, useFirst } from "./parts.tsx";
+import { Mark, useResponse, useFirst } from "./parts.tsx";
 import { ask, store, taskName } from "./store.ts";
 
 const PORTS_SHOWN = 100;
@@ -17,7 +17,7 @@ const FULL = 0.8;
 
 /** Reloads whenever `state` changes. */
 export function NetworkPage({ state }: { state: string }) {
-  const { answer, problem } = useAnswer<NetUse>("net/use", state);
+  const { answer, problem } = useResponse<NetworkUsage>("net/use", state);
   const silent = answer?.nodes.filter((node) => node.problem !== undefined) ?? [];
   return (
     <section>
@@ -47,7 +47,7 @@ function hostName(id: string): string {
 }
 
 /** Lists each published port with its service, and its open connections by host and task. */
-function Ports({ use }: { use: NetUse | undefined }) {
+function Ports({ use }: { use: NetworkUsage | undefined }) {
   const published = [...store.services.values()]
     .flatMap((service) => service.ports.map((port) => ({ service, port })))
     .toSorted((one, other) => Number.parseInt(one.port, 10) - Number.parseInt(other.port, 10));
@@ -90,7 +90,7 @@ function Ports({ use }: { use: NetUse | undefined }) {
   );
 }
 
-function Networks({ networks }: { networks: NetUse["networks"] }) {
+function Networks({ networks }: { networks: NetworkUsage["networks"] }) {
   const [shown, more] = useFirst(
     networks.toSorted((one, other) => one.free / one.addresses - other.free / other.addresses),
     NETWORKS_SHOWN,

@@ -2,17 +2,23 @@
 /** Components and hooks shared by all pages. */
 import { type Child, useLayoutEffect, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
-import { type Access, ACCESS_WORDS, ACCESSES, isAtLeast, roleName } from "../../../specs/access.ts";
+import {
+  type Access,
+  ROLE_DESCRIPTIONS,
+  ACCESSES,
+  isAtLeast,
+  roleName,
+} from "../../../specs/access.ts";
 import type { Action } from "../messages.ts";
 import type { Severity } from "../severity.ts";
-import type { PictureService } from "../../../specs/overview.ts";
+import type { OverviewService } from "../../../specs/overview.ts";
 import { ask } from "./store.ts";
 
 const access = ACCESSES.find((one) => one === document.documentElement.dataset["access"]) ?? "look";
 
 /** Explains why some buttons are hidden. Empty for an admin. */
 export const accessText =
-  access === "all" ? "" : `Your role is ${roleName(access)}: you can ${ACCESS_WORDS[access]}.`;
+  access === "all" ? "" : `Your role is ${roleName(access)}: you can ${ROLE_DESCRIPTIONS[access]}.`;
 
 /** Decides whether to show a control. The cluster still enforces the role. */
 export function may(needed: Access): boolean {
@@ -62,7 +68,7 @@ export function Mark({ severity }: { severity: Severity }) {
   );
 }
 
-export function Running({ service }: { service: PictureService }) {
+export function Running({ service }: { service: OverviewService }) {
   const { running, wanted, completed, mode } = service;
   const isJob = mode.endsWith("job");
   const text = isJob ? `${completed} completed, ${running} running` : `${running} of ${wanted}`;
@@ -80,7 +86,7 @@ export function Running({ service }: { service: PictureService }) {
 }
 
 /** A button that asks for confirmation before it runs its action. */
-export function Act({
+export function ActionButton({
   label,
   sure,
   action,
@@ -157,7 +163,7 @@ export function PlanLines({ lines }: { lines: readonly string[] }) {
 }
 
 /** Fetches `path` from the console's server, and again whenever `state` changes. `problem` is the error message. */
-export function useAnswer<T>(path: string, state: string): { answer?: T; problem: string } {
+export function useResponse<T>(path: string, state: string): { answer?: T; problem: string } {
   const [found, setFound] = useState<{ answer?: T; problem: string }>({ problem: "" });
   useLayoutEffect(() => {
     let isOver = false;
@@ -176,7 +182,7 @@ export function useAnswer<T>(path: string, state: string): { answer?: T; problem
 }
 
 /** Returns a counter that increments every `periodMs` while the page is visible. */
-export function useTurns(periodMs: number): number {
+export function useTicks(periodMs: number): number {
   const [turn, setTurn] = useState(0);
   useLayoutEffect(() => {
     const timer = setInterval(() => {
@@ -187,9 +193,9 @@ export function useTurns(periodMs: number): number {
   return turn;
 }
 
-/** Like `useAnswer`, but polls while the page is visible. */
+/** Like `useResponse`, but polls while the page is visible. */
 export function useEvery<T>(path: string, periodMs: number): { answer?: T; problem: string } {
-  return useAnswer<T>(path, String(useTurns(periodMs)));
+  return useResponse<T>(path, String(useTicks(periodMs)));
 }
 
 /** Limits a long list to its first `count` items, and returns a button that shows the rest. */

@@ -1,13 +1,13 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of one service, with its state and actions. */
 import { useState } from "hono/jsx/dom";
-import type { PictureService } from "../../../specs/overview.ts";
+import type { OverviewService } from "../../../specs/overview.ts";
 import { serviceSeverity } from "../severity.ts";
 import { Events } from "./events.tsx";
 import { Log } from "./log.tsx";
-import type { TaskUse } from "../../../../net/rpc/methods.ts";
-import { sumOf, taskUseText } from "../usage.ts";
-import { Act, ago, Facts, Mark, may, Running, useEvery, useFirst } from "./parts.tsx";
+import type { TaskUsage } from "../../../../net/rpc/methods.ts";
+import { sumOf, taskUsageText } from "../usage.ts";
+import { ActionButton, ago, Facts, Mark, may, Running, useEvery, useFirst } from "./parts.tsx";
 import { updateText } from "./services.tsx";
 import { store } from "./store.ts";
 import { TaskList } from "./tasks.tsx";
@@ -24,7 +24,7 @@ export function ServicePage({ id }: { id: string }) {
     .filter(({ serviceId }) => serviceId === id)
     .toSorted((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
-  const { answer } = useEvery<{ tasks: TaskUse[] }>(`use/services/${id}`, USE_PERIOD_MS);
+  const { answer } = useEvery<{ tasks: TaskUsage[] }>(`use/services/${id}`, USE_PERIOD_MS);
   if (!service) return <p>This service no longer exists.</p>;
   const use = sumOf(answer?.tasks ?? [], service.running);
   const { name, image, mode, ports, stack, failures, canUndo } = service;
@@ -48,21 +48,21 @@ export function ServicePage({ id }: { id: string }) {
             ),
           ],
           ["Update", updateText(service) || "none in progress"],
-          ["Usage", use ? taskUseText(use) : answer ? "metrics unavailable" : "…"],
+          ["Usage", use ? taskUsageText(use) : answer ? "metrics unavailable" : "…"],
         ]}
       />
       {serviceSeverity(service) === "good" ? null : (
         <Why id={id} state={`${service.running} ${failures[0]?.taskId}`} />
       )}
-      {may("run") ? <Steer service={service} /> : null}
+      {may("run") ? <ServiceForm service={service} /> : null}
       <p class="links">
-        <Act
+        <ActionButton
           label="Restart"
           sure="Replace all tasks in a rolling update?"
           action={{ do: "restart", service: id }}
         />
         {canUndo ? (
-          <Act
+          <ActionButton
             label="Roll back"
             sure={`Roll ${name} back to its previous spec?`}
             action={{ do: "undo", service: id }}
@@ -97,7 +97,7 @@ export function ServicePage({ id }: { id: string }) {
 }
 
 /** Form fields that change the replica count and the image. */
-function Steer({ service }: { service: PictureService }) {
+function ServiceForm({ service }: { service: OverviewService }) {
   const [replicas, setReplicas] = useState(String(service.wanted));
   const [image, setImage] = useState(service.image);
   const count = Number(replicas);
@@ -116,7 +116,7 @@ function Steer({ service }: { service: PictureService }) {
             />
           </label>
           {isCount && count !== service.wanted ? (
-            <Act
+            <ActionButton
               label="Scale"
               sure={`Scale from ${service.wanted} to ${count} tasks?${count === 0 ? " This stops the service." : ""}`}
               action={{ do: "scale", service: service.id, replicas: count }}
@@ -135,7 +135,7 @@ function Steer({ service }: { service: PictureService }) {
             />
           </label>
           {image !== service.image && image !== "" ? (
-            <Act
+            <ActionButton
               label="Update"
               sure={`Update ${service.name} to ${image}, using its update settings?`}
               action={{ do: "image", service: service.id, image }}

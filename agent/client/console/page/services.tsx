@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page that lists all services, grouped by stack. */
 import { useState } from "hono/jsx/dom";
-import type { PictureService } from "../../../specs/overview.ts";
+import type { OverviewService } from "../../../specs/overview.ts";
 import { serviceSeverity } from "../severity.ts";
 import { Mark, may, Running, useFirst } from "./parts.tsx";
 import { store } from "./store.ts";
@@ -49,7 +49,7 @@ export function ServicesPage() {
   );
 }
 
-export function ServiceList({ services }: { services: readonly PictureService[] }) {
+export function ServiceList({ services }: { services: readonly OverviewService[] }) {
   return (
     <ul class="rows services">
       {services.map((service) => (
@@ -66,7 +66,7 @@ export function ServiceList({ services }: { services: readonly PictureService[] 
 }
 
 /** Describes the progress of an update. Empty if there is none or it has completed. */
-export function updateText({ update }: PictureService): string {
+export function updateText({ update }: OverviewService): string {
   if (!update || update.state === "completed") return "";
   const words: Record<string, string> = {
     updating: "update",

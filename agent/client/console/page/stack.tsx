@@ -2,7 +2,7 @@
 /** The page of one stack: its services, and its revisions with a preview of each rollback. */
 import { useState } from "hono/jsx/dom";
 import type { StackPlan, StackRevisions } from "../messages.ts";
-import { Act, ago, may, PlanLines, useAnswer } from "./parts.tsx";
+import { ActionButton, ago, may, PlanLines, useResponse } from "./parts.tsx";
 import { ServiceList } from "./services.tsx";
 import { ask, store } from "./store.ts";
 
@@ -28,7 +28,7 @@ export function StackPage({ name }: { name: string }) {
 
 /** Reloads whenever `state` changes. */
 function Revisions({ name, state }: { name: string; state: string }) {
-  const { answer, problem } = useAnswer<StackRevisions>(
+  const { answer, problem } = useResponse<StackRevisions>(
     `stacks/${encodeURIComponent(name)}`,
     state,
   );
@@ -48,7 +48,11 @@ function Revisions({ name, state }: { name: string; state: string }) {
           <b>{number}</b>
           <span>{`${ago(atMs)} ago`}</span>
           <span class="quiet">{repeats === undefined ? "" : `same as revision ${repeats}`}</span>
-          {number === newest ? <span>current</span> : <Back name={name} revision={number} />}
+          {number === newest ? (
+            <span>current</span>
+          ) : (
+            <RollbackButton name={name} revision={number} />
+          )}
         </li>
       ))}
     </ul>
@@ -56,7 +60,7 @@ function Revisions({ name, state }: { name: string; state: string }) {
 }
 
 /** A rollback button that previews the changes first. */
-export function Back({ name, revision }: { name: string; revision: number }) {
+export function RollbackButton({ name, revision }: { name: string; revision: number }) {
   const [plan, setPlan] = useState<StackPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
   const look = () => {
@@ -79,7 +83,7 @@ export function Back({ name, revision }: { name: string; revision: number }) {
     <div class="plan">
       <PlanLines lines={plan.lines} />
       {plan.lines.length === 0 ? null : (
-        <Act
+        <ActionButton
           label={`Roll back to revision ${revision}`}
           sure="Deploy it as a new revision?"
           action={{ do: "stack", stack: name, revision }}

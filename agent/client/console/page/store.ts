@@ -1,13 +1,13 @@
 /** The browser's copy of the cluster state, and the event stream that updates it. */
-import { type Known, nothingKnown, takeUpdate } from "../cluster-state.ts";
+import { type ClusterCopyState, emptyClusterState, applyUpdate } from "../cluster-state.ts";
 import type { Update } from "../messages.ts";
 
 /** `isReady` becomes true with the first update. */
-export const store: Known & {
+export const store: ClusterCopyState & {
   isReady: boolean;
   /** The earlier time that pages display. Absent means the present. */
   atMs?: number;
-} = { ...nothingKnown(), isReady: false };
+} = { ...emptyClusterState(), isReady: false };
 
 let redraw = (): void => undefined;
 
@@ -47,7 +47,7 @@ export function followCluster(onChange: () => void): void {
         store.tasks.clear();
       }
       isFirst = false;
-      takeUpdate(store, update);
+      applyUpdate(store, update);
       store.isReady ||= store.cluster !== undefined || store.failure !== "";
       onChange();
     });

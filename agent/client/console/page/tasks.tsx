@@ -1,15 +1,15 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The task list and the page of one task. */
-import type { PictureTask } from "../../../specs/overview.ts";
+import type { OverviewTask } from "../../../specs/overview.ts";
 import { taskSeverity } from "../severity.ts";
-import type { TaskUse } from "../../../../net/rpc/methods.ts";
-import { taskUseText } from "../usage.ts";
+import type { TaskUsage } from "../../../../net/rpc/methods.ts";
+import { taskUsageText } from "../usage.ts";
 import { TaskEvents } from "./events.tsx";
 import { Log } from "./log.tsx";
 import { ago, Facts, Mark } from "./parts.tsx";
 import { Shell } from "./shell.tsx";
 import { store } from "./store.ts";
-import { UseFigures, useUse } from "./usage.tsx";
+import { UsageCharts, useUsage } from "./usage.tsx";
 import { Why } from "./why.tsx";
 
 const LOG_LINES = 200;
@@ -20,8 +20,8 @@ export function TaskList({
   uses = [],
   isOfHost = false,
 }: {
-  tasks: readonly PictureTask[];
-  uses?: readonly TaskUse[];
+  tasks: readonly OverviewTask[];
+  uses?: readonly TaskUsage[];
   isOfHost?: boolean;
 }) {
   if (tasks.length === 0) return <p class="quiet">No tasks.</p>;
@@ -42,9 +42,9 @@ export function TaskList({
   );
 }
 
-function UseText({ use }: { use: TaskUse | undefined }) {
+function UseText({ use }: { use: TaskUsage | undefined }) {
   if (!use) return null;
-  return <span>{taskUseText(use)}</span>;
+  return <span>{taskUsageText(use)}</span>;
 }
 
 function HostLink({ id }: { id: string | undefined }) {
@@ -101,14 +101,14 @@ export function TaskPage({ id }: { id: string }) {
 }
 
 /** Shows a task's resource usage, scaled to the capacity of its node. */
-function TaskUseFigures({ task }: { task: PictureTask }) {
-  const found = useUse("tasks", task.id);
+function TaskUseFigures({ task }: { task: OverviewTask }) {
+  const found = useUsage("tasks", task.id);
   const node = store.nodes.get(task.nodeId ?? "");
   if (!node) return null;
   return (
     <>
       <h2>Resource usage</h2>
-      <UseFigures found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
+      <UsageCharts found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
     </>
   );
 }

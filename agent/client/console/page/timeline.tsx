@@ -1,9 +1,9 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The event timeline. Selecting a time on it makes the other pages show that time. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
-import type { JournalEntry } from "../../../event-log/entry.ts";
+import type { EventLogEntry } from "../../../event-log/entry.ts";
 import { count } from "../cluster-state.ts";
-import { ago, timeText, useAnswer } from "./parts.tsx";
+import { ago, timeText, useResponse } from "./parts.tsx";
 import { store, travelTo } from "./store.ts";
 
 const HOUR_MS = 3_600_000;
@@ -28,7 +28,7 @@ export function Timeline({ state }: { state: string }) {
   const chosenMs = store.atMs;
   const endMs = Date.now();
   const since = `${Math.round((wishedMs ?? SPANS[1].ms) / 60_000)}m`;
-  const { answer, problem } = useAnswer<{ entries: JournalEntry[] }>(
+  const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(
     `journal?about=&since=${since}`,
     state,
   );
@@ -116,7 +116,7 @@ function Bars({
   entries,
   stepOf,
 }: {
-  entries: readonly JournalEntry[];
+  entries: readonly EventLogEntry[];
   stepOf(atMs: number): number;
 }) {
   const steps = Map.groupBy(entries, ({ atMs }) => stepOf(atMs));

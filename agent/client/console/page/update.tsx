@@ -1,11 +1,11 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows an update in progress batch by batch, with the errors of tasks that are not running. */
 import { count } from "../cluster-state.ts";
-import type { PictureBatch, PictureUpdate } from "../../../specs/overview.ts";
+import type { OverviewBatch, OverviewUpdate } from "../../../specs/overview.ts";
 import { taskSeverity } from "../severity.ts";
 import { ago, Mark } from "./parts.tsx";
 
-export function Batches({ update }: { update: PictureUpdate | undefined }) {
+export function Batches({ update }: { update: OverviewUpdate | undefined }) {
   const batches = update?.batches ?? [];
   if (batches.length === 0) return null;
   return (
@@ -21,7 +21,7 @@ export function Batches({ update }: { update: PictureUpdate | undefined }) {
   );
 }
 
-function Batch({ batch: { atMs, count: all, tasks } }: { batch: PictureBatch }) {
+function Batch({ batch: { atMs, count: all, tasks } }: { batch: OverviewBatch }) {
   return (
     <li>
       <time class="quiet">{`${ago(atMs)} ago`}</time>

@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Charts the current and recent resource usage of a host or task, polling while it is displayed. */
 import { useState } from "hono/jsx/dom";
-import type { UsePoint } from "../../../../net/rpc/methods.ts";
-import type { UseAnswer } from "../messages.ts";
+import type { UsagePoint } from "../../../../net/rpc/methods.ts";
+import type { UsageResponse } from "../messages.ts";
 import { percentText, rateText, sizeText } from "../usage.ts";
 import { timeText, useEvery } from "./parts.tsx";
 import { travelTo } from "./store.ts";
@@ -17,17 +17,17 @@ const GAP_MS = 300_000;
 const WIDTH = 240;
 const HEIGHT = 48;
 
-export function useUse(kind: "nodes" | "tasks", id: string) {
-  return useEvery<UseAnswer>(`use/${kind}/${encodeURIComponent(id)}`, PERIOD_MS);
+export function useUsage(kind: "nodes" | "tasks", id: string) {
+  return useEvery<UsageResponse>(`use/${kind}/${encodeURIComponent(id)}`, PERIOD_MS);
 }
 
 /** `cpus` and `memoryBytes` are the host's capacity, which is the top of the charts. */
-export function UseFigures({
+export function UsageCharts({
   found: { answer, problem },
   cpus,
   memoryBytes,
 }: {
-  found: ReturnType<typeof useUse>;
+  found: ReturnType<typeof useUsage>;
   cpus: number;
   memoryBytes: number;
 }) {
@@ -75,7 +75,10 @@ export function UseFigures({
 
 type Value = { atMs: number; value: number };
 
-function valuesOf(past: readonly UsePoint[], name: "diskBytesPerS" | "networkBytesPerS"): Value[] {
+function valuesOf(
+  past: readonly UsagePoint[],
+  name: "diskBytesPerS" | "networkBytesPerS",
+): Value[] {
   return past.flatMap(({ atMs, [name]: value }) => (value === undefined ? [] : [{ atMs, value }]));
 }
 

@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
-import { useAnswer } from "./parts.tsx";
+import { useResponse } from "./parts.tsx";
 
 /** The fields of GET /shoal/v1/why that the page does not already show. */
 type Report = {
@@ -16,7 +16,7 @@ const NODES_MAX = 5;
 
 /** Reloads whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
-  const { answer: report, problem } = useAnswer<Report>(`why/${id}`, state);
+  const { answer: report, problem } = useResponse<Report>(`why/${id}`, state);
   if (!report) return <p class="quiet">{problem || "Loading…"}</p>;
   return (
     <div class="why">

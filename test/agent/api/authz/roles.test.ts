@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { callerOfCertificate } from "../../../../agent/api/request/user-certificate.ts";
-import type { TlsFront } from "../../../../agent/api/tls-listener.ts";
+import type { TlsListener } from "../../../../agent/api/tls-listener.ts";
 import { ALL_ROUTES } from "../../../../agent/api/routes/all.ts";
 import { PROXY_ROUTES } from "../../../../agent/api/request/proxy-routes.ts";
 import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
@@ -29,7 +29,7 @@ const dir = mkdtempSync(join(tmpdir(), "shoal-access-"));
 const at = (name: string) => join(dir, name);
 const STACK = "com.docker.stack.namespace";
 let cluster: FakeCluster;
-let front: TlsFront;
+let front: TlsListener;
 const apiOf = (name: string): ClusterApi =>
   createClusterApi(
     resolveEndpoint(
@@ -246,9 +246,9 @@ test("no response to a stack-scoped user contains data of another stack", async 
     Prune: false,
   });
   expect(deployed.status).toBe(200);
-  const journal = cluster.ports.journal;
+  const journal = cluster.ports.readEventLog;
   const entry = { atMs: Date.now(), text: CANARY };
-  cluster.ports.journal = async () => [
+  cluster.ports.readEventLog = async () => [
     { ...entry, type: "service", id, name: "bank_vault" },
     { ...entry, type: "task", id: "gone", name: "bank_old.1" },
     { ...entry, type: "stack", id: "gone", name: "bank" },
@@ -286,12 +286,14 @@ test("no response to a stack-scoped user contains data of another stack", async 
   expect(seen).toBeGreaterThan(9);
   expect(await (await erin.call("/shoal/v1/journal")).text()).toContain("seen");
   // The start of the event log is reported even if its first entry belongs to another stack.
-  cluster.ports.journal = async () => [{ ...entry, atMs: 7, type: "stack", id: "b", name: "bank" }];
+  cluster.ports.readEventLog = async () => [
+    { ...entry, atMs: 7, type: "stack", id: "b", name: "bank" },
+  ];
   expect(await (await erin.call("/shoal/v1/journal/at/1m")).json()).toMatchObject({ beginMs: 7 });
   for (const path of ["/services/bank_vault/logs?stdout=1", "/tasks/bankvault1/logs?stdout=1"]) {
     expect((await erin.call(path)).status).toBe(404);
   }
-  cluster.ports.journal = journal;
+  cluster.ports.readEventLog = journal;
 });
 
 test("a stack deployment is limited by the user's role and stacks", async () => {

@@ -4,7 +4,7 @@ import { existsSync, mkdtempSync, rmSync, statSync, writeFileSync } from "node:f
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { createFront, startFront } from "../../../../agent/api/proxy/listener.ts";
+import { createApiProxy, startApiProxy } from "../../../../agent/api/proxy/listener.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import {
   createBodyScanner,
@@ -168,13 +168,13 @@ type Lab = { engine: Upstream; inner: Upstream; client: Client; socketPath: stri
 async function startLab(
   engineReply: Reply,
   innerReply?: Reply,
-  limits: NonNullable<Parameters<typeof startFront>[0]["limits"]> = {},
+  limits: NonNullable<Parameters<typeof startApiProxy>[0]["limits"]> = {},
 ): Promise<Lab> {
   const name: Reply = (socket, { head }) => socket.write(ok(`inner ${pathOf(head)}`));
   const engine = await startUpstream(join(dir, "engine.sock"), engineReply);
   const inner = await startUpstream(join(dir, "inner.sock"), innerReply ?? name);
   const socketPath = join(dir, "docker.sock");
-  const front = await startFront({
+  const front = await startApiProxy({
     socketPath,
     innerSocketPath: inner.path,
     engineSocket: engine.path,
@@ -192,7 +192,7 @@ async function startLab(
 
 const plainEngine: Reply = (socket, { head }) => socket.write(ok(`engine ${pathOf(head)}`));
 
-describe("startFront()", () => {
+describe("startApiProxy()", () => {
   test("routes each request on a connection to the right server", async () => {
     const { client, engine, inner } = await startLab(plainEngine);
     const paths = ["/v1.41/volumes", "/v1.41/services", "/images/json", "/nodes"];
@@ -391,7 +391,7 @@ describe("startFront()", () => {
 
   test("a half-close ends a followed log", async () => {
     const quiet = await startUpstream(join(dir, "quiet.sock"), () => undefined);
-    const front = createFront({
+    const front = createApiProxy({
       innerSocketPath: quiet.path,
       streamSocketPath: quiet.path,
       engineSocket: quiet.path,
@@ -417,7 +417,7 @@ describe("startFront()", () => {
 
   test("notices a client that was killed while waiting on a quiet stream", async () => {
     const engine = await startUpstream(join(dir, "quiet.sock"), () => undefined);
-    const front = createFront({ innerSocketPath: engine.path, engineSocket: engine.path });
+    const front = createApiProxy({ innerSocketPath: engine.path, engineSocket: engine.path });
     const path = join(dir, "killed.sock");
     await new Promise<void>((resolve) => front.server.listen(path, resolve));
     const ask = `require("net").connect(${JSON.stringify(path)}).write("GET /x HTTP/1.1\\r\\nHost: d\\r\\n\\r\\n")`;
@@ -560,11 +560,11 @@ describe("startFront()", () => {
       `import socket; s = socket.socket(socket.AF_UNIX); s.bind(${JSON.stringify(socketPath)})`,
     ]);
     if (stale.exitCode === 0) expect(existsSync(socketPath)).toBe(true);
-    const front = await startFront(options);
-    expect(startFront(options)).rejects.toThrow("another process is using this socket");
+    const front = await startApiProxy(options);
+    expect(startApiProxy(options)).rejects.toThrow("another process is using this socket");
     await front.close();
     expect(existsSync(socketPath)).toBe(false);
     writeFileSync(socketPath, "");
-    expect(startFront(options)).rejects.toThrow("is not a socket");
+    expect(startApiProxy(options)).rejects.toThrow("is not a socket");
   });
 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import net from "node:net";
-import { createUpstreamLines } from "../../../../agent/api/proxy/upstreams.ts";
+import { createUpstreamConnections } from "../../../../agent/api/proxy/upstreams.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 
 test("a connection to another node is closed after the idle timeout", async () => {
@@ -13,7 +13,7 @@ test("a connection to another node is closed after the idle timeout", async () =
   const onEnd = () => ended.push("a line");
   const events = { onData: nothing, onDrain: nothing, onEnd, onError: nothing };
   const paths = { innerSocketPath: "", engineSocket: "" };
-  const lines = createUpstreamLines(paths, { ...events, onClose: nothing }, 50);
+  const lines = createUpstreamConnections(paths, { ...events, onClose: nothing }, 50);
   let dialled = 0;
   const route = {
     upstream: "node n2",
@@ -23,16 +23,16 @@ test("a connection to another node is closed after the idle timeout", async () =
       return net.connect(address.port, "127.0.0.1");
     },
   } as const;
-  const first = await lines.reach(route, () => true);
-  lines.rest();
+  const first = await lines.connect(route, () => true);
+  lines.startIdleTimer();
   // The next request arrives before the timeout.
-  lines.wake();
-  expect(await lines.reach(route, () => true)).toBe(first);
+  lines.stopIdleTimer();
+  expect(await lines.connect(route, () => true)).toBe(first);
   await Bun.sleep(200);
   expect(first?.destroyed).toBe(false);
-  lines.rest();
+  lines.startIdleTimer();
   await waitFor("its end", () => first?.destroyed);
-  expect(await lines.reach(route, () => true)).not.toBe(first);
+  expect(await lines.connect(route, () => true)).not.toBe(first);
   expect(dialled).toBe(2);
   // Reporting the close would disconnect the client too.
   expect(ended).toEqual([]);

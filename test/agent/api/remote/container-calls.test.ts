@@ -5,7 +5,7 @@ import {
   withTarget,
 } from "../../../../agent/api/remote/container-calls.ts";
 import { findById, findByName } from "../../../../agent/api/remote/find-container.ts";
-import { fitVersion } from "../../../../agent/api/remote/serve-stream.ts";
+import { clampApiVersion } from "../../../../agent/api/remote/serve-stream.ts";
 import { aNode, aService, aState, aTask } from "../../../fixtures/cluster.ts";
 
 describe("container requests", () => {
@@ -49,11 +49,11 @@ describe("container requests", () => {
 
   test("use an API version that the target engine supports", () => {
     const engine = { ApiVersion: "1.43", MinAPIVersion: "1.24" };
-    expect(fitVersion("1.52", engine)).toBe("1.43");
-    expect(fitVersion("1.9", engine)).toBe("1.24");
-    expect(fitVersion("1.41", engine)).toBe("1.41");
-    expect(fitVersion(undefined, engine)).toBeUndefined();
-    expect(fitVersion("1.52", undefined)).toBe("1.52");
+    expect(clampApiVersion("1.52", engine)).toBe("1.43");
+    expect(clampApiVersion("1.9", engine)).toBe("1.24");
+    expect(clampApiVersion("1.41", engine)).toBe("1.41");
+    expect(clampApiVersion(undefined, engine)).toBeUndefined();
+    expect(clampApiVersion("1.52", undefined)).toBe("1.52");
   });
 });
 

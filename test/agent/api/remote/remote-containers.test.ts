@@ -5,10 +5,10 @@ import { createServer, type Server } from "node:http";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startFront } from "../../../../agent/api/proxy/listener.ts";
-import { createReach } from "../../../../agent/api/remote/remote-containers.ts";
-import { createVisits } from "../../../../agent/api/remote/audit.ts";
-import { createLineServer } from "../../../../agent/api/remote/serve-stream.ts";
+import { startApiProxy } from "../../../../agent/api/proxy/listener.ts";
+import { createRemoteRouter } from "../../../../agent/api/remote/remote-containers.ts";
+import { createContainerAudit } from "../../../../agent/api/remote/audit.ts";
+import { createForwardedRequestServer } from "../../../../agent/api/remote/serve-stream.ts";
 import { createLogger } from "../../../../agent/host/logger.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
@@ -77,7 +77,7 @@ beforeAll(async () => {
   add(3, idOf("c"), "node2");
   add(4, idOf("d"), "node3");
 
-  const serveLine = createLineServer({
+  const serveLine = createForwardedRequestServer({
     engineSocket: at("there.sock"),
     innerSocketPath: at("there.sock"),
     log: createLogger("silent"),
@@ -86,12 +86,12 @@ beforeAll(async () => {
   servers.push(lines);
   await new Promise<void>((resolve) => void lines.listen(at("line.sock"), resolve));
   lab.ports.openLine = async () => net.connect({ path: at("line.sock"), allowHalfOpen: true });
-  front = await startFront({
+  front = await startApiProxy({
     socketPath: at("front.sock"),
     innerSocketPath: at("here.sock"),
     engineSocket: at("here.sock"),
     isManager: () => true,
-    choose: createReach(lab.ports),
+    choose: createRemoteRouter(lab.ports),
   });
   program = net.createServer({ allowHalfOpen: true }, (socket) => {
     let said = "";
@@ -176,12 +176,12 @@ test("over TLS the certificate identifies the user, and a deployer can enter onl
     { client: "bob", access: "steer" as const },
     { client: "eve", access: "look" as const, stack: ["shop"] },
   ];
-  const visits = createVisits(() => Date.now());
+  const visits = createContainerAudit(() => Date.now());
   const tls = await startTlsApi(at("certs"), clients, {
     upstreams: {
       innerSocketPath: at("nowhere.sock"),
       engineSocket: at("here.sock"),
-      choose: createReach(lab.ports, visits),
+      choose: createRemoteRouter(lab.ports, visits),
     },
     limits: { node: lab.ports, visits },
   });

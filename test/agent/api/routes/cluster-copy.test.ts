@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { createClusterCopy } from "../../../../agent/api/routes/cluster-copy.ts";
-import { pictureOf } from "../../../../agent/api/routes/overview.ts";
+import { createClusterCache } from "../../../../agent/api/routes/cluster-copy.ts";
+import { buildOverview } from "../../../../agent/api/routes/overview.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
 import { makeTask } from "../fake-ports.ts";
@@ -14,7 +14,7 @@ afterEach(() => lab.engine.stop());
 
 test("the cache matches the state after any sequence of changes", async () => {
   const { ports } = lab;
-  const copy = createClusterCopy(ports);
+  const copy = createClusterCache(ports);
   const random = seededRandom(11);
   const pick = <T>(list: readonly T[]) => list[Math.floor(random.next() * list.length)];
   for (let step = 0; step < 300; step++) {
@@ -37,10 +37,10 @@ test("the cache matches the state after any sequence of changes", async () => {
       await ports.propose([{ type: "remove", table: "task", id: task.id }]);
     else await ports.propose([{ type: "remove", table: "service", id: service.id }]);
     if (step % 7 === 0) {
-      const seen = pictureOf(await copy());
+      const seen = buildOverview(await copy());
       const byId = <T extends { id: string }>(list: T[]) =>
         list.toSorted((a, b) => (a.id < b.id ? -1 : 1));
-      const wanted = pictureOf(ports.rows);
+      const wanted = buildOverview(ports.rows);
       expect(seen.index).toBe(wanted.index);
       expect(byId(seen.tasks)).toEqual(byId(wanted.tasks));
       expect(byId(seen.services)).toEqual(byId(wanted.services));
@@ -58,11 +58,11 @@ test("the state is read once, and again only after the cache expires", async () 
     reads++;
     return tasks();
   };
-  const copy = createClusterCopy(ports);
+  const copy = createClusterCache(ports);
   await copy();
   await copy();
   expect(reads).toBe(1);
-  const forgetful = createClusterCopy(ports, 0);
+  const forgetful = createClusterCache(ports, 0);
   await waitFor("the disk to be read again", async () => {
     await forgetful();
     return reads > 2;

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { whyReport } from "../../../../agent/api/routes/why.ts";
 import { renderWhy } from "../../../../agent/client/cli/why.ts";
-import { checkParted } from "../../../../agent/doctor/check-cluster.ts";
+import { checkPartitionedNetworks } from "../../../../agent/doctor/check-cluster.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import { serviceStatus } from "../../../../core/placement/service-status.ts";
 import { aNetwork, aNode, aService, aState, aTask, START_MS } from "../../../fixtures/cluster.ts";
@@ -236,7 +236,7 @@ test("reports an encrypted network with tasks on both sides of a NAT", () => {
     );
     const state = aState({ nodes: hosts, services: [api], tasks: its, networks: [network] });
     const { notes } = whyReport(state.view, "api", START_MS);
-    expect(checkParted(state.view)).toHaveLength(notes.length);
+    expect(checkPartitionedNetworks(state.view)).toHaveLength(notes.length);
     return notes;
   };
   const shop = at("n2", "192.0.2.1", "shop");

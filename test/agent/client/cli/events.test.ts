@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { renderEvents } from "../../../../agent/client/cli/events.ts";
-import { momentOf } from "../../../../agent/specs/parse-time.ts";
+import { resolveTimeOfDay } from "../../../../agent/specs/parse-time.ts";
 
 test("a time of day means its most recent occurrence", () => {
   const now = new Date(2026, 11, 23, 14, 30);
-  const at = (text: string) => new Date(Number(momentOf(text, now)) * 1_000);
+  const at = (text: string) => new Date(Number(resolveTimeOfDay(text, now)) * 1_000);
   expect(at("14:05")).toEqual(new Date(2026, 11, 23, 14, 5));
   expect(at("23:00:09")).toEqual(new Date(2026, 11, 22, 23, 0, 9));
-  expect(momentOf("90m", now)).toBe("90m");
+  expect(resolveTimeOfDay("90m", now)).toBe("90m");
 });
 
 test("each event is one line, even with control characters in it", () => {

@@ -1,11 +1,15 @@
 import { describe, expect, test } from "bun:test";
 import { fullHosts } from "../../../../agent/client/console/usage.ts";
 import { summaryOf } from "../../../../agent/client/console/cluster-state.ts";
-import { needsOf, type Seen } from "../../../../agent/client/console/alerts.ts";
-import type { PictureNode, PictureService, PictureTask } from "../../../../agent/specs/overview.ts";
+import { alertsOf, type ClusterSnapshot } from "../../../../agent/client/console/alerts.ts";
+import type {
+  OverviewNode,
+  OverviewService,
+  OverviewTask,
+} from "../../../../agent/specs/overview.ts";
 
 const NOW = 1_000_000_000;
-const node = (name: string, set: Partial<PictureNode> = {}): PictureNode => ({
+const node = (name: string, set: Partial<OverviewNode> = {}): OverviewNode => ({
   id: name,
   name,
   role: "worker",
@@ -19,7 +23,7 @@ const node = (name: string, set: Partial<PictureNode> = {}): PictureNode => ({
   labels: {},
   ...set,
 });
-const service = (name: string, set: Partial<PictureService> = {}): PictureService => ({
+const service = (name: string, set: Partial<OverviewService> = {}): OverviewService => ({
   id: name,
   name,
   mode: "replicated",
@@ -39,7 +43,7 @@ const failure = (agoMs: number) => ({
   atMs: NOW - agoMs,
   error: "task: non-zero exit (1)",
 });
-const task = (serviceId: string, state: string, message: string, agoMs: number): PictureTask => ({
+const task = (serviceId: string, state: string, message: string, agoMs: number): OverviewTask => ({
   id: `${serviceId}${state}`,
   serviceId,
   name: `${serviceId}.1`,
@@ -57,8 +61,8 @@ const managers = (...reachable: boolean[]) => ({
     isReachable,
   })),
 });
-const titles = (seen: Partial<Seen>) =>
-  needsOf({ nodes: [], services: [], tasks: [], cluster: managers(true), ...seen }, NOW).map(
+const titles = (seen: Partial<ClusterSnapshot>) =>
+  alertsOf({ nodes: [], services: [], tasks: [], cluster: managers(true), ...seen }, NOW).map(
     ({ severity, title }) => `${severity}: ${title}`,
   );
 
@@ -110,8 +114,8 @@ describe("alerts", () => {
   });
 
   test("give the last failure or the pending reason", () => {
-    const why = (one: PictureService, tasks: PictureTask[]) =>
-      needsOf({ nodes: [], services: [one], tasks, cluster: undefined }, NOW)[0]?.why;
+    const why = (one: OverviewService, tasks: OverviewTask[]) =>
+      alertsOf({ nodes: [], services: [one], tasks, cluster: undefined }, NOW)[0]?.why;
     const waiting = task("web", "pending", "no suitable node", 60_000);
     expect(why(service("web", { running: 0, failures: [failure(9)] }), [waiting])).toBe(
       "web.1 on h3: task: non-zero exit (1)",
@@ -124,7 +128,7 @@ describe("alerts", () => {
   });
 
   test("report a task on an unreachable host that has no replacement", () => {
-    const on = (nodeId: string, name: string, state = "running"): PictureTask => ({
+    const on = (nodeId: string, name: string, state = "running"): OverviewTask => ({
       ...task(name.split(".")[0] ?? "", state, "started", 60_000),
       id: `${name} ${nodeId}`,
       name,
@@ -135,7 +139,7 @@ describe("alerts", () => {
       node("h2", { state: "disconnected" }),
       node("h3", { state: "down" }),
     ];
-    const seen: Seen = {
+    const seen: ClusterSnapshot = {
       nodes,
       services: [
         service("db", { running: 0, wanted: 1, failures: [failure(86_400_000)] }),
@@ -153,7 +157,7 @@ describe("alerts", () => {
       ],
       cluster: undefined,
     };
-    const needs = needsOf(seen, NOW).filter((need) => need.service !== undefined);
+    const needs = alertsOf(seen, NOW).filter((need) => need.service !== undefined);
     expect(needs.map(({ title, why }) => `${title}: ${why}`)).toEqual([
       "db is not running: db.1 is on h3, which is down",
       "all has 1 of 2 tasks running: all.2 is on h2, which is disconnected",

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { startTlsFront } from "../../../../agent/api/tls-listener.ts";
+import { startTlsListener } from "../../../../agent/api/tls-listener.ts";
 import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
@@ -184,7 +184,7 @@ test("over TLS, the console uses the Docker client certificate and streams in bo
   console.log = said;
   const exec = await startFakeExec(join(dir, "exec.sock"));
   const at = (name: string) => join(dir, name);
-  const front = await startTlsFront({
+  const front = await startTlsListener({
     host: "127.0.0.1",
     port: 0,
     files: {

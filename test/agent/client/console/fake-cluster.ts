@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { serveApp } from "../../../../agent/api/inner-server.ts";
 import { encodeRecords, recordBytes } from "../../../../agent/logs/record.ts";
-import type { JournalEntry } from "../../../../agent/event-log/entry.ts";
+import type { EventLogEntry } from "../../../../agent/event-log/entry.ts";
 import type { Service } from "../../../../core/objects/service.ts";
 import type { TaskState } from "../../../../core/objects/task.ts";
 import type { FakePorts } from "../../api/fake-ports.ts";
@@ -123,11 +123,11 @@ export async function fillCluster(cluster: FakeCluster): Promise<void> {
     isLearner: false,
     isReachable: true,
   }));
-  ports.journal = async ({ sinceMs, untilMs }) => {
+  ports.readEventLog = async ({ sinceMs, untilMs }) => {
     const id = ports.rows.serviceByName("web")?.id ?? "";
     const atMs = Date.now() - 200_000;
     const node = { availability: "active", role: "worker" };
-    const entries: JournalEntry[] = [
+    const entries: EventLogEntry[] = [
       {
         atMs: atMs - 3_600_000,
         type: "network",

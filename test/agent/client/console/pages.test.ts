@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
-import { startFront } from "../../../../agent/api/proxy/listener.ts";
+import { startApiProxy } from "../../../../agent/api/proxy/listener.ts";
 import { type ClusterApi, createClusterApi } from "../../../../agent/client/api-client.ts";
 import { type Console, startConsole } from "../../../../agent/client/console/serve.ts";
 import { waitFor } from "../../../../scripts/lab/command.ts";
@@ -148,7 +148,11 @@ describe.skipIf(obstacle !== undefined)(`pages (${obstacle ?? "chromium"})`, () 
     const socketPath = join(dir, "docker.sock");
     const engineSocket = join(dir, "exec.sock");
     const exec = await startFakeExec(engineSocket);
-    const front = await startFront({ socketPath, innerSocketPath: cluster.socket, engineSocket });
+    const front = await startApiProxy({
+      socketPath,
+      innerSocketPath: cluster.socket,
+      engineSocket,
+    });
     const whole = await startConsole({
       api: createClusterApi({ type: "unix", path: socketPath }),
       port: 0,

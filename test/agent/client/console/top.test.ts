@@ -1,8 +1,12 @@
 import { expect, test } from "bun:test";
 import { stripVTControlCharacters } from "node:util";
-import type { PictureNode, PictureService, PictureTask } from "../../../../agent/specs/overview.ts";
-import type { Seen } from "../../../../agent/client/console/alerts.ts";
-import { useSeen } from "../../../../agent/client/console/usage.ts";
+import type {
+  OverviewNode,
+  OverviewService,
+  OverviewTask,
+} from "../../../../agent/specs/overview.ts";
+import type { ClusterSnapshot } from "../../../../agent/client/console/alerts.ts";
+import { indexUsage } from "../../../../agent/client/console/usage.ts";
 import {
   FIRST_STATE,
   pressKey,
@@ -12,7 +16,7 @@ import {
 } from "../../../../agent/client/console/top.ts";
 
 const NOW = 1_000_000;
-const node = (name: string, set: Partial<PictureNode> = {}): PictureNode => ({
+const node = (name: string, set: Partial<OverviewNode> = {}): OverviewNode => ({
   id: `id-${name}`,
   name,
   role: "worker",
@@ -26,7 +30,7 @@ const node = (name: string, set: Partial<PictureNode> = {}): PictureNode => ({
   labels: {},
   ...set,
 });
-const web: PictureService = {
+const web: OverviewService = {
   id: "s1",
   name: "web",
   mode: "replicated",
@@ -40,7 +44,7 @@ const web: PictureService = {
     { taskId: "t9", name: "web.2", node: "h2", atMs: NOW - 1, error: "exit \u001b[2J(1)" },
   ],
 };
-const task: PictureTask = {
+const task: OverviewTask = {
   id: "t1",
   serviceId: "s1",
   name: "web.1",
@@ -51,7 +55,7 @@ const task: PictureTask = {
   message: "started",
   container: "c0ffee",
 };
-const seen: Seen = {
+const seen: ClusterSnapshot = {
   nodes: [node("h10"), node("h2", { availability: "drain" }), node("h1")],
   services: [web],
   tasks: [task],
@@ -113,7 +117,7 @@ test("severities match those of the web console", () => {
     update: { state: "paused", message: "", startedAtMs: 1, updated: 1, total: 2 },
   };
   const done = { ...task, state: "complete" as const };
-  const marksOf = (list: "services" | "tasks", of: Partial<Seen>) =>
+  const marksOf = (list: "services" | "tasks", of: Partial<ClusterSnapshot>) =>
     rowsOf({ ...FIRST_STATE, list }, { ...seen, ...of }, NOW).map(({ severity }) => severity);
   expect(marksOf("services", { services: [paused] })).toEqual(["warning"]);
   expect(marksOf("tasks", { tasks: [done] })).toEqual(["good"]);
@@ -131,7 +135,7 @@ test.each([
 });
 
 test("shows usage columns, and no number where data is missing", () => {
-  const uses = useSeen([
+  const uses = indexUsage([
     {
       nodeId: "id-h1",
       host: { cpus: 0.5, memoryBytes: 0.25, networkBytesPerS: 2_048 },

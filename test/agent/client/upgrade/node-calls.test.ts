@@ -5,17 +5,17 @@ import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createApp } from "../../../../agent/api/app.ts";
-import { startFront } from "../../../../agent/api/proxy/listener.ts";
+import { startApiProxy } from "../../../../agent/api/proxy/listener.ts";
 import { serveApp } from "../../../../agent/api/inner-server.ts";
-import { createReach } from "../../../../agent/api/remote/remote-containers.ts";
-import { createLineServer } from "../../../../agent/api/remote/serve-stream.ts";
+import { createRemoteRouter } from "../../../../agent/api/remote/remote-containers.ts";
+import { createForwardedRequestServer } from "../../../../agent/api/remote/serve-stream.ts";
 import { createLogger } from "../../../../agent/host/logger.ts";
 import { createHostUpgrade } from "../../../../agent/upgrade/host-upgrade.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import {
   createNodeCalls,
   type NodeCalls,
-  NodeRefusal,
+  NodeRejectedError,
 } from "../../../../agent/client/upgrade/node-calls.ts";
 import { sha256 } from "../../../../agent/blobs/store.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -45,7 +45,7 @@ beforeAll(async () => {
   const engineSocket = at("engine.sock");
   const lines = net.createServer(
     { allowHalfOpen: true },
-    createLineServer({ engineSocket, innerSocketPath: at("worker.sock"), log }),
+    createForwardedRequestServer({ engineSocket, innerSocketPath: at("worker.sock"), log }),
   );
   await new Promise<void>((resolve) => void lines.listen(at("line.sock"), resolve));
   cleanups.push(() => lines.close());
@@ -53,12 +53,12 @@ beforeAll(async () => {
     if (nodeId !== "worker1") throw new ClusterError("unavailable", "it is not connected");
     return net.connect({ path: at("line.sock"), allowHalfOpen: true });
   };
-  const front = await startFront({
+  const front = await startApiProxy({
     socketPath: at("front.sock"),
     innerSocketPath: at("manager.sock"),
     engineSocket,
     isManager: () => true,
-    choose: createReach(manager.ports),
+    choose: createRemoteRouter(manager.ports),
   });
   calls = createNodeCalls(createClusterApi({ type: "unix", path: at("front.sock") }));
   cleanups.push(() => front.close(), calls.close);
@@ -90,7 +90,7 @@ test("a node's rejection is distinguished from a connection failure", async () =
       .catch((error: unknown) => error);
   const digest = "0".repeat(64);
   const wish = { id: digest, sha256: digest, level: 1 };
-  expect(await failure("worker1", wish)).toBeInstanceOf(NodeRefusal);
+  expect(await failure("worker1", wish)).toBeInstanceOf(NodeRejectedError);
   expect(await failure("worker1", wish)).toMatchObject({
     message: expect.stringContaining("shoal runs from source"),
     tooOld: undefined,
@@ -116,5 +116,5 @@ test.each([
   ],
   [undefined, "Cannot exchange the program: it is larger than 5 bytes"],
 ])("the error text identifies the hop that is too old: %s", (whose, text) => {
-  expect(new NodeRefusal(text).tooOld).toBe(whose as NodeRefusal["tooOld"]);
+  expect(new NodeRejectedError(text).tooOld).toBe(whose as NodeRejectedError["tooOld"]);
 });

@@ -3,8 +3,8 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { sha256 } from "../../../../agent/blobs/store.ts";
-import { createCarrier } from "../../../../agent/client/upgrade/upload.ts";
-import type { ProgramReport } from "../../../../agent/upgrade/host-upgrade.ts";
+import { createUploader } from "../../../../agent/client/upgrade/upload.ts";
+import type { BinaryReport } from "../../../../agent/upgrade/host-upgrade.ts";
 import { createPatchStore } from "../../../../agent/upgrade/staging.ts";
 import type { NodeCalls } from "../../../../agent/client/upgrade/node-calls.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -14,7 +14,7 @@ const dir = mkdtempSync(join(tmpdir(), "shoal-carry-"));
 afterAll(() => rmSync(dir, { recursive: true }));
 
 const program = Buffer.from(seededRandom(3).bytes(400_000));
-const report: ProgramReport = {
+const report: BinaryReport = {
   version: "1",
   commit: "a",
   level: 1,
@@ -47,14 +47,14 @@ function poorLine() {
 test("an upload resumes after link failures", async () => {
   const { store, calls, sent } = poorLine();
   const known = { read: () => expect.unreachable(), sha256: "" };
-  const carrier = createCarrier(calls, { bytes: program, sha256: sha256(program) }, known);
-  const { id } = await carrier.carry("n1", report, () => undefined);
+  const carrier = createUploader(calls, { bytes: program, sha256: sha256(program) }, known);
+  const { id } = await carrier.upload("n1", report, () => undefined);
   expect(sha256(readFileSync(store.pathOf(id)))).toBe(id);
   expect(sent()).toBeLessThan(program.length * 2);
 
   // A later run finds the upload complete.
   const before = sent();
-  await createCarrier(calls, { bytes: program, sha256: sha256(program) }, known).carry(
+  await createUploader(calls, { bytes: program, sha256: sha256(program) }, known).upload(
     "n1",
     report,
     () => undefined,

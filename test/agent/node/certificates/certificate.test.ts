@@ -1,5 +1,5 @@
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
-import { createCertificateKeeper } from "../../../../agent/node/certificates/certificate.ts";
+import { createCertificateRenewer } from "../../../../agent/node/certificates/certificate.ts";
 import { createLogger } from "../../../../agent/host/logger.ts";
 import type { NodeSettings } from "../../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../../core/errors.ts";
@@ -26,7 +26,7 @@ afterEach(() => disarm?.());
 /** Creates a node with this certificate. `signs` returns the cluster that signs its renewals, or throws. */
 function keeperWith(start: TlsIdentity, signs: () => TestCluster) {
   const node = { tls: start, asked: 0, told: 0 };
-  const keeper = createCertificateKeeper({
+  const keeper = createCertificateRenewer({
     tls: () => node.tls,
     ask: async ({ csrPem }) => {
       node.asked++;

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { afterEach, beforeAll, beforeEach, describe, expect, setSystemTime, test } from "bun:test";
 import { createLogger } from "../../../../agent/host/logger.ts";
 import {
-  type ClockPorts,
+  type ClockDeps,
   createNodeClock,
   type NodeClock,
 } from "../../../../agent/node/certificates/clock.ts";
@@ -54,7 +54,7 @@ const lastTimePath = () => join(dataDir, "pki", "last-time");
 const lastTimeMs = () => Date.parse(readFileSync(lastTimePath(), "utf8").trim());
 const days = (clock: NodeClock) => Math.round((clock.error()?.aheadMs ?? 0) / DAY_MS);
 
-function makeClock(ports: Partial<ClockPorts> = {}): { clock: NodeClock; tls: TlsIdentity } {
+function makeClock(ports: Partial<ClockDeps> = {}): { clock: NodeClock; tls: TlsIdentity } {
   const clock = createNodeClock({
     dataDir,
     tls: () => worker,
@@ -249,7 +249,7 @@ describe("a clock that is stepped while the agent runs", () => {
   test("on a worker: the step is ignored and a manager is asked", async () => {
     const { addr } = await serveManager();
     let askedCount = 0;
-    const { clock } = makeClock({ lookMs: LOOK_MS, onSet: () => void askedCount++ });
+    const { clock } = makeClock({ checkPeriodMs: LOOK_MS, onSet: () => void askedCount++ });
     await connect(clock, addr);
     setSystemTime(NOW_MS + 3 * DAY_MS);
     await until("it was noticed", () => askedCount === 1);
@@ -258,7 +258,7 @@ describe("a clock that is stepped while the agent runs", () => {
   });
 
   test("on the only manager: the new time is trusted", async () => {
-    const { clock } = makeClock({ lookMs: LOOK_MS, otherManagers: () => [] });
+    const { clock } = makeClock({ checkPeriodMs: LOOK_MS, otherManagers: () => [] });
     writeFileSync(lastTimePath(), new Date(NOW_MS + 800 * DAY_MS).toISOString());
     clock.begin(worker);
     expect(clock.error()).toMatchObject({ isGuess: true });
@@ -268,7 +268,7 @@ describe("a clock that is stepped while the agent runs", () => {
 
   test("on one of three managers: the others' time is followed", async () => {
     const others = [await serveManager({ nodeId: "m2" }), await serveManager({ nodeId: "m3" })];
-    const { clock } = makeClock({ lookMs: LOOK_MS, otherManagers: () => others });
+    const { clock } = makeClock({ checkPeriodMs: LOOK_MS, otherManagers: () => others });
     await until("they were asked", () => existsSync(lastTimePath()));
     setSystemTime(NOW_MS + 2 * DAY_MS);
     for (const other of others) other.ignoreStep();

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import type { InitRequest } from "../../../../agent/node/lifecycle/node-api.ts";
-import { foundCluster } from "../../../../agent/node/lifecycle/initial-objects.ts";
+import { buildInitialCluster } from "../../../../agent/node/lifecycle/initial-objects.ts";
 import { type ClusterSpec, defaultClusterSpec } from "../../../../core/objects/cluster.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import { apply } from "../../../../core/store/apply.ts";
@@ -20,7 +20,7 @@ const NANOSECONDS_PER_MS = 1e6;
 const nowMs = Date.now();
 
 const found = (request: InitRequest = {}) =>
-  foundCluster({ request, addresses: ADDRESSES, nowMs, random: seededRandom(1) });
+  buildInitialCluster({ request, addresses: ADDRESSES, nowMs, random: seededRandom(1) });
 
 /** Returns the cluster's state after the first proposal. */
 async function state(request: InitRequest = {}) {
@@ -51,7 +51,7 @@ describe("foundCluster()", () => {
 
   test("rejects a clock that was never set, because the CA would already be expired", async () => {
     const options = { request: {}, addresses: ADDRESSES, nowMs: 60_000, random: seededRandom(1) };
-    const { code, message } = await failureOf(foundCluster(options));
+    const { code, message } = await failureOf(buildInitialCluster(options));
     expect([code, message]).toEqual([
       "failed-precondition",
       expect.stringContaining("shows 1970-01-01T00:01:00.000Z"),
@@ -168,7 +168,7 @@ describe("foundCluster()", () => {
 
   test("generates new IDs, keys and tokens each time", async () => {
     const random = seededRandom(1);
-    const make = () => foundCluster({ request: {}, addresses: ADDRESSES, nowMs, random });
+    const make = () => buildInitialCluster({ request: {}, addresses: ADDRESSES, nowMs, random });
     const [one, two] = [await make(), await make()];
     expect(one.nodeId).not.toBe(two.nodeId);
     expect(one.clusterId).not.toBe(two.clusterId);

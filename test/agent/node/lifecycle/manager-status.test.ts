@@ -3,9 +3,9 @@ import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import {
-  askForStatus,
+  collectManagerReports,
   managerStatus,
-  noteBackup,
+  recordBackupTime,
 } from "../../../../agent/node/lifecycle/manager-status.ts";
 import type { NodeHost } from "../../../../agent/node/lifecycle/node-host.ts";
 import type { LocalNode } from "../../../../agent/node/lifecycle/node-api.ts";
@@ -22,9 +22,9 @@ const node: LocalNode = { state: "active", isManager: true, managers: [] };
 test("a manager reports the time of its last backup, if there is one", () => {
   expect(managerStatus(host, node)).toEqual({ version: "1.2.3" });
   // The directory does not exist yet, which must not fail the backup.
-  noteBackup(dataDir, 5);
+  recordBackupTime(dataDir, 5);
   mkdirSync(join(dataDir, "state"));
-  noteBackup(dataDir, 1_700_000_000_000);
+  recordBackupTime(dataDir, 1_700_000_000_000);
   expect(managerStatus(host, node).backedUpAtMs).toBe(1_700_000_000_000);
 });
 
@@ -45,7 +45,7 @@ test("managers that send no status are listed with a reason", async () => {
     addr: `${nodeId}:1`,
     isLearner: false,
   }));
-  expect(await askForStatus(member, members, { version: "1" })).toEqual([
+  expect(await collectManagerReports(member, members, { version: "1" })).toEqual([
     { nodeId: "one", status: { version: "1" } },
     { nodeId: "two", status: { version: "2" } },
     { nodeId: "old", problem: "it runs an older shoal version that does not report its status" },

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import type { Life } from "../../../../agent/node/lifecycle/context.ts";
+import type { Lifecycle } from "../../../../agent/node/lifecycle/context.ts";
 import {
   followAddress,
-  followed,
+  withCurrentAddress,
   withAddress,
 } from "../../../../agent/node/lifecycle/own-address.ts";
 import type { Identity } from "../../../../agent/node/lifecycle/state.ts";
-import type { Move } from "../../../../net/endpoints/moves.ts";
+import type { AddressChange } from "../../../../net/endpoints/moves.ts";
 import { until } from "../../../net/rpc/identities.ts";
 
 const identity = (dataPathAddr: string, dataPathDevice?: string): Identity => ({
@@ -28,7 +28,7 @@ test.each([
   ["its old one without a network", {}, "10.0.0.1"],
 ])("followed() takes %s", (_, interfaces, wanted) => {
   const was = identity("10.0.0.1", "lan");
-  const is = followed(was, interfaces);
+  const is = withCurrentAddress(was, interfaces);
   expect(is.dataPathAddr).toBe(wanted);
   expect(is.advertiseAddr).toBe(`${wanted}:2377`);
   expect(is.listenAddr).toBe("0.0.0.0:2377");
@@ -36,9 +36,9 @@ test.each([
 });
 
 test("followed() first learns the device, and keeps an address that was never on the host", () => {
-  expect(followed(identity("10.0.0.9"), NETWORKS).dataPathDevice).toBe("lan");
+  expect(withCurrentAddress(identity("10.0.0.9"), NETWORKS).dataPathDevice).toBe("lan");
   const translated = identity("203.0.113.7");
-  expect(followed(translated, NETWORKS)).toBe(translated);
+  expect(withCurrentAddress(translated, NETWORKS)).toBe(translated);
 });
 
 test("withAddress() uses a host address everywhere, but a NAT address only for advertising", () => {
@@ -61,14 +61,14 @@ test("followAddress() adopts a stable new address and reports it once", async ()
     type: "member",
     duty: { type: "worker" },
     identity: identity("10.0.0.1", "lan"),
-    local: { moved: ({ dataPathAddr }: Move) => moves.push(dataPathAddr) },
+    local: { moved: ({ dataPathAddr }: AddressChange) => moves.push(dataPathAddr) },
     session: undefined,
   };
   const life = {
     now: { state, isStopping: false },
     ports: { files: { saveIdentity: () => undefined } },
     log: { warn: () => undefined },
-  } as unknown as Life;
+  } as unknown as Lifecycle;
   const follower = followAddress(life, () => interfaces, 5);
   try {
     interfaces = { lan: ["10.0.0.9"] };
@@ -100,7 +100,7 @@ test("a new address is used while the disk is full, and saved once there is spac
     now: { state, isStopping: false },
     ports: { files: { saveIdentity } },
     log: { warn: () => undefined },
-  } as unknown as Life;
+  } as unknown as Lifecycle;
   const follower = followAddress(life, () => interfaces, 5);
   try {
     interfaces = { lan: ["10.0.0.9"] };

@@ -53,7 +53,7 @@ describe("followRole()", () => {
   test("a node that was waiting for a rebuild manages again after a demotion and a promotion", async () => {
     const fake = fakeLife();
     const member = fake.member("manager");
-    fake.life.ports.files.putLogAside();
+    fake.life.deps.files.putLogAside();
     rebuild(fake.life, member);
     await become(fake, "manager");
     expect(member.duty.type).toBe("rebuilding");

@@ -33,14 +33,14 @@ function reporter(nodeId: () => string | undefined = () => "n1") {
 
 test("a node reports its state only if it differs from the managers' copy", async () => {
   const { report, asked } = reporter();
-  report.say(says("g1"));
+  report.update(says("g1"));
   // No assignments have arrived yet.
   expect(asked).toEqual([]);
   report.take(entry("n2"));
   expect(asked).toEqual([]);
   report.take(entry("n1", says("g1")));
   expect(asked).toEqual([]);
-  report.say(says("g2"));
+  report.update(says("g2"));
   expect(asked).toEqual([says("g2")]);
   report.take(entry("n1", says("g2")));
   await Bun.sleep(0);
@@ -56,7 +56,7 @@ test("a node that has left reports nothing until it joins again", async () => {
   const { report, asked } = reporter(() => nodeId);
   report.take(entry("n1"));
   nodeId = undefined;
-  report.say(says("g1"));
+  report.update(says("g1"));
   expect(asked).toEqual([]);
   nodeId = "n2";
   report.take(entry("n2"));
@@ -69,8 +69,8 @@ test("a change during a report is sent afterwards", async () => {
   const first = Promise.withResolvers<void>();
   answers.push(() => first.promise);
   report.take(entry("n1"));
-  report.say(says("g1"));
-  report.say(says("g2"));
+  report.update(says("g1"));
+  report.update(says("g2"));
   expect(asked).toEqual([says("g1")]);
   first.resolve();
   await Bun.sleep(1);
@@ -82,7 +82,7 @@ test("a failed report is retried", async () => {
   const { report, asked, answers } = reporter();
   answers.push(() => Promise.reject(new ClusterError("unavailable", "no leader")));
   report.take(entry("n1"));
-  report.say(says("g1"));
+  report.update(says("g1"));
   const endMs = performance.now() + 5_000;
   while (asked.length < 2 && performance.now() < endMs) await Bun.sleep(20);
   expect(asked).toEqual([says("g1"), says("g1")]);

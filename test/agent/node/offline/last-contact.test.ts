@@ -2,7 +2,10 @@ import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { createLastHeard, createNewest } from "../../../../agent/node/offline/last-contact.ts";
+import {
+  createLastContact,
+  createNewestCertificateCheck,
+} from "../../../../agent/node/offline/last-contact.ts";
 
 const TLS = { certificatePem: "", keyPem: "", caCertificatePem: "" };
 let dir = "";
@@ -15,7 +18,7 @@ afterEach(() => rmSync(dir, { recursive: true }));
 
 const path = () => join(dir, "alone-since");
 const start = () =>
-  createLastHeard({ path: path(), confirmedMs: () => nowMs, log: { warn: () => undefined } });
+  createLastContact({ path: path(), confirmedMs: () => nowMs, log: { warn: () => undefined } });
 
 test("peers are validated as of the last manager contact, across restarts, until a manager is reachable", () => {
   const first = start();
@@ -35,8 +38,8 @@ test("peers are validated as of the last manager contact, across restarts, until
   expect(second.judging(TLS).heardAtMs).toBe(3_000_000);
 });
 
-test("createNewest() rejects an older certificate after seeing a newer one", () => {
-  const isNewest = createNewest();
+test("createNewestCertificateCheck() rejects an older certificate after seeing a newer one", () => {
+  const isNewest = createNewestCertificateCheck();
   expect([1, 1, 3, 2, 3].map((beginMs) => isNewest("a", beginMs))).toEqual([
     true,
     true,

@@ -1,11 +1,11 @@
 import { afterEach, beforeAll, expect, test } from "bun:test";
 import {
-  startWhereabouts,
-  type Whereabouts,
+  startPeerDiscovery,
+  type PeerDiscovery,
 } from "../../../../agent/node/offline/peer-discovery.ts";
-import { createNewest } from "../../../../agent/node/offline/last-contact.ts";
+import { createNewestCertificateCheck } from "../../../../agent/node/offline/last-contact.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
-import { signWord } from "../../../../net/pki/signed-message.ts";
+import { signMessage } from "../../../../net/pki/signed-message.ts";
 import { makeCluster, makeNode, until } from "../../../net/rpc/identities.ts";
 
 const SILENT_LOG = { info: () => undefined, warn: () => undefined, debug: () => undefined };
@@ -19,7 +19,7 @@ beforeAll(async () => {
   tls.set("ended", await makeNode(cluster, "worker", "b", longAgo));
   tls.set("stranger", await makeNode(await makeCluster("other"), "worker", "b"));
 });
-const started: Whereabouts[] = [];
+const started: PeerDiscovery[] = [];
 afterEach(() => {
   for (const one of started.splice(0)) one.end();
 });
@@ -39,10 +39,10 @@ function start(nodeId: string, port: number, name = nodeId, heardAtMs?: number) 
   const host = nodeId === "a" ? A : B;
   const known = tls.get(name);
   const identity = known && { ...known, ...(heardAtMs === undefined ? {} : { heardAtMs }) };
-  const one = startWhereabouts({
+  const one = startPeerDiscovery({
     own: () => identity && { nodeId, tls: identity, dataPathAddr: host, hasMoved: nodeId === "b" },
     addressOf: (id) => (id === "b" ? "127.0.78.9" : id === "a" ? A : undefined),
-    isNewest: createNewest(),
+    isNewest: createNewestCertificateCheck(),
     found: (move) => found.push(`${move.nodeId} ${move.dataPathAddr}`),
     port,
     log: SILENT_LOG,
@@ -109,7 +109,7 @@ test("a node claims only its own address, and signs nothing unless it has moved"
   socket.send(JSON.stringify({ type: "here", nodeId: "b" }), port, A);
   await until("a asks", () => numbers.length > 0);
   for (const dataPathAddr of ["127.0.78.3", B]) {
-    const word = signWord("whereabouts", { number: numbers[0], dataPathAddr }, identity);
+    const word = signMessage("whereabouts", { number: numbers[0], dataPathAddr }, identity);
     socket.send(JSON.stringify({ type: "me", ...word }), port, A);
   }
   await until("b is found", () => heard.length > 0);

@@ -1,8 +1,8 @@
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import {
-  createNeighbours,
+  createPeerHealth,
   nearest,
-  type Neighbours,
+  type PeerHealth,
 } from "../../../../agent/node/offline/peer-health.ts";
 import type { Peer } from "../../../../core/dispatcher/assignment.ts";
 import { seededRandom } from "../../../../core/random.ts";
@@ -38,14 +38,14 @@ beforeAll(async () => {
   for (const { nodeId } of PEERS) tls.set(nodeId, await makeNode(cluster, "worker", nodeId));
   stranger = await makeNode(await makeCluster("other"), "worker", "b");
 });
-const started: Neighbours[] = [];
+const started: PeerHealth[] = [];
 afterEach(() => {
   for (const one of started.splice(0)) one.end();
 });
 
 function start(nodeId: string, port: number, identity = tls.get(nodeId)) {
   const heard = new Map<string, readonly string[] | "silent">();
-  const neighbours = createNeighbours({
+  const neighbours = createPeerHealth({
     identity: () =>
       identity && { nodeId, tls: identity, dataPathAddr: "127.0.0.1", hasMoved: false },
     peers: async () => PEERS,

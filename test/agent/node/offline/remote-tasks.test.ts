@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { createElsewhere } from "../../../../agent/node/offline/remote-tasks.ts";
-import type { TaskElsewhere } from "../../../../agent/reconciler/start-order.ts";
+import { createRemoteTasks } from "../../../../agent/node/offline/remote-tasks.ts";
+import type { RemoteTask } from "../../../../agent/reconciler/start-order.ts";
 import type { EndpointEntry, ServiceEntry } from "../../../../core/dispatcher/assignment.ts";
 import { aSettings } from "../../reconciler/wanted.ts";
 
@@ -27,9 +27,9 @@ test("reports the watched services from the reports of the hosts that run them",
     };
     return [serviceId, entry] as const;
   };
-  const told: TaskElsewhere[][] = [];
+  const told: RemoteTask[][] = [];
   let reads = 0;
-  const elsewhere = createElsewhere({
+  const elsewhere = createRemoteTasks({
     table: async () => {
       reads += 1;
       return {

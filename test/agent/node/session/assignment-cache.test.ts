@@ -1,6 +1,6 @@
 /** Complements core/dispatcher/dispatch.test.ts, which changes leaders and breaks sessions at random. */
 import { expect, test } from "bun:test";
-import { createHeldSet } from "../../../../agent/node/session/assignment-cache.ts";
+import { createAssignmentCache } from "../../../../agent/node/session/assignment-cache.ts";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
 
 const item = (key: string) => ({ key, kind: "peer", body: {} }) as unknown as AssignmentItem;
@@ -14,7 +14,7 @@ const own = (generation: number, ...keys: string[]) => ({
 const keysOf = (put: readonly AssignmentItem[]) => put.map(({ key }) => key);
 
 test("a new session resumes from the last one, and removes items that are gone", () => {
-  const set = createHeldSet();
+  const set = createAssignmentCache();
   expect(set.begin()).toEqual({});
   expect(set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1)).toBeUndefined();
   const first = set.take(own(2, "settings/n", "task/1"));
@@ -34,7 +34,7 @@ test("a new session resumes from the last one, and removes items that are gone",
 test("cached secrets and configs are kept without being sent again", () => {
   const config = (id: string) =>
     ({ key: `config/${id}`, kind: "config", body: { version: 7 } }) as unknown as AssignmentItem;
-  const set = createHeldSet();
+  const set = createAssignmentCache();
   set.begin();
   set.step({ to: "1.a", put: [], removed: [] }, 1);
   set.take({ ...own(2, "task/1"), put: [item("task/1"), config("a"), config("b")] });
@@ -50,21 +50,21 @@ test("cached secrets and configs are kept without being sent again", () => {
 });
 
 test("updates from a session that ended while opening are requested again", () => {
-  const set = createHeldSet();
+  const set = createAssignmentCache();
   set.begin();
   set.step({ to: "1.a", put: [item("peer/1")], removed: [] }, 1);
   expect(set.begin()).toEqual({});
 });
 
 test("a non-consecutive shared update is a gap", () => {
-  const set = createHeldSet();
+  const set = createAssignmentCache();
   set.begin();
   set.step({ to: "1.a", put: [], removed: [] }, 1);
   expect(set.step({ from: "2.b", to: "3.c", put: [], removed: [] }, 2)).toBe("gap");
 });
 
 test("a 0.1.0 manager sends everything, and the next session does not resume from it", () => {
-  const set = createHeldSet();
+  const set = createAssignmentCache();
   set.begin();
   set.step({ to: "1.a", put: [], removed: [] }, 1);
   set.take(own(2, "task/1"));

@@ -1,5 +1,8 @@
 import { expect, test } from "bun:test";
-import { meshShare, reconcilerShare } from "../../../../agent/node/session/assignment-filter.ts";
+import {
+  filterForMesh,
+  filterForReconciler,
+} from "../../../../agent/node/session/assignment-filter.ts";
 import type { AssignmentItem, EndpointEntry } from "../../../../core/dispatcher/assignment.ts";
 import { aService, aTask } from "../../../fixtures/cluster.ts";
 
@@ -41,7 +44,7 @@ const ITEMS: AssignmentItem[] = [
 ];
 
 test("the reconciler gets tasks and the endpoints of this node's standalone containers", () => {
-  expect(reconcilerShare(ITEMS, "n1").map(({ key }) => key)).toEqual([
+  expect(filterForReconciler(ITEMS, "n1").map(({ key }) => key)).toEqual([
     "endpoint/own-container",
     "task/plain",
     "task/asks-elsewhere",
@@ -49,7 +52,7 @@ test("the reconciler gets tasks and the endpoints of this node's standalone cont
 });
 
 test("the mesh gets no task secrets, and only tasks with custom DNS servers", () => {
-  const share = meshShare(ITEMS);
+  const share = filterForMesh(ITEMS);
   expect(share.map(({ key }) => key)).toEqual([
     "endpoint/of-a-service",
     "endpoint/own-container",

@@ -1,7 +1,7 @@
 import { afterEach, beforeAll, describe, expect, test } from "bun:test";
 import {
   type Session,
-  type SessionPorts,
+  type SessionDeps,
   startSession,
 } from "../../../../agent/node/session/session.ts";
 import type { AssignmentItem, AssignmentsMessage } from "../../../../core/dispatcher/assignment.ts";
@@ -21,7 +21,7 @@ import {
   makeNode,
   until,
 } from "../../../net/rpc/identities.ts";
-import { promised } from "../../../fixtures/pace.ts";
+import { scaledForLoad } from "../../../fixtures/pace.ts";
 
 let cluster: TestCluster;
 let managerTls: TlsIdentity;
@@ -130,7 +130,7 @@ type Agent = Session & {
   dialed: string[];
   refused: string[];
 };
-function startAgent(managers: FakeManager[], overrides: Partial<SessionPorts> = {}): Agent {
+function startAgent(managers: FakeManager[], overrides: Partial<SessionDeps> = {}): Agent {
   const seen = {
     states: [] as string[],
     assignments: [] as AssignmentsMessage[],
@@ -536,7 +536,7 @@ describe("leaderIs()", () => {
     const startMs = performance.now();
     agent.leaderIs(leader);
     await until("a session with the leader", () => agent.isConnected());
-    expect(performance.now() - startMs).toBeLessThan(promised(800));
+    expect(performance.now() - startMs).toBeLessThan(scaledForLoad(800));
     expect(agent.dialed).toEqual([two.addr]);
   });
 

@@ -3,8 +3,11 @@ import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { pino } from "pino";
-import { reasonToStop, sayFarewell } from "../../../../agent/node/session/shutdown-notice.ts";
-import type { Farewell } from "../../../../core/dispatcher/absence.ts";
+import {
+  reasonToStop,
+  sendShutdownNotice,
+} from "../../../../agent/node/session/shutdown-notice.ts";
+import type { ShutdownReason } from "../../../../core/dispatcher/absence.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { makeCluster, makeNode } from "../../../net/rpc/identities.ts";
 import { createPool } from "../../../../net/rpc/pool.ts";
@@ -12,9 +15,9 @@ import { startRpcServer } from "../../../../net/rpc/server.ts";
 
 const log = pino({ level: "silent" });
 
-describe("sayFarewell()", () => {
+describe("sendShutdownNotice()", () => {
   /** Sends the notice to a fake manager and returns what it received. */
-  const say = async (knowsTheWord: boolean, word: Farewell = "restarts") => {
+  const say = async (knowsTheWord: boolean, word: ShutdownReason = "restarts") => {
     const cluster = await makeCluster("c1");
     const [manager, worker] = await Promise.all([
       makeNode(cluster, "manager", "m1"),
@@ -39,7 +42,7 @@ describe("sayFarewell()", () => {
     const pool = createPool({ tls: () => worker });
     const managers = [{ nodeId: "m1", addr: `127.0.0.1:${server.port}` }];
     try {
-      await sayFarewell({ pool, managers, farewell: word, log });
+      await sendShutdownNotice({ pool, managers, farewell: word, log });
     } finally {
       pool.close();
       await server.close();
@@ -58,12 +61,12 @@ describe("sayFarewell()", () => {
 
   test("sends nothing if there is no other manager", async () => {
     const request = mock(() => Promise.reject(new ClusterError("internal", "asked")));
-    const pool = { request } as unknown as Parameters<typeof sayFarewell>[0]["pool"]; // only `request` is used
-    await sayFarewell({ pool, managers: [], farewell: "restarts", log });
+    const pool = { request } as unknown as Parameters<typeof sendShutdownNotice>[0]["pool"]; // only `request` is used
+    await sendShutdownNotice({ pool, managers: [], farewell: "restarts", log });
     expect(request).not.toHaveBeenCalled();
     // With a manager the same mock is called, so the check above can fail.
     const managers = [{ nodeId: "m1", addr: "127.0.0.1:2377" }];
-    await sayFarewell({ pool, managers, farewell: "restarts", log });
+    await sendShutdownNotice({ pool, managers, farewell: "restarts", log });
     expect(request).toHaveBeenCalled();
   });
 });

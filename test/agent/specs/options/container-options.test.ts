@@ -4,7 +4,7 @@ import {
   CONTAINER_OPTIONS,
   keepShoalFields,
   OPTION_LABEL_PREFIX,
-  REFUSED_OPTIONS,
+  UNSUPPORTED_FLAGS,
   resolveContainerOptions,
 } from "../../../../agent/specs/options/container-options.ts";
 import type { ContainerOptions } from "../../../../core/objects/container-options.ts";
@@ -207,7 +207,7 @@ describe("labels", () => {
   test("no flag is both supported and rejected", () => {
     const labels = Object.values(CONTAINER_OPTIONS).map((option) => option.label);
     expect(new Set(labels).size).toBe(labels.length);
-    expect(labels.filter((label) => Object.hasOwn(REFUSED_OPTIONS, label))).toEqual([]);
+    expect(labels.filter((label) => Object.hasOwn(UNSUPPORTED_FLAGS, label))).toEqual([]);
   });
 });
 

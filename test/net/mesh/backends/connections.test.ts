@@ -1,7 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import type { ConnectionCount } from "../../../../net/mesh/backends/backend.ts";
 import { connectionTotals, countsOf } from "../../../../net/mesh/backends/connections.ts";
-import { connectionCounts, facesOfChains } from "../../../../net/mesh/backends/iptables-rules.ts";
+import {
+  connectionCounts,
+  countsByFrontend,
+} from "../../../../net/mesh/backends/iptables-rules.ts";
 import { parseNftCounters } from "../../../../net/mesh/backends/nftables.ts";
 import { randomPlan, seededRandom } from "../random-plan.ts";
 
@@ -179,7 +182,7 @@ describe("kernel counters", () => {
       "[9:99] -A PREROUTING -j SH-PRE",
       "COMMIT",
     ].join("\n");
-    const counts = countsOf(plan, facesOfChains(plan, connectionCounts(saved, "SH-")));
+    const counts = countsOf(plan, countsByFrontend(plan, connectionCounts(saved, "SH-")));
     expect(counts.map(({ face, connections }) => [face, connections])).toEqual([
       ["10.101.0.2", 12],
       ["8080/tcp", 4],

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { ClusterError } from "../../../../core/errors.ts";
-import { familyPair, type OneFamily } from "../../../../net/mesh/backends/family-pair.ts";
+import { familyPair, type FamilyBackend } from "../../../../net/mesh/backends/family-pair.ts";
 import { randomPlan } from "../random-plan.ts";
 
 const PLAN = randomPlan(1, 0);
@@ -12,7 +12,7 @@ function fakeFamily(name: string, log: string[]) {
     log.push(`${name} ${what}`);
     if (state.isRefused) throw new ClusterError("unavailable", "Cannot program: no nat");
   };
-  const family: OneFamily = {
+  const family: FamilyBackend = {
     apply: async () => {
       await act("apply");
       state.isThere = true;

@@ -18,7 +18,7 @@ import { type FilterPlan, planMesh } from "../../../../net/mesh/plan/plan.ts";
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
 import { applyAssignments, emptyTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
-import { beyondMarks, labTable } from "../lab-state.ts";
+import { withUnmarkedIndex, labTable } from "../lab-state.ts";
 import { randomPlan } from "../random-plan.ts";
 
 const FEATURES: IptablesFeatures = {
@@ -154,8 +154,10 @@ describe("iptables rules", () => {
     "backend %s does not mark clients of a peer with an index above 4,095, which masquerades them",
     (balancer, own) => {
       const chainsOf = (node: number) =>
-        renderIptables(planOf(node, beyondMarks(labTable(node), 2)), { ...FEATURES, balancer })
-          .chains;
+        renderIptables(planOf(node, withUnmarkedIndex(labTable(node), 2)), {
+          ...FEATURES,
+          balancer,
+        }).chains;
       const { raw, mangle, nat } = chainsOf(1);
       const marking = [raw.get(`${own}ZONE`), mangle.get(`${own}NODE`)].map((rules) =>
         rules?.filter((rule) => rule.startsWith("-m mac")),

@@ -5,7 +5,7 @@
 import { describe, expect, test } from "bun:test";
 import { planMeshKeys } from "../../../../core/encryption/mesh-keys.ts";
 import type { MeshKeys, Peer } from "../../../../core/dispatcher/assignment.ts";
-import { withFreeTurn } from "../../../../core/encryption/key-epochs.ts";
+import { withFreeEpoch } from "../../../../core/encryption/key-epochs.ts";
 import { MARKED_INDEX_MAX } from "../../../../core/objects/node.ts";
 import { seededRandom } from "../../../../core/random.ts";
 import type { NodeEncryption } from "../../../../core/objects/node.ts";
@@ -167,7 +167,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
       await node.encryption.end(plan);
     },
     report: (index: number) => {
-      told.set(index, get(index).encryption.told());
+      told.set(index, get(index).encryption.reportedState());
     },
     /** Runs enough rounds on all nodes to converge. */
     settle: async () => {
@@ -212,7 +212,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
       managers.keys = kept;
       if (isNewWanted) {
         const ids = managers.keys.map((key) => key.id);
-        const id = withFreeTurn(`k${managers.nowMs}-`, ids);
+        const id = withFreeEpoch(`k${managers.nowMs}-`, ids);
         const secret = Buffer.from(id.padEnd(32, "x")).toString("base64");
         managers.keys = [...kept, { id, secret, createdAtMs: managers.nowMs }];
       }
@@ -326,7 +326,7 @@ describe("nodes of a cluster", () => {
     expect(world.told.get(1)?.generations).toHaveLength(2);
     expect(world.sending(1, 2)).toEqual(before);
     expect(world.broken()).toEqual([]);
-    expect(world.get(1).encryption.againInMs()).toBeGreaterThan(50_000);
+    expect(world.get(1).encryption.nextRoundInMs()).toBeGreaterThan(50_000);
   });
 
   test("remove all encryption state with the last encrypted network, and on wipe", async () => {
@@ -337,7 +337,7 @@ describe("nodes of a cluster", () => {
     await one.encryption.begin(undefined, [], false);
     await one.encryption.end(undefined);
     expect([one.kernel.states.size, one.kernel.policies.size]).toEqual([0, 0]);
-    expect(one.encryption.told()).toEqual({ generations: [], keyIds: [] });
+    expect(one.encryption.reportedState()).toEqual({ generations: [], keyIds: [] });
     await two.encryption.wipe();
     expect([two.kernel.states.size, two.kernel.policies.size]).toEqual([0, 0]);
   });
@@ -354,7 +354,9 @@ describe("nodes of a cluster", () => {
     world.get(1).keys = undefined;
     await world.round(1, true);
     expect([...kernel.states.keys()]).toEqual(before);
-    expect(world.get(1).encryption.told()).toEqual(said ?? { generations: [], keyIds: [] });
+    expect(world.get(1).encryption.reportedState()).toEqual(
+      said ?? { generations: [], keyIds: [] },
+    );
   });
 });
 
@@ -376,7 +378,7 @@ test.each([
     typeof startEncryption
   >[1];
   const encryption = await startEncryption(run, table, () => "nftables");
-  expect(encryption.told().lack).toBe(lack);
+  expect(encryption.reportedState().lack).toBe(lack);
 });
 
 describe("parsing and comparing ip xfrm output", () => {

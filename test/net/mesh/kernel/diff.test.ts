@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { foundDevice } from "../../../../net/mesh/kernel/device.ts";
+import { observedDevice } from "../../../../net/mesh/kernel/device.ts";
 import {
   changedRouting,
   diffRouting,
   diffSysctls,
-  wantedRouting,
+  desiredRouting,
 } from "../../../../net/mesh/kernel/diff.ts";
 import {
   parseForwarding,
@@ -40,7 +40,7 @@ function planOf(node: number, prepare?: (table: ReturnType<typeof labTable>) => 
 describe("diffRouting", () => {
   test("an unchanged state needs no commands", () => {
     const plan = planOf(1);
-    const steps = diffRouting(plan, wantedRouting(plan));
+    const steps = diffRouting(plan, desiredRouting(plan));
     expect(steps).toEqual({
       ip: [],
       bridge: [],
@@ -71,7 +71,7 @@ describe("diffRouting", () => {
           if (isMoved) after.link.port += 1;
           const step = changedRouting(before, after);
           expect(diffRouting(step.plan, step.found)).toEqual(
-            diffRouting(after, wantedRouting(before)),
+            diffRouting(after, desiredRouting(before)),
           );
         },
       ),
@@ -80,7 +80,7 @@ describe("diffRouting", () => {
   });
 
   test("replaces the route of a moved task, and removes the route of a deleted task last", () => {
-    const before = wantedRouting(planOf(1));
+    const before = desiredRouting(planOf(1));
     const after = planOf(1, (table) => {
       table.endpoints.delete("endpoint/task-web3");
       table.endpoints.set(
@@ -97,7 +97,7 @@ describe("diffRouting", () => {
   });
 
   test("removes the objects of a node that leaves", () => {
-    const before = wantedRouting(planOf(1));
+    const before = desiredRouting(planOf(1));
     const steps = diffRouting(
       planOf(1, (table) => table.peers.delete("peer/node3")),
       before,
@@ -112,7 +112,7 @@ describe("diffRouting", () => {
 
   test("recreates the device and its objects if its immutable settings differ", () => {
     const plan = planOf(1);
-    const found = { ...wantedRouting(plan), link: "02:53:c0:a8:4d:01 4096 192.168.77.9 4789" };
+    const found = { ...desiredRouting(plan), link: "02:53:c0:a8:4d:01 4096 192.168.77.9 4789" };
     const steps = diffRouting(plan, found);
     expect(steps.ip[0]).toBe("link del shmesh");
     expect(steps.ip).toContain("addr replace 10.255.255.1/32 dev shmesh");
@@ -122,7 +122,7 @@ describe("diffRouting", () => {
 
   test("changes the MTU without recreating the device", () => {
     const plan = planOf(1);
-    const steps = diffRouting(plan, { ...wantedRouting(plan), mtu: 1400 });
+    const steps = diffRouting(plan, { ...desiredRouting(plan), mtu: 1400 });
     expect(steps.ip).toEqual(["link set shmesh mtu 1450"]);
   });
 });
@@ -141,13 +141,13 @@ describe("IPv6", () => {
   };
 
   test("produces no IPv6 commands without an IPv6 network", () => {
-    const steps = diffRouting(planOf(1), { ...wantedRouting(planOf(1)), link: undefined });
+    const steps = diffRouting(planOf(1), { ...desiredRouting(planOf(1)), link: undefined });
     expect([...steps.ip6, ...steps.ip6Last]).toEqual([]);
-    expect(wantedRouting(planOf(1)).six).toBeUndefined();
+    expect(desiredRouting(planOf(1)).six).toBeUndefined();
   });
 
   test("adds addresses before routes, and adds proxy entries", () => {
-    const steps = diffRouting(withSix(1), wantedRouting(planOf(1)));
+    const steps = diffRouting(withSix(1), desiredRouting(planOf(1)));
     expect(steps.ip).toEqual([]);
     expect(steps.ip6[0]).toBe("addr replace fd73:686f:616c::aff:ff01/128 dev shmesh nodad");
     const peer = "fd73:686f:616c::aff:ff03";
@@ -170,20 +170,20 @@ describe("IPv6", () => {
 
   test("needs no commands if unchanged, and removes everything with the last IPv6 network", () => {
     const plan = withSix(1);
-    const steps = diffRouting(plan, wantedRouting(plan));
+    const steps = diffRouting(plan, desiredRouting(plan));
     expect(steps.counts).toEqual({});
     expect([...steps.ip6, ...steps.ip6Last]).toEqual([]);
-    const end = diffRouting(planOf(1), wantedRouting(plan));
+    const end = diffRouting(planOf(1), desiredRouting(plan));
     expect(end.ip6).toEqual([]);
     expect(end.ip6Last).toHaveLength(
-      Object.values(wantedRouting(plan).six ?? {}).reduce((sum, lines) => sum + lines.size, 0),
+      Object.values(desiredRouting(plan).six ?? {}).reduce((sum, lines) => sum + lines.size, 0),
     );
     expect(end.ip6Last).toContain("route del default table 117010003 proto 117");
   });
 
   test("restores routes on a recreated device and keeps the bridges' proxy entries", () => {
     const plan = withSix(1);
-    const steps = diffRouting(plan, { ...wantedRouting(plan), link: undefined });
+    const steps = diffRouting(plan, { ...desiredRouting(plan), link: undefined });
     expect(steps.counts).toEqual({ link: 1 });
     expect(steps.ip6.some((line) => line.startsWith("route "))).toBeTrue();
     expect(steps.ip6.some((line) => line.includes("proxy"))).toBeFalse();
@@ -304,8 +304,8 @@ describe("parsing command output", () => {
       ]),
     );
     expect(portsWithoutHairpin(found).map(({ name }) => name)).toEqual(["v1"]);
-    expect(foundDevice(found, MESH_DEVICE)).toEqual({
-      link: wantedRouting(planOf(1)).link,
+    expect(observedDevice(found, MESH_DEVICE)).toEqual({
+      link: desiredRouting(planOf(1)).link,
       mtu: 1450,
       addresses: new Map([["10.255.255.1/32", "10.255.255.1/32"]]),
     });

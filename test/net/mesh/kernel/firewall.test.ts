@@ -1,13 +1,13 @@
 import { describe, expect, test } from "bun:test";
 import {
-  passageRule,
+  natTunnelRule,
   planFirewall,
   planFirewall6,
   planFirewall6Removal,
   planFirewallRemoval,
   planRaw,
   planRawRemoval,
-  WHEREABOUTS_RULE,
+  PEER_DISCOVERY_RULE,
 } from "../../../../net/mesh/kernel/firewall.ts";
 
 /** Shoal's rules at the end of DOCKER-USER. */
@@ -55,7 +55,7 @@ describe("planFirewall", () => {
 
   test("removes conditional accepts that are no longer needed", () => {
     const closed = ["-P INPUT DROP", "-P FORWARD ACCEPT", "-N DOCKER-USER"];
-    const rules = [WHEREABOUTS_RULE, passageRule(4_789)];
+    const rules = [PEER_DISCOVERY_RULE, natTunnelRule(4_789)];
     const filter = text(...closed, ...rules.map((rule) => `-A INPUT ${rule}`));
     const of = (wanted: string[]) =>
       planFirewall(filter, 4_789, wanted)

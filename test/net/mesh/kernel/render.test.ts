@@ -7,7 +7,7 @@ import { nftChange, nftChangesText } from "../../../../net/mesh/backends/nft-cha
 import { type NftTable, nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import { labItems6 } from "../ipv6-lab.ts";
-import { beyondMarks, LAB_TASKS, labEndpoint, labTable, taskId } from "../lab-state.ts";
+import { withUnmarkedIndex, LAB_TASKS, labEndpoint, labTable, taskId } from "../lab-state.ts";
 
 /** UPDATE_GOLDEN=1 rewrites the golden files. Review the diff before committing. */
 const isUpdate = process.env["UPDATE_GOLDEN"] === "1";
@@ -51,7 +51,7 @@ describe("rendered text", () => {
 
   test("a node with an index above 4,095 is in no mark map and masquerades its clients", () => {
     const textOf = (node: number) =>
-      nftTableText(renderNftTable(planOf(beyondMarks(labTable(node), 2)).filter));
+      nftTableText(renderNftTable(planOf(withUnmarkedIndex(labTable(node), 2)).filter));
     const peer = textOf(1);
     expect(peer).toContain(
       "map mac2node { type ether_addr : mark; elements = { 02:53:c0:a8:4d:03 :",

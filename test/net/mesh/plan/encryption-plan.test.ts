@@ -1,7 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import type { AssignmentItem, Peer } from "../../../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../../../core/objects/node.ts";
-import { diffRouting, foundAddresses6, wantedRouting } from "../../../../net/mesh/kernel/diff.ts";
+import {
+  diffRouting,
+  observedAddresses6,
+  desiredRouting,
+} from "../../../../net/mesh/kernel/diff.ts";
 import { renderIptables } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { bridgeName } from "../../../../net/mesh/plan/names.ts";
 import { parseNeighbours6, parseRoutes6, parseRules } from "../../../../net/mesh/kernel/observe.ts";
@@ -203,7 +207,7 @@ describe("an encrypted network with IPv6", () => {
   });
 
   test("is routed over the encrypted device with link-local next hops", () => {
-    const lines = [...(wantedRouting(made).six?.routes.values() ?? [])];
+    const lines = [...(desiredRouting(made).six?.routes.values() ?? [])];
     const way = "via fe80::736f:aff:ff03 dev shmeshe onlink";
     const source = "src fd73:686f:616c::aff:ff01";
     expect(lines).toContain(`${far}/128 ${way} ${source} table main proto 117`);
@@ -237,7 +241,7 @@ describe("an encrypted network with IPv6", () => {
   });
 
   test("is parsed back into the planned form", () => {
-    const wanted = wantedRouting(made).six;
+    const wanted = desiredRouting(made).six;
     const shown = [{ dst: far }, { dst: "fd73:686f:616c::aff:ff03", table: "117020000" }].map(
       (one) => ({
         ...one,
@@ -262,14 +266,14 @@ describe("an encrypted network with IPv6", () => {
       { address: "fd73:686f:616c::aff:ff01", prefixLength: 128, isAdvertised: false },
     ];
     const device = { name: "shmeshe", index: 5, mac: "", mtu: 1416, isUp: true, addresses: [] };
-    const found = foundAddresses6([{ ...device, addresses6 }]);
+    const found = observedAddresses6([{ ...device, addresses6 }]);
     expect([...found.keys()]).toEqual(["fd73:686f:616c::aff:ff01/128 dev shmeshe"]);
     expect(wanted?.addresses.has([...found.keys()][0] ?? "")).toBe(true);
   });
 
   test("leaves no IPv6 objects on the encrypted device once it is unencrypted", () => {
     const after = plan({ encrypted: [], hasIpv6: true });
-    const { ip6, ip6Last } = diffRouting(after, wantedRouting(made));
+    const { ip6, ip6Last } = diffRouting(after, desiredRouting(made));
     expect(ip6Last).toContain("neigh del fe80::736f:aff:ff03 dev shmeshe");
     expect(ip6Last).toContain("addr del fd73:686f:616c::aff:ff01/128 dev shmeshe");
     expect(ip6Last).toContain("route del default table 117020003 proto 117");

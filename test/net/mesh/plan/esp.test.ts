@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { withFreeTurn } from "../../../../core/encryption/key-epochs.ts";
+import { withFreeEpoch } from "../../../../core/encryption/key-epochs.ts";
 import { deriveEsp, encryptedMtu } from "../../../../net/mesh/plan/esp.ts";
 
 const SECRET = { id: "k0", secret: Buffer.alloc(32, 7).toString("base64") };
@@ -56,7 +56,7 @@ describe("deriveEsp()", () => {
     const senders = [4_096, 4_097, 65_535];
     for (const index of senders) {
       let ids: string[] = [];
-      for (let at = 0; at < 3; at += 1) ids = [...ids, withFreeTurn("xyz", ids)];
+      for (let at = 0; at < 3; at += 1) ids = [...ids, withFreeEpoch("xyz", ids)];
       for (const id of ids) {
         for (const generation of ids) {
           const { spi } = deriveEsp({ ...SECRET, id }, parties("a", index, "b", generation));

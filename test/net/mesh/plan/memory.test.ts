@@ -1,6 +1,6 @@
 /** Tests that patched plans, and the commands between them, equal those planned from scratch. */
 import { describe, expect, test } from "bun:test";
-import { changedRouting, diffRouting, wantedRouting } from "../../../../net/mesh/kernel/diff.ts";
+import { changedRouting, diffRouting, desiredRouting } from "../../../../net/mesh/kernel/diff.ts";
 import {
   iptablesChangeText,
   leafChains,
@@ -15,7 +15,7 @@ import {
   planMesh,
 } from "../../../../net/mesh/plan/plan.ts";
 import { changedParts, membershipOf } from "../../../../net/mesh/plan/change.ts";
-import { changedEntries, seenEntries } from "../../../../net/mesh/plan/memory.ts";
+import { changedEntries, snapshotEntries } from "../../../../net/mesh/plan/memory.ts";
 import { renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import type { MeshTable } from "../../../../net/endpoints/table.ts";
 import { changingTable } from "../random-change.ts";
@@ -104,7 +104,7 @@ describe("an incrementally patched plan", () => {
         if (before && after) {
           const step = changedRouting(before, after);
           expect(diffRouting(step.plan, step.found)).toEqual(
-            diffRouting(after, wantedRouting(before)),
+            diffRouting(after, desiredRouting(before)),
           );
           expectSameSteps(before.filter, after.filter);
           if (before.filter6 && after.filter6) expectSameSteps(before.filter6, after.filter6);
@@ -128,7 +128,7 @@ test("changedEntries works on a map modified in place and on a new map", () => {
   const random = seededRandom(5);
   const map = new Map<string, object>();
   for (let count = 0; count < 300; count += 1) {
-    const seen = seenEntries(map);
+    const seen = snapshotEntries(map);
     const before = new Map(map);
     for (let step = Math.floor(random() * 5); step > 0; step -= 1) {
       const key = `key${Math.floor(random() * 20)}`;

@@ -7,12 +7,12 @@ import {
   chainNamePart,
   encryptedProbeAddress,
   isBridgeName,
-  isPassageAddress,
+  isNatTunnelAddress,
   MESH_DEVICE,
   meshMac,
   nodeMark,
-  passageAddress,
-  passageIndex,
+  natTunnelAddress,
+  natTunnelIndex,
   returnMark,
 } from "../../../../net/mesh/plan/names.ts";
 import { labNetwork } from "../lab-state.ts";
@@ -43,11 +43,11 @@ test("addresses derived from node indexes are unique and reversible", () => {
     "240.84.19.136",
     "240.84.255.255",
   ]);
-  const passage = indexes.map(passageAddress);
+  const passage = indexes.map(natTunnelAddress);
   expect(passage.slice(2, 4)).toEqual(["169.254.47.255", "240.83.16.0"]);
-  expect(passage.map((address) => passageIndex(parseIpv4(address) ?? 0))).toEqual(indexes);
+  expect(passage.map((address) => natTunnelIndex(parseIpv4(address) ?? 0))).toEqual(indexes);
   const others = ["169.254.32.0", "169.254.48.0", "240.83.0.1", "240.84.0.0", "10.0.0.1"];
-  expect(others.filter(isPassageAddress)).toEqual([]);
+  expect(others.filter(isNatTunnelAddress)).toEqual([]);
 });
 
 test("the Docker network has the overlay's name, subnet, bridge and label", () => {

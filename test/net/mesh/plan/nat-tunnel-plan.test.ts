@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Peer } from "../../../../core/dispatcher/assignment.ts";
 import { choosePeers } from "../../../../net/mesh/plan/choices.ts";
-import { planPassage } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
+import { planNatTunnel } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
 import { emptyTable } from "../../../../net/endpoints/table.ts";
 
 const peer = (nodeId: string, index: number, more: Partial<Peer> = {}): Peer => ({
@@ -28,7 +28,7 @@ function seenBy(nodeId: string, peers = PEERS) {
   const self = peers.find((one) => one.nodeId === nodeId) ?? peer("nobody", 9);
   const conflicts: string[] = [];
   const chosen = choosePeers(table, self, conflicts);
-  const plan = planPassage(table, self, { peers: chosen, dataPathPort: 4_789, mtu: 1_500 });
+  const plan = planNatTunnel(table, self, { peers: chosen, dataPathPort: 4_789, mtu: 1_500 });
   return {
     addresses: Object.fromEntries(chosen.map((one) => [one.nodeId, one.dataPathAddr])),
     plan,

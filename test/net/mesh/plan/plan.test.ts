@@ -11,7 +11,7 @@ import {
 import { nftTableText, renderNftTable } from "../../../../net/mesh/kernel/render.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../../net/endpoints/table.ts";
 import {
-  beyondMarks,
+  withUnmarkedIndex,
   labEndpoint,
   labItems,
   labNetwork,
@@ -200,7 +200,7 @@ describe("planMesh", () => {
   });
 
   test("a peer with an index above 4,095 has a route but no mark, rule or return table", () => {
-    const plan = planOf(beyondMarks(labTable(1), 2));
+    const plan = planOf(withUnmarkedIndex(labTable(1), 2));
     expect(plan.filter.peers.map(({ index }) => index)).toEqual([3, 5_002]);
     expect(plan.filter.isBeyondMarks).toBeUndefined();
     expect(destinations(plan)).toEqual(
@@ -213,7 +213,7 @@ describe("planMesh", () => {
   });
 
   test("a node with an index above 4,095 keeps its peers' marks and sets isBeyondMarks", () => {
-    const plan = planOf(beyondMarks(labTable(2), 2));
+    const plan = planOf(withUnmarkedIndex(labTable(2), 2));
     expect(plan.filter.isBeyondMarks).toBe(true);
     const as = planOf(labTable(2));
     expect(plan).toEqual({ ...as, filter: { ...as.filter, isBeyondMarks: true } });

@@ -9,7 +9,10 @@
  * Managers act on slightly stale information, so for rule 1 the other task also counts if it was serving shortly
  * before.
  */
-import { RESTARTS_MESSAGE, SILENT_MESSAGE } from "../../../../core/dispatcher/absence.ts";
+import {
+  RESTARTS_MESSAGE,
+  HEARTBEAT_FAILURE_MESSAGE,
+} from "../../../../core/dispatcher/absence.ts";
 import { RESTART_HOLD_MS_DEFAULT } from "../../../../core/objects/node-absence.ts";
 import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Task } from "../../../../core/objects/task.ts";
@@ -97,7 +100,7 @@ export function silenceRules(options: {
     for (const task of step.history.tasks.values()) if (task.nodeId === node.id) note(task, step);
     const sinceMs = cutOffAtMs(node.id);
     const isFound =
-      state === "down" && message === SILENT_MESSAGE && before?.status.state === "ready";
+      state === "down" && message === HEARTBEAT_FAILURE_MESSAGE && before?.status.state === "ready";
     if (!isFound || sinceMs === undefined) return;
     if (atMs - sinceMs < FOUND_MS_MIN || atMs - sinceMs > FOUND_MS_MAX) return;
     const others = [...step.history.nodes.values()].filter((one) => one.status.state !== "down");
