@@ -99,6 +99,16 @@ describe("tidy", () => {
     expect(wrong).toEqual([]);
   });
 
+  test("the daemon does not import client code", () => {
+    const daemon = sources.filter((path) => /^agent\/(?!client\/|main\.ts$)/.test(path));
+    const wrong = daemon.flatMap((path) =>
+      imports(path)
+        .filter((target) => join(dirname(path), target).startsWith("agent/client/"))
+        .map((target) => `${path}: imports ${target}`),
+    );
+    expect(wrong).toEqual([]);
+  });
+
   test("folders have no import cycles", () => {
     const folders = new Map<string, Set<string>>();
     for (const path of sources.filter((one) => /^(?:agent|core|net)\//.test(one))) {
@@ -161,6 +171,18 @@ describe("tidy", () => {
     expect(matches(sources, /^export default\b/, code)).toEqual([]);
   });
 
+  // Use instead: again, repair, peer discovery, Swarm, NAT tunnel, CPU, in flight, continues, reachable, timeout, cron.
+  test("comments and documents use standard terms", () => {
+    const terms =
+      "anew|mend(?:s|ed|ing)?|whereabouts|stock|passage|processors?|under way|goes on|in reach|patience|jobs at times";
+    // A term in code quotes or in a path is a released name, which has to stay.
+    const word = `(?<![\\w\`/."-])(?:${terms})(?![\\w\`/"-])`;
+    const product = sources.filter((path) => /^(?:agent|core|net)\//.test(path));
+    expect(matches(product, new RegExp(`^\\s*(?://|/?\\*).*${word}`, "i"))).toEqual([]);
+    const documents = files.filter((path) => path.endsWith(".md"));
+    expect(matches(documents, new RegExp(word, "i"))).toEqual([]);
+  });
+
   test("every to-do comment references an issue", () => {
     const comment = /(?:\/\/|\/\*|^\s*\*).*\b(?:TODO(?!\(#\d+\))|FIXME|XXX)\b.*/;
     expect(matches(sources, comment)).toEqual([]);
@@ -184,8 +206,8 @@ describe("tidy", () => {
   });
 
   // The formatter guarantees the indentation, so a function ends at the next closing brace with the same indent.
-  test("no function of agent, core and net is longer than 400 lines", () => {
-    const linesMax = 400;
+  test("no function of agent, core and net is longer than 160 lines", () => {
+    const linesMax = 160;
     const paths = sources.filter((path) => /^(?:agent|core|net)\//.test(path));
     const long = paths.flatMap((path) => {
       const lines = text(path).split("\n");

@@ -41,6 +41,16 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
   program.addHelpText("after", `\nManual: shoal help <topic>. Topics: ${TOPICS.join(", ")}`);
 
+  addInspectionCommands(program);
+  addSocketAndNetworkCommands(program);
+  addAdministrationCommands(program);
+  addStackCommands(program);
+  addSlotCommands(program);
+  addWipeCommand(program, spawn);
+  acceptVersionEverywhere(program);
+}
+
+function addInspectionCommands(program: Command): void {
   withEndpoint(program.command("status"))
     .description("Show the status of this node and its cluster as JSON")
     .action((_flags: unknown, command: Command) =>
@@ -113,7 +123,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         await forwardPort(api, task, ports);
       }),
     );
+}
 
+function addSocketAndNetworkCommands(program: Command): void {
   program
     .command("host-socket")
     .description("Serve the cluster API on the default Docker socket")
@@ -160,7 +172,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         await runDoctor(api, flags);
       }),
     );
+}
 
+function addAdministrationCommands(program: Command): void {
   withEndpoint(program.command("upgrade"))
     .description("Upgrade shoal on the cluster's hosts, in a rolling update; run it on a manager")
     .requiredOption("--to <file>", "Path of the new shoal binary")
@@ -270,11 +284,6 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
         await runRestore(createClusterApi({ type: "unix", path: socket }), file, flags);
       }),
     );
-
-  addStackCommands(program);
-  addSlotCommands(program);
-  addWipeCommand(program, spawn);
-  acceptVersionEverywhere(program);
 }
 
 /** Adds the hidden command that `scripts/install.sh --uninstall` runs. */
