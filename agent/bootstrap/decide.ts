@@ -89,7 +89,7 @@ function blockersOf(peersDigest: string, report: PeerReport): string[] {
   if (self !== report.addr) {
     return [
       self === undefined
-        ? `${report.addr} resolves to a host that has not found itself in the peer list yet`
+        ? `${report.addr} resolves to a host that has not yet identified its own entry in --cluster-peers`
         : `${report.addr} resolves to the host that identifies itself as ${self}`,
     ];
   }

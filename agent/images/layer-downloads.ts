@@ -101,7 +101,7 @@ export function createLayerDownloads(ports: {
     if (downloads.size >= PENDING_DOWNLOADS_MAX) {
       throw new ClusterError(
         "busy",
-        `this host has reached its limit of ${PENDING_DOWNLOADS_MAX} pending layer downloads`,
+        `this host cannot download the layer: it has reached its limit of ${PENDING_DOWNLOADS_MAX} pending layer downloads`,
       );
     }
     const askedAtMs = performance.now();

@@ -179,7 +179,7 @@ async function fetchHead(
   if (!["http:", "https:"].includes(url.protocol)) {
     throw new ClusterError(
       "failed-precondition",
-      `${endpoint.url.host} referred to a URL with the unsupported scheme "${url.protocol}"`,
+      `registry ${endpoint.url.host} pointed to a URL with the unsupported scheme "${url.protocol}"`,
     );
   }
   const proxy = endpoint.proxyFor(url);
@@ -359,7 +359,7 @@ async function* chunksOf(
     for (;;) {
       const silence = Promise.withResolvers<never>();
       timer = setTimeout(() => {
-        const message = `no data received for ${silenceMsMax / 1_000} s`;
+        const message = `the download from the registry stalled: no data received for ${silenceMsMax / 1_000} s`;
         silence.reject(new ClusterError("unavailable", message, { retry: "later" }));
       }, silenceMsMax);
       const { done, value } = await Promise.race([reader.read(), silence.promise]);

@@ -133,7 +133,7 @@ export function createSiteLayers(ports: {
               isSilent = true;
               throw new ClusterError(
                 "unavailable",
-                `no data received for ${STALL_TIMEOUT_MS / 1_000} s`,
+                `the layer download stalled: no data received for ${STALL_TIMEOUT_MS / 1_000} s`,
               );
             }
             // A host that has just evicted the layer returns no bytes immediately, so pause to avoid a busy loop.
@@ -143,7 +143,7 @@ export function createSiteLayers(ports: {
             if (doubts >= REGISTRY_PROBES_MAX)
               throw new ClusterError(
                 "unavailable",
-                "the serving host cannot reach the registry, although this host can",
+                "the host that downloads this layer for the site makes no progress, although the registry is reachable from this host",
               );
           }
           return;
@@ -155,7 +155,13 @@ export function createSiteLayers(ports: {
           }
         }
       }
-      throw last ?? new ClusterError("unavailable", "no host of the site responded");
+      throw (
+        last ??
+        new ClusterError(
+          "unavailable",
+          "cannot get the layer from the site cache: no host of the site responded",
+        )
+      );
     },
     rest: () => {
       for (const connection of connections.values()) {

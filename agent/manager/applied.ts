@@ -83,7 +83,7 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
       const { promise, resolve, reject } = Promise.withResolvers<void>();
       const waiter = { index, resolve };
       const timer = setTimeout(() => {
-        const text = `This manager has not applied entry ${index} within ${timeoutMs} ms`;
+        const text = `Timed out after ${timeoutMs} ms waiting for this manager to apply Raft entry ${index}`;
         reject(new ClusterError("deadline", text, { retry: "later" }));
       }, timeoutMs);
       indexWaiters.add(waiter);

@@ -34,7 +34,10 @@ export function createAskManagers(options: {
     const peers = options.pool();
     if (!peers) throw new ClusterError("unavailable", "This node is not part of a cluster");
     const deadlineMs = performance.now() + timeoutMs;
-    let failure: unknown = new ClusterError("unavailable", "No manager is known");
+    let failure: unknown = new ClusterError(
+      "unavailable",
+      "Cannot send the request: this node has no manager address to contact",
+    );
     let hint: ManagerAddress | undefined;
     while (performance.now() < deadlineMs && !options.isStopping()) {
       const round: ManagerAddress[] = hint ? [hint] : targets;

@@ -90,7 +90,10 @@ export function certificateHandlers(options: {
     },
     form: async ({ sealed }) => {
       if (!options.form) {
-        throw new ClusterError("unauthenticated", "this host has no bootstrap secret");
+        throw new ClusterError(
+          "unauthenticated",
+          "this manager does not support automatic bootstrap: it was started without --cluster-secret-file",
+        );
       }
       // The tokens are read only after the caller has proved that it knows the secret.
       const tokens = async () => openTokens(vault, await manager.read(clusterOf));

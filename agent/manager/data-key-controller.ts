@@ -67,7 +67,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
     }
     if (isCurrent() && vault.keys().length === 0 && manager.status().isLeader) {
       vault.make(Date.now());
-      log.info("Created the first data key");
+      log.info("Created the cluster's first data key, which encrypts secrets");
     }
   };
 

@@ -48,7 +48,7 @@ export function startLevelController(options: {
     look().catch((error: unknown) => {
       // Leadership moved or the cluster object changed; the next round retries.
       if (!(error instanceof ClusterError)) throw error;
-      log.debug({ err: error.message }, "Feature level not raised yet");
+      log.debug({ err: error.message }, "Failed to raise the cluster's feature level; will retry");
     });
   }, PERIOD_MS);
   return { look, stop: () => clearInterval(timer) };

@@ -68,7 +68,7 @@ export async function waitForDiskSpace(options: {
     mayMakeBallast: false,
   });
   while (disk.check().freeBytes < START_BYTES_MIN && !options.isStopping()) {
-    const text = `This node is waiting for disk space: ${disk.space().text}: free space there`;
+    const text = `This node is waiting for disk space: ${disk.space().text}. Free up space on that file system`;
     options.onTrouble(text);
     if (performance.now() - saidAtMs >= START_SPACE_LOG_MS) {
       saidAtMs = performance.now();

@@ -76,7 +76,10 @@ export function membershipHandlers(
       requireLeader();
       const caller = await callers.manager(connection);
       await removeFromRaft(options, caller.id, false);
-      log.warn({ member: caller.id }, "Removed a member from Raft because it lost its log");
+      log.warn(
+        { member: caller.id },
+        "Removed a manager from Raft at its own request, so that it can rejoin and rebuild its lost Raft log",
+      );
       return {};
     },
     "data-keys": async (_params, connection) => {

@@ -79,7 +79,7 @@ export function createMembershipStatus(options: {
     if (!space || space.state === "ok") return;
     throw new ClusterError(
       "unavailable",
-      `Manager ${nodeId} rejects changes: ${space.text}: free space there, or let another manager become the leader`,
+      `Manager ${nodeId} rejects changes: ${space.text}. Free up space on that file system, or let another manager become the leader`,
       { details: { reason: NO_SPACE }, retry: "later" },
     );
   };
@@ -101,7 +101,7 @@ export function createMembershipStatus(options: {
     },
     take: (next) => {
       if (next.leaderId !== status.leaderId || next.term !== status.term) {
-        log.info({ term: next.term, leader: next.leaderId }, "Leadership changed");
+        log.info({ term: next.term, leader: next.leaderId }, "The Raft leader or term changed");
       }
       change(next);
     },
@@ -117,7 +117,10 @@ export function createMembershipStatus(options: {
     withdraw: (why) => {
       if (aside?.message === why.message) return;
       aside = why;
-      log.error({ err: why.message }, "This manager has withdrawn from Raft");
+      log.error(
+        { err: why.message },
+        "This manager has stopped participating in Raft and now rejects requests",
+      );
       change(status);
     },
     withdrawalReason: () => aside,

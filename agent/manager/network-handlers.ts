@@ -47,7 +47,7 @@ export function networkHandlers(options: {
       const { id: nodeId } = await callers.node(connection);
       const own = await manager.read((view) => {
         // The node repeats its report until the names arrive in its assignments.
-        requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of plain containers");
+        requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of standalone containers");
         return attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId);
       });
       const actions = own.map(

@@ -262,7 +262,11 @@ function stoppedError(): ClusterError {
   );
 }
 
-const notApplied = () => new ClusterError("deadline", "The proposal was not applied in time");
+const notApplied = () =>
+  new ClusterError(
+    "deadline",
+    "Timed out waiting for the change to be applied to the cluster state",
+  );
 
 function noQuorumError(watch: LeaderWatch, isUncertain: boolean): ClusterError {
   const error = watch.error();

@@ -76,7 +76,10 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
     }
     if (ports.otherManagers().length === 0) {
       // This is the only manager, and it is about to elect itself.
-      throw new ClusterError("not-leader", "This manager is not the leader yet");
+      throw new ClusterError(
+        "not-leader",
+        "Cannot record this manager's Raft membership: it is the only manager and has not been elected leader yet",
+      );
     }
     await ports.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, ports.otherManagers());
   };

@@ -68,7 +68,10 @@ export function createNodeSessions(options: {
     const nodeId = callers.idOf(connection);
     const held = sessions.get(sessionId);
     if (held?.nodeId === nodeId) return held;
-    throw new ClusterError("not-found", `Unknown session ${sessionId}: open a new one`);
+    throw new ClusterError(
+      "not-found",
+      `The leader has no session ${sessionId} for this node: the node must open a new session`,
+    );
   };
   const sendAssignments = (output: Extract<StateOutput, { type: "assignments" }>) => {
     const { sessionId } = output;
@@ -170,7 +173,7 @@ export function createNodeSessions(options: {
         const { id: nodeId } = await callers.node(connection);
         forgetOf(nodeId);
         await manager.state.request({ type: "farewell", nodeId, farewell });
-        log.info({ node: nodeId, farewell }, "A node's agent is shutting down");
+        log.info({ node: nodeId, farewell }, "A node reported that its agent is stopping");
         return {};
       },
     },

@@ -64,7 +64,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
       if (known !== undefined) return known;
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) {
-        const text = `This manager has no state digest for index ${index}`;
+        const text = `Timed out waiting for this manager to compute the hash of its cluster state at Raft index ${index}`;
         throw new ClusterError("deadline", text, { retry: "later" });
       }
       const { promise, resolve } = Promise.withResolvers<void>();
@@ -104,7 +104,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
     const right = prevailing(own, [own, ...theirs.map(({ digest }) => digest)]);
     const wrong = theirs.filter(({ digest }) => digest !== right);
     for (const { peer } of wrong) {
-      log.error({ manager: peer.nodeId, index }, "A manager's state differs from the others'");
+      log.error(
+        { manager: peer.nodeId, index },
+        "A manager's copy of the cluster state has diverged from the other managers; asking it to rebuild its state",
+      );
       await options.ask(peer, "state-differs", { index, digest: right }).catch(ignoreClusterError);
     }
     const differing = wrong.map(({ peer }) => peer.nodeId);
@@ -133,7 +136,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
 
   const mustBeLeader = (connection: RpcConnection) => {
     if (connection.peer.nodeId === manager.status().leaderId) return;
-    throw new ClusterError("forbidden", "Only the leader compares states");
+    throw new ClusterError(
+      "forbidden",
+      "Request rejected: only the leader may report that a manager's cluster state has diverged",
+    );
   };
   return {
     handlers: {

@@ -110,7 +110,7 @@ export function openLock(dataDir: string): NodeLock {
   };
   const newest = ({ keys }: Open): Uint8Array => {
     const key = keys.at(-1);
-    assert(key !== undefined, "a lock has a key");
+    assert(key !== undefined, "an open lock must have at least one key");
     return key;
   };
   const isCurrent = (stored: string | undefined, key: Uint8Array) =>
@@ -147,7 +147,7 @@ export function openLock(dataDir: string): NodeLock {
     },
     make: () => void mustBeOpen(),
     unlock: (unlockKey) => {
-      assert(state.type === "locked", "unlock requires a locked lock");
+      assert(state.type === "locked", "unlock must only be called while the manager is locked");
       const keys = openKeys(unlockKey, state.sealed);
       if (!keys) {
         throw new ClusterError(

@@ -86,7 +86,7 @@ export function createHostUpgrade(options: {
   if (trial)
     log.info(
       { sha256: trial.sha256 },
-      "Running the new binary on trial until it passes its health check",
+      "Running the new binary; the upgrade is rolled back unless it passes its health check",
     );
 
   const prepare = async ({ program: path }: TrialFiles, wish: ActivateRequest): Promise<string> => {

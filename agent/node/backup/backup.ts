@@ -80,7 +80,7 @@ export function encodeBackup(
   if (passphrase.length < PASSPHRASE_LENGTH_MIN) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot encrypt the backup: the passphrase has ${passphrase.length} characters, ${PASSPHRASE_LENGTH_MIN} are needed`,
+      `Cannot encrypt the backup: the passphrase has ${passphrase.length} characters, but at least ${PASSPHRASE_LENGTH_MIN} are required`,
     );
   }
   const salt = randomBytes(16);
@@ -177,7 +177,7 @@ function split(data: Uint8Array) {
   if (format > FORMAT_VERSION) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot read the backup: its format is ${format}, this shoal reads ${FORMAT_VERSION}; use the version that wrote it, or a newer one`,
+      `Cannot read the backup: its format is ${format}, but this shoal version supports only up to format ${FORMAT_VERSION}; use the version that wrote it, or a newer one`,
     );
   }
   const end = data.length - DIGEST_BYTES;

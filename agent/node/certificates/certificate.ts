@@ -150,7 +150,7 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
       const { role } = readCertificate(tls.certificatePem);
       ports.use({ ...tls, caCertificatePem: settings.caCertificatePem }, role);
       ports.onChanged();
-      log.info("Trusted roots changed");
+      log.info("Updated this node's trusted root CA certificates");
     } else {
       await renew();
     }

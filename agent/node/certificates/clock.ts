@@ -140,7 +140,7 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
     keep();
   };
   const wasSet = async (jumpMs: number, others: ManagerAddress[] | undefined) => {
-    log.info({ byMs: Math.round(jumpMs) }, "This host's clock was stepped");
+    log.info({ byMs: Math.round(jumpMs) }, "Detected a jump of this host's system clock");
     if (!ports.tls()) return;
     if (isAlone()) time.lowerFloor(Date.now());
     // No other node has confirmed the time, so trust the host's clock unless it is before the stored time.
@@ -275,7 +275,7 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
       if (!(failure instanceof ClusterError)) throw failure;
       log.debug(
         { addr, err: failure.message },
-        "Failed to get a proof of the time from the cluster's CA",
+        "Failed to get a CA-signed timestamp from a manager to check this host's clock",
       );
     }
     const pauseMs = backOffMs(unprovenCount++, PROOF_PAUSE_MS_MIN, PROOF_PAUSE_MS_MAX);

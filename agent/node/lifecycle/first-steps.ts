@@ -14,7 +14,7 @@ export async function waitForLeadership(manager: Manager): Promise<void> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
   while (!manager.status().isLeader) {
     if (performance.now() > deadlineMs) {
-      const text = `No leader within ${LEADER_TIMEOUT_MS} ms`;
+      const text = `This manager did not become the leader within ${LEADER_TIMEOUT_MS} ms`;
       throw manager.leaderLost()?.error ?? new ClusterError("unavailable", text);
     }
     await Bun.sleep(10);

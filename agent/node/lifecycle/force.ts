@@ -53,7 +53,7 @@ export async function forceNewCluster(
   const forced = await startManaging(life, member, forcedStart(member));
   await finishForce(life, member, forced.manager);
   stayInRaft(life, member);
-  life.log.warn({ former }, "A new cluster was forced: this node is its only manager");
+  life.log.warn({ former }, "Completed --force-new-cluster: this node is now the only manager");
   return nodeId;
 }
 
@@ -98,7 +98,9 @@ export async function forceDamaged(
     );
   }
   stayInRaft(life, member);
-  life.log.warn("A new cluster was forced from the readable data: this node is its only manager");
+  life.log.warn(
+    "Completed --force-new-cluster with the data that was still readable: this node is now the only manager",
+  );
   return before.nodeId;
 }
 

@@ -216,7 +216,10 @@ async function loadDoctor(
     meshStatus: async (timeoutMs) => {
       const local = localComponentsOf(now);
       if (!local)
-        return { type: "unknown", message: "this node's local components are not running" };
+        return {
+          type: "unknown",
+          message: "this node's reconciler, mesh and DNS threads are not running",
+        };
       try {
         return await local.askMesh("status", timeoutMs);
       } catch (error) {

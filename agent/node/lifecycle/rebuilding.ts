@@ -84,12 +84,15 @@ async function replaceState(life: Lifecycle, member: Member, index: RaftIndex): 
   const parts = managerOf(member);
   if (!parts || now.isStopping || otherManagers(member.identity).length === 0) return;
   if (performance.now() - now.stateRebuiltAtMs < STATE_REBUILD_PAUSE_MS) {
-    const text = `This manager's state differs from the others' at index ${index}, for the second time despite a rebuild: install the same version of shoal on all managers, then restart this one. Until then it does not participate in Raft; its containers keep running`;
+    const text = `This manager's cluster state has diverged from the other managers again after a rebuild (at Raft index ${index}): install the same version of shoal on all managers, then restart this one. Until then it does not participate in Raft; its containers keep running`;
     parts.manager.withdraw(new ClusterError("unavailable", text));
     return;
   }
   now.stateRebuiltAtMs = performance.now();
-  log.error({ index }, "This manager's state differs from the others': rebuilding it from them");
+  log.error(
+    { index },
+    "This manager's cluster state has diverged from the other managers: rebuilding it from their copy",
+  );
   await stopManaging(member);
   ports.files.putLogAside();
   rebuild(life, member);

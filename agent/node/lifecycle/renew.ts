@@ -43,7 +43,8 @@ export async function askForCertificate(
   }
   const parts = managerOf(member);
   if (parts && isExpired) return signOwnCertificate(life, member, parts, params);
-  const why = [...failures].slice(0, REASONS_MAX).join("; ") || "No manager is known";
+  const why =
+    [...failures].slice(0, REASONS_MAX).join("; ") || "this node has no manager address to contact";
   throw new ClusterError("unavailable", why, { retry: "later" });
 }
 

@@ -53,7 +53,7 @@ export function createComposeThread(
       await end();
       throw new ClusterError(
         "invalid-argument",
-        `Cannot read the compose files: it takes more than ${deadlineMs / 1_000} s; split the stack or shorten its long lists`,
+        `Cannot read the compose files: parsing took more than ${deadlineMs / 1_000} s; split the stack or shorten its long lists`,
       );
     }
   };

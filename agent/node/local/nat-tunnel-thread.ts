@@ -53,7 +53,7 @@ export function createNatTunnelThread(options: {
     });
     client.onOutput((output) => {
       if (output.type === "open") {
-        log.info({ nodes: output.indexes }, "Nodes connected through the NAT tunnel");
+        log.info({ nodes: output.indexes }, "The NAT tunnel is connected to these nodes");
         return;
       }
       if (output.type === "mended") {

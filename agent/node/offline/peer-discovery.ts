@@ -150,7 +150,10 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
       if (isOver) opened.close();
       else socket = opened;
     } catch (error) {
-      log.warn({ err: String(error), port }, "Failed to listen for peers with changed addresses");
+      log.warn(
+        { err: String(error), port },
+        "Failed to open the UDP port on which peers announce address changes",
+      );
     }
     await tell();
   };

@@ -176,12 +176,15 @@ function startRound(ports: PeerHealthDeps): Round {
         },
         admit: ({ nodeId, certificate }) => {
           if (nodeId === undefined || !known.has(nodeId)) {
-            throw new ClusterError("unauthenticated", "The calling node is unknown to this peer");
+            throw new ClusterError(
+              "unauthenticated",
+              "Connection rejected: the calling node is not in this node's list of cluster members",
+            );
           }
           if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
             throw new ClusterError(
               "unauthenticated",
-              "The calling node has already presented a newer certificate",
+              "Connection rejected: the calling node used an older certificate than on an earlier connection",
             );
           }
         },

@@ -32,7 +32,9 @@ export function followGenerations(options: {
       if (message.generation <= generation) return;
       const isFirst = generation === 0 && !message.isOwn;
       if (message.generation !== generation + 1 || (isFirst && message.type !== "complete")) {
-        onGap(`generation ${message.generation} (${message.type}) came after ${generation}`);
+        onGap(
+          `assignment messages arrived out of order: generation ${message.generation} (${message.type}) came after ${generation}`,
+        );
         return;
       }
       generation = message.generation;
@@ -41,12 +43,12 @@ export function followGenerations(options: {
     step: (step) => {
       const update = options.unpack(step);
       if (!update) {
-        onGap("a shared update could not be decoded");
+        onGap("a cluster-wide assignment update from the leader could not be decoded");
         return;
       }
       const message = holding.step(update, generation + 1);
       if (message === "gap") {
-        onGap("a shared update was missed");
+        onGap("a cluster-wide assignment update from the leader was missed");
         return;
       }
       generation += 1;
@@ -58,7 +60,9 @@ export function followGenerations(options: {
       else if (behind?.generation !== generation)
         behind = { generation, sinceMs: performance.now() };
       else if (performance.now() - behind.sinceMs >= LOST_AFTER_MS) {
-        onGap(`generation ${generation + 1} did not arrive within ${LOST_AFTER_MS} ms`);
+        onGap(
+          `the leader sent assignment message ${generation + 1}, but it did not arrive within ${LOST_AFTER_MS} ms`,
+        );
       }
     },
   };

@@ -117,7 +117,7 @@ export function startSession(ports: SessionDeps): Session {
       unpack: ports.unpack,
       onAssignments: ports.onAssignments,
       onOpen: (session, response) => {
-        assert(!current, "A node has one session");
+        assert(!current, "a node must not have two open sessions");
         current = { ...session, manager };
         managers.learnNamed(response);
         if (response.level !== undefined) ports.onLevel?.(response.level);
@@ -286,7 +286,7 @@ function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
           reject(
             new ClusterError(
               "deadline",
-              `No session with a leader after ${timeoutMs} ms: ${told.reason ?? "still connecting"}`,
+              `Failed to open a session with the leader within ${timeoutMs} ms: ${told.reason ?? "still connecting"}`,
               { retry: "later" },
             ),
           );

@@ -108,7 +108,7 @@ describe("backup file", () => {
     expect(Buffer.from(encodeBackup(backup, PASSPHRASE)).equals(Buffer.from(bytes))).toBe(false);
     expect(refusal(() => decodeBackup(bytes))).toContain("it is encrypted");
     expect(refusal(() => decodeBackup(bytes, "incorrect horse"))).toContain("passphrase is wrong");
-    expect(refusal(() => encodeBackup(backup, "short"))).toContain("8 are needed");
+    expect(refusal(() => encodeBackup(backup, "short"))).toContain("at least 8 are required");
   });
 
   test("contains the unlock key only if the cluster has autolock on", async () => {
@@ -177,7 +177,7 @@ describe("backup file", () => {
     expect(refusal(() => decodeBackup(text("")))).toContain("not a file that");
     expect(refusal(() => decodeBackup(text("PK\n\n")))).toContain("not a file that");
     expect(refusal(() => decodeBackup(text("shoal-backup 3\n{}\nnew")))).toContain(
-      "its format is 3, this shoal reads 2",
+      "its format is 3, but this shoal version supports only up to format 2",
     );
     const wrong = encodeBackup({
       header: { ...HEADER, index: 8 },

@@ -73,7 +73,7 @@ describe("createComposeThread()", () => {
       failureOf(thread.read(input(SMALL))),
     ]);
     for (const { message } of failures) {
-      expect(message).toStartWith("Cannot read the compose files: it takes more than 0.05 s");
+      expect(message).toStartWith("Cannot read the compose files: parsing took more than 0.05 s");
     }
     expect(spawned).toHaveLength(2);
   });
