@@ -366,7 +366,10 @@ function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[
 function requireNetwork(input: ContainerInput, id: string): Network {
   const network = input.networks.get(id);
   if (!network) {
-    throw new ClusterError("failed-precondition", `network ${id} is not known on this node`);
+    throw new ClusterError(
+      "failed-precondition",
+      `network ${id} has not been received from the managers yet`,
+    );
   }
   return network;
 }

@@ -112,7 +112,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const reportAll = (input: PlanInput) => {
     let plan = planTasks(input);
     for (let round = 0; plan.steps.some(isRecordStep); round++) {
-      assert(round < REPORT_ROUNDS_MAX, "A task reports a bounded number of states in one pass");
+      assert(
+        round < REPORT_ROUNDS_MAX,
+        "A task must not change state more than REPORT_ROUNDS_MAX times in one reconciler pass",
+      );
       for (const step of plan.steps) {
         if (!isRecordStep(step)) continue;
         const { taskId } = step;

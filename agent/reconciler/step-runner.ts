@@ -41,7 +41,10 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     // Record successful steps too: if the same step is planned again, it had no effect and needs a backoff.
     attempts.set(taskId, {
       step: step.type,
-      message: outcome.type === "done" ? `The ${step.type} step had no effect` : outcome.message,
+      message:
+        outcome.type === "done"
+          ? `The task's ${step.type} operation reported success, but the container's state did not change`
+          : outcome.message,
       isFatal: outcome.type === "failed" && outcome.isFatal,
       isEngineAway: outcome.type === "engine-away",
       isContainerGone: outcome.type === "container-gone",

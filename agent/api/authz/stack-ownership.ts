@@ -64,7 +64,7 @@ export function foreignUseProblem(
     const stack = used?.spec.Labels?.[STACK_LABEL];
     // Networks that belong to no stack are shared.
     if (isInStackScope(stack, stacks) || (kind === "network" && stack === undefined)) continue;
-    return `it uses ${kind} ${used?.spec.Name ?? id}, which is not in your stacks`;
+    return `the service uses ${kind} ${used?.spec.Name ?? id}, which is not in your stacks`;
   }
   return dependencyProblem(scope, spec, kept) ?? volumeProblem(scope, spec, kept);
 }
@@ -89,7 +89,9 @@ function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) 
       ? !isInStackScope(other.spec.Labels?.[STACK_LABEL], stacks)
       : reservedNameProblem(scope, serviceName) !== undefined;
   });
-  return foreign && `it depends on service ${foreign.serviceName}, which is not in your stacks`;
+  return (
+    foreign && `the service depends on service ${foreign.serviceName}, which is not in your stacks`
+  );
 }
 
 type VolumeMount = { name: string; stack: string | undefined; key: string };

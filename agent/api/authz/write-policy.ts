@@ -190,10 +190,11 @@ function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
 /** Returns why the object itself is outside the scope, before or after the change. */
 function ownerProblem(scope: Scope, { table, name, before, after }: Step): string | undefined {
   const { stacks } = scope;
-  if (table === "node" || !after) return "this is unavailable to stack-scoped users";
-  if (before && !isInStackScope(stackOf(table, before), stacks)) return "it is not in your stacks";
+  if (table === "node" || !after) return "this operation is unavailable to stack-scoped users";
+  if (before && !isInStackScope(stackOf(table, before), stacks))
+    return `the ${table} is not in your stacks`;
   if (!isInStackScope(stackOf(table, after), stacks)) {
-    return `its label ${STACK_LABEL} must name one of your stacks`;
+    return `the ${table}'s label ${STACK_LABEL} must name one of your stacks`;
   }
   return before || table === "stack" ? undefined : reservedNameProblem(scope, name);
 }

@@ -130,7 +130,10 @@ function upstreamProblem(
   if (!server) return [503, `Lost the connection to the container's node: ${reason}`];
   const { name, path } = server;
   if (name !== "engine") {
-    return [503, `Cannot reach shoal's API server at unix://${path}: ${reason}. Is it starting?`];
+    return [
+      503,
+      `Cannot reach shoal's API server at unix://${path}: ${reason}. The agent may still be starting; try again`,
+    ];
   }
   return [
     503,

@@ -48,7 +48,7 @@ function auditTextOf(method: string, { kind, rest }: ContainerCall): string | un
   if (rest.startsWith("/attach")) return "attach session started";
   if (rest === "/logs") return READ_ACCESS_TEXTS.log;
   if (rest !== "/archive" || method === "HEAD") return undefined;
-  return method === "PUT" ? "files copied into its container" : READ_ACCESS_TEXTS.files;
+  return method === "PUT" ? "files copied into the task's container" : READ_ACCESS_TEXTS.files;
 }
 
 /** Returns the name in the client's certificate or, on the Unix socket, the user of the client process. */

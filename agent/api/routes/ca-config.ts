@@ -188,7 +188,7 @@ function beginRotation(
   if (replaced.length > REPLACED_MAX) {
     throw new ClusterError(
       "failed-precondition",
-      "cannot start another root CA rotation: three are already unfinished. Wait until every node has its new certificate, and remove permanently lost nodes with docker node rm",
+      "cannot start another root CA rotation: three earlier rotations are still unfinished. Wait until every node has its new certificate, and remove permanently lost nodes with docker node rm",
     );
   }
   const token = () => makeJoinToken(root.certificatePem, random);

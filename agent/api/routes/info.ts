@@ -196,7 +196,7 @@ function massDisconnectWarnings(view: ClusterView): string[] {
   if (silent.length > names.length) names.push("others");
   const what = `${silent.length} of ${view.nodes().length} nodes became unreachable at the same time (${names.join(", ")})`;
   return [
-    `WARNING: ${what}. The fault may be on the leader's side: check its network and load. Their tasks will not be rescheduled for ${MASS_DISCONNECT_HOLD_MS / 1_000} s.`,
+    `WARNING: ${what}. The fault may be on the leader's side: check the leader's network and load. The tasks of these nodes will not be rescheduled for ${MASS_DISCONNECT_HOLD_MS / 1_000} s.`,
   ];
 }
 const NAMES_MAX = 5;

@@ -46,7 +46,9 @@ export const OVERVIEW_ROUTES = [
         "Get a compact overview of all nodes, services and active tasks, suitable for polling",
       headers: { "If-None-Match": "The ETag of the previous response" },
       responses: {
-        200: json("index, nodes, services with their latest failures, and tasks."),
+        200: json(
+          "The overview: nodes, services with their latest failures, tasks, and index (the version of the cluster state).",
+        ),
         304: "Nothing has changed",
       },
     },

@@ -159,7 +159,7 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
   throw new ClusterError(
     "failed-precondition",
-    `slot ${slot} of ${service.spec.Name} is running on ${nodeName(node)}, which is available: specify the node to move it to`,
+    `cannot move slot ${slot} of ${service.spec.Name} without a target node, because its current node ${nodeName(node)} is still available: specify the node to move it to`,
   );
 }
 

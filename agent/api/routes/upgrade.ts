@@ -24,12 +24,17 @@ export const UPGRADE_ROUTES = [
     scope: "cluster",
     openapi: {
       operationId: "getProgram",
-      summary: "Get this node's shoal binary and the outcome of its last upgrade",
+      summary:
+        "Get the version and checksum of this node's shoal binary, and the outcome of its last upgrade",
       query: {
         patch:
           "SHA-256 of a patch that is being uploaded; the response reports how many bytes have arrived",
       },
-      responses: { 200: json("version, commit, level, sha256, architecture, received, trial") },
+      responses: {
+        200: json(
+          "The running binary's version, commit, level (feature level), sha256 and architecture. received: bytes of the patch uploaded so far. trial: the upgrade that is being health-checked, or the last one that failed.",
+        ),
+      },
     },
     handler: async (c, context) => {
       const id = c.req.query("patch");
@@ -71,7 +76,12 @@ export const UPGRADE_ROUTES = [
     openapi: {
       operationId: "exchangeProgram",
       summary: "Activate an uploaded binary. Used by shoal upgrade",
-      requestBody: { required: true, ...json("id (the patch's SHA-256), sha256, base, level") },
+      requestBody: {
+        required: true,
+        ...json(
+          "id: SHA-256 of the uploaded patch. sha256: SHA-256 of the resulting binary. base: SHA-256 of the binary that the patch applies to; absent if the patch contains the whole binary. level: the cluster's feature level.",
+        ),
+      },
       responses: {
         202: "The agent is restarting with the new binary",
         400: "The binary was rejected; the message gives the reason",

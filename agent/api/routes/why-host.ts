@@ -82,7 +82,7 @@ export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): st
         `On ${nameOf(node)}, the ${describeOutage(outage)}, so no task can start or stop there`,
         ...(running.length > 0 ? [`Tasks still running there: ${running.length}`] : []),
         ...(here.some(isHeld)
-          ? [`Its tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay)`]
+          ? [`The node's tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay)`]
           : []),
         `To fix this, ${outageRemedy(nameOf(node))}`,
       ].join(". "),

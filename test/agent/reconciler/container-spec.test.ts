@@ -418,7 +418,11 @@ describe("containerPlan()", () => {
   );
 
   test.each([
-    ["network", { networks: [leg("gone", "10.0.0.1")] }, "network gone is not known on this node"],
+    [
+      "network",
+      { networks: [leg("gone", "10.0.0.1")] },
+      "network gone has not been received from the managers yet",
+    ],
     [
       "address",
       { networks: [{ networkId: "neta", aliases: [] }] },

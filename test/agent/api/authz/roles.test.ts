@@ -207,7 +207,7 @@ test("a stack-scoped user can change and use only the objects of their stacks", 
   });
   const create = async (set: Record<string, unknown>) =>
     (await erin.call("/services/create", post(serviceSpec(set)))).text();
-  expect(await create(use(ID, "bank_key", "shop_data"))).toContain("it uses secret bank_key");
+  expect(await create(use(ID, "bank_key", "shop_data"))).toContain("uses secret bank_key");
   const own = (await erin.json("/secrets/create", post(data("shop_key", "shop")))) as {
     ID: string;
   };

@@ -58,7 +58,7 @@ test("a move to an unsuitable node is rejected, and so is unpinning a running sl
   const stays = await move("db/slots/1");
   expect([stays.status, stays.text]).toEqual([
     400,
-    expect.stringContaining("is running on alpha, which is available"),
+    expect.stringContaining("its current node alpha is still available"),
   ]);
 });
 

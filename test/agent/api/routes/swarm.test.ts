@@ -149,7 +149,7 @@ describe("POST /swarm/update", () => {
       expect(cluster().caRotation?.replacedPem).toEndWith(before.certificatePem);
     }
     const fourth = await lab.call("POST", updatePath(), wish(4));
-    expect(field(fourth.body, "message")).toContain("three are already unfinished");
+    expect(field(fourth.body, "message")).toContain("three earlier rotations are still unfinished");
   });
 
   test("rejects a stale version as Swarm does", async () => {
