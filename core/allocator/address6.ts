@@ -133,7 +133,7 @@ export function address6Of(network: Network, address: string): string | undefine
   const value = parseIpv4(address);
   assert(
     range !== undefined && range6 !== undefined && value !== undefined,
-    "Invalid stored address",
+    "A stored subnet or address cannot be parsed",
   );
   assert(value >= range.first && value <= range.last, `${address} is outside ${subnet}`);
   const own = range6.first + BigInt(value - range.first);

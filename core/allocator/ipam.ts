@@ -375,7 +375,10 @@ export function takeGivenAddress(pool: AddressPool, address: string): string {
 /** Releases an address that the plan took but will not use. */
 export function releaseAddress(pool: AddressPool, address: string): void {
   const value = parseIpv4(address);
-  assert(value !== undefined && pool.used.delete(value), `Address ${address} is not taken`);
+  assert(
+    value !== undefined && pool.used.delete(value),
+    `Cannot release address ${address}: it is not allocated`,
+  );
 }
 
 /** Returns the error message for an exhausted pool, with a remedy. */

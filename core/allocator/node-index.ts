@@ -26,7 +26,7 @@ export type NodeMeshIdentity = { index: number; meshAddress: string };
 /** Chooses the index and mesh address for one new node. It throws like `chooseMeshIdentities`. */
 export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
   const [place] = chooseMeshIdentities(view, 1);
-  assert(place, "chooseMeshIdentities returned nothing");
+  assert(place, "chooseMeshIdentities returned no index and mesh address");
   return place;
 }
 
@@ -99,7 +99,7 @@ function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): 
     return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
   }
   if (clusterLevel(view) >= UNMARKED_PEERS_LEVEL) return undefined;
-  return `its feature level allows only ${MARKED_INDEX_MAX}: all nodes are up to date, and the level will rise automatically within a minute`;
+  return `its current feature level allows only ${MARKED_INDEX_MAX}; all nodes are up to date, so the level will rise automatically: try again in a minute`;
 }
 
 function newestOf(nodes: readonly NodeObject[]): NodeObject | undefined {

@@ -25,7 +25,7 @@ const MASS_DISCONNECT_NODES_MIN = 2;
 export const HEARTBEAT_FAILURE_MESSAGE = "heartbeat failure";
 export const RESTARTS_MESSAGE = STATUS_TEXTS.agentRestarting;
 export const MASS_DISCONNECT_MESSAGE = STATUS_TEXTS.massDisconnect;
-const HELD_MESSAGE = `unreachable; its tasks are not rescheduled yet (label ${DOWN_AFTER_LABEL})`;
+const HELD_MESSAGE = `node is unreachable; its tasks are not rescheduled until the time in label ${DOWN_AFTER_LABEL} has passed`;
 
 /** The reason that an agent gives in its shutdown notice. */
 export type ShutdownReason = "restarts" | "upgrades" | "shuts-down";

@@ -78,7 +78,7 @@ export function startReports(ports: ReportDeps) {
       const { id, data, sent } = takeBatch();
       const cancelTimeout = after(REPORT_TIMEOUT_MS, () => {
         settle(id);
-        const message = `Status reports were not applied within ${REPORT_TIMEOUT_MS} ms`;
+        const message = `Timed out after ${REPORT_TIMEOUT_MS} ms waiting for task status reports to be committed and applied`;
         fail(sent, new ClusterError("deadline", message, { retry: "later" }));
         flushSoon();
       });

@@ -46,7 +46,7 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
     port: MessagePort | undefined,
   ): StateResponse => {
     assert(!loop, "The state worker received init twice");
-    assert(port, "init must include the port to the consensus thread");
+    assert(port, "The state worker's init message lacks the message port to the consensus thread");
     const room: DiskFullOptions = {
       ...(ballastPath === undefined ? {} : { ballastPath }),
       onFull: (isFull) => server.notify({ type: "disk-full", isFull }),

@@ -59,7 +59,7 @@ export function parseCron(text: string): CronTimes | string {
   }
   const parts = (known ?? trimmed).split(/\s+/);
   if (parts.length !== FIELDS.length) {
-    return `it has ${parts.length} fields: use five (minute, hour, day of month, month, day of week), such as "0 3 * * *"`;
+    return `the cron expression has ${parts.length} fields: use five (minute, hour, day of month, month, day of week), such as "0 3 * * *"`;
   }
   const sets: Set<number>[] = [];
   for (const [index, field] of FIELDS.entries()) {
@@ -68,7 +68,8 @@ export function parseCron(text: string): CronTimes | string {
     sets.push(set);
   }
   const [minutes, hours, days, months, weekdays] = sets;
-  if (!minutes || !hours || !days || !months || !weekdays) return "it cannot be parsed";
+  if (!minutes || !hours || !days || !months || !weekdays)
+    return "the cron expression cannot be parsed";
   if (weekdays.has(7)) weekdays.add(0);
   const isAny = (index: number) => parts[index]?.startsWith("*") === true;
   return {

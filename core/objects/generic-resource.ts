@@ -47,7 +47,7 @@ export function genericReservationProblem(list: readonly unknown[]): string | un
     const { Kind, Value } = partOf(item, "DiscreteResourceSpec") ?? {};
     const isWhole = Value === undefined || (Number.isSafeInteger(Value) && Number(Value) >= 0);
     if (typeof Kind !== "string" || Kind === "" || !isWhole) {
-      return "generic resources must be given as DiscreteResourceSpec with Kind and a whole Value";
+      return "invalid generic resource reservation: it must be a DiscreteResourceSpec with a Kind and a non-negative integer Value";
     }
   }
   return undefined;

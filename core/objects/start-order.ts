@@ -77,7 +77,7 @@ function parse(text: string | undefined): Dependency[] | string {
     found.set(serviceName, { serviceName, condition: known });
   }
   if (found.size <= DEPENDENCIES_MAX) return [...found.values()];
-  return `it lists ${found.size} services, but the limit is ${DEPENDENCIES_MAX}`;
+  return `the label lists ${found.size} services, but the limit is ${DEPENDENCIES_MAX}`;
 }
 
 /** Finds a dependency cycle through `spec`. Returns the service names along it, starting and ending with its own. */

@@ -54,7 +54,10 @@ export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
 
 /** Requests another planning round at `atMs`, which must be in the future. The earliest request wins. */
 export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
-  assert(atMs > draft.nowMs, `Wake time ${atMs} is not after ${draft.nowMs}`);
+  assert(
+    atMs > draft.nowMs,
+    `The planner's wake-up time ${atMs} must be later than the current time ${draft.nowMs}`,
+  );
   draft.wakeAtMs = Math.min(draft.wakeAtMs ?? atMs, atMs);
 }
 

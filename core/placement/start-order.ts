@@ -101,7 +101,7 @@ function unmetJobCondition(view: ClusterView, job: Service): UnmetCondition | un
   const failed = permanentlyFailedTask(job, view);
   if (!failed) {
     const isNowhere = job.spec.Mode.GlobalJob && !view.nodes().some((node) => isOpen(job, node));
-    const why = isNowhere ? `, for which there is no node: see shoal why ${name}` : "";
+    const why = isNowhere ? `, but no node is eligible to run that job: see shoal why ${name}` : "";
     return { message: `waits for ${name} to complete${why}` };
   }
   const { err, message } = failed.status;

@@ -315,7 +315,7 @@ function writeBytes(out: Writer, bytes: Uint8Array): void {
 
 function readByte(input: Reader): number {
   const byte = input.bytes[input.at++];
-  if (byte === undefined) throw new RangeError("The frame is truncated");
+  if (byte === undefined) throw new RangeError("The Raft frame is truncated");
   return byte;
 }
 
@@ -331,12 +331,12 @@ function readNumber(input: Reader): number {
     }
     scale *= 128;
   }
-  throw new RangeError("A number is longer than 53 bits");
+  throw new RangeError("A number in the Raft frame is longer than 53 bits");
 }
 
 /** Returns a view into the input, not a copy. */
 function readRaw(input: Reader, length: number): Uint8Array {
-  if (length > input.bytes.length - input.at) throw new RangeError("The frame is truncated");
+  if (length > input.bytes.length - input.at) throw new RangeError("The Raft frame is truncated");
   const bytes = input.bytes.subarray(input.at, input.at + length);
   input.at += length;
   return bytes;

@@ -119,7 +119,7 @@ export function appendEntries(log: RaftLog, entries: readonly Entry[]): void {
   for (const entry of entries) {
     assert(
       entry.index === lastIndex(log) + 1,
-      `Entry ${entry.index} does not follow ${lastIndex(log)}`,
+      `Cannot append entry ${entry.index}: the log ends at index ${lastIndex(log)}`,
     );
     assert(
       entry.term >= lastTerm(log),
@@ -247,7 +247,7 @@ export function compactLog(log: RaftLog, index: RaftIndex): void {
 export function restoreLog(log: RaftLog, base: LogBase): void {
   assert(
     base.index > log.commitIndex,
-    `Snapshot ${base.index} is behind commit ${log.commitIndex}`,
+    `Cannot restore the snapshot at index ${base.index}: it is not ahead of the commit index ${log.commitIndex}`,
   );
   log.base = base;
   log.entries = [];

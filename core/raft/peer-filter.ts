@@ -80,11 +80,14 @@ export function faultOf(message: Message): string | undefined {
       }
       ({ term } = entry);
     }
-    return term > message.term ? `an entry of term ${term} in term ${message.term}` : undefined;
+    return term > message.term
+      ? `the message has term ${message.term}, but contains an entry with the later term ${term}`
+      : undefined;
   }
   if (message.type !== "snapshot-piece") return undefined;
   const { snapshot, term, piece } = message;
-  if (snapshot.term > term) return `a snapshot of term ${snapshot.term} in term ${term}`;
+  if (snapshot.term > term)
+    return `the message has term ${term}, but contains a snapshot with the later term ${snapshot.term}`;
   return piece < snapshot.pieceCount
     ? undefined
     : `snapshot chunk ${piece} is out of range (${snapshot.pieceCount} chunks)`;

@@ -327,7 +327,7 @@ export function createRaft(
 export function step(raft: Raft, input: RaftInput): void {
   assert(
     raft.persisting === undefined || input.type === "persisted",
-    `Received input ${input.type} while a Ready was being persisted`,
+    `Raft received the input "${input.type}" while a batch was still being persisted`,
   );
   switch (input.type) {
     case "tick":
@@ -382,7 +382,7 @@ function stepTick(raft: Raft, isLate: boolean): void {
   for (const read of expireReads(raft.reads, raft.tick - 2 * raft.options.electionTicks)) {
     refuse(raft, read.requestId, {
       code: "no-quorum",
-      message: `Cannot read: no quorum of the ${raft.voters.length} managers confirmed a leader`,
+      message: `Cannot read the cluster state: timed out waiting for a majority of the ${raft.voters.length} managers to confirm the leader`,
     });
   }
   if (raft.role !== "leader") {
@@ -872,7 +872,7 @@ function stepSnapshotPiece(raft: Raft, from: NodeId, message: MessageOf<"snapsho
   const fault =
     sizeBytes === meta.sizeBytes
       ? raft.options.snapshotFault(pieces)
-      : `a snapshot of ${sizeBytes} bytes instead of ${meta.sizeBytes}`;
+      : `the received snapshot has ${sizeBytes} bytes, but should have ${meta.sizeBytes}`;
   if (fault !== undefined) {
     reject(raft, from, fault);
     return;
@@ -1276,7 +1276,7 @@ function stepRead(raft: Raft, read: Read): void {
   if (!queueRead(raft.reads, read) && isLocal(read)) {
     refuse(raft, read.requestId, {
       code: "busy",
-      message: `Cannot read: ${raft.reads.count} reads are already waiting for a quorum; try again later`,
+      message: `Cannot read the cluster state: ${raft.reads.count} reads are already waiting for a quorum; try again later`,
     });
   }
 }
@@ -1438,7 +1438,7 @@ function expireTransfer(raft: Raft): void {
 
 function stepPersisted(raft: Raft): void {
   const { persisting } = raft;
-  assert(persisting, "Nothing was being persisted");
+  assert(persisting, 'Raft received the "persisted" input while no batch was being persisted');
   raft.persisting = undefined;
   raft.durable = persisting.hardState;
   raft.log.persistedIndex = Math.max(raft.log.persistedIndex, persisting.lastIndex);
@@ -1493,7 +1493,10 @@ function send(raft: Raft, to: NodeId, message: Message): void {
  * the next input must be `persisted`.
  */
 export function takeReady(raft: Raft): Ready | undefined {
-  assert(raft.persisting === undefined, "The last Ready is still being persisted");
+  assert(
+    raft.persisting === undefined,
+    "takeReady was called while the previous batch is still being persisted",
+  );
   flushReads(raft);
   if (raft.role === "leader") replicate(raft);
   const persist = takeBatch(raft);

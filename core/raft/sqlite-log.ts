@@ -711,7 +711,10 @@ export function adoptedBatch(
   index: RaftIndex,
   snapshot: Uint8Array,
 ): PersistBatch {
-  assert(index > lastIndexOf(stored), "The adopted state must be ahead of the log");
+  assert(
+    index > lastIndexOf(stored),
+    "Cannot recover the log from state.db: its applied index is not ahead of the log",
+  );
   const last = stored.entries.findLast(({ type }) => type === "configuration");
   const configuration = last ? decodeConfiguration(last.data) : stored.base.configuration;
   const { hardState } = stored;

@@ -89,7 +89,7 @@ function inspect(file: number, size: number): WalFindings | undefined {
       }
       badAt = number;
     } else if (isOfThisGeneration && isCommitBehind) {
-      found.corruption = `frame ${badAt} of its WAL is damaged, and later transactions follow`;
+      found.corruption = `frame ${badAt} of its write-ahead log is damaged, although later transactions were written after it`;
       break;
     }
     if (isOfThisGeneration) {

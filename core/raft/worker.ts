@@ -96,7 +96,10 @@ export function startConsensusWorker(outside: ConsensusWorkerDeps = {}): void {
   >((input, port) => {
     if (input.type === "init") {
       assert(!worker, "The consensus worker received init twice");
-      assert(port, "init must include the port to the state worker");
+      assert(
+        port,
+        "The consensus worker's init message lacks the message port to the state worker",
+      );
       return begin(input, port);
     }
     return worker ? handle(worker, input) : handleEarly(server, input);
@@ -201,7 +204,10 @@ function openedState(state: MessagePort): Promise<StateChannel> {
     };
     state.on("message", (message: StateToConsensus) => {
       if (!isOpened) {
-        assert(message.type === "opened", `The state worker sent ${message.type} before opened`);
+        assert(
+          message.type === "opened",
+          `The state worker's first message must be "opened", but was "${message.type}"`,
+        );
         isOpened = true;
         resolve({ appliedIndex: message.appliedIndex, serve });
       } else if (handler) {
@@ -318,7 +324,7 @@ function statePort(state: MessagePort) {
 function handleState(worker: Worker, message: StateToConsensus): void {
   switch (message.type) {
     case "opened":
-      assert(false, "The state worker sent opened twice");
+      assert(false, 'The state worker sent the "opened" message twice');
       break;
     case "applied":
       push(worker, { type: "state-applied", index: message.index });

@@ -169,15 +169,15 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
         .filter((one) => !has.some((other) => other.Type === one.type && other.Name === one.name))
         .map((one) => ({
           filter,
-          text: `its engine has no ${one.type.toLowerCase()} plugin ${one.name}`,
-          fix: `docker plugin install ${one.name} on ${host}`,
+          text: `the node's Docker Engine has no ${one.type.toLowerCase()} plugin ${one.name}`,
+          fix: `run docker plugin install ${one.name} on ${host}`,
         }));
     }
     case "encryption":
       return [
         {
           filter,
-          text: `it cannot use encrypted networks: ${whyCannotEncrypt(node) ?? "it can now"}`,
+          text: `the node cannot use encrypted networks: ${whyCannotEncrypt(node) ?? "reason unknown"}`,
           fix: `run modprobe esp4 on ${host} and load the module at boot (/etc/modules-load.d), or use a network without --opt encrypted`,
         },
       ];
@@ -194,8 +194,8 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       return [
         {
           filter,
-          text: `it is ${OS}/${Architecture}, the image is for ${wanted.join(", ")}`,
-          fix: "use an image for this platform too, or --no-resolve-image if it has one",
+          text: `the node's platform is ${OS}/${Architecture}, but the image supports only ${wanted.join(", ")}`,
+          fix: "use an image that supports the node's platform, or pass --no-resolve-image if this image already does",
         },
       ];
     }
@@ -207,20 +207,26 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
           return {
             filter,
             text: `host port ${number}/${protocol} is used by ${holderOf(situation, port)}`,
-            fix: "publish another port, use mode ingress, or fewer replicas than nodes",
+            fix: "publish another port, use mode=ingress, or run no more replicas than there are nodes",
           };
         });
     case "max-replicas":
       return [
         {
           filter,
-          text: `it has ${countOtherReplicas(wish, info)} of at most ${wish.maxReplicas} tasks of the service`,
+          text: `the node already has ${countOtherReplicas(wish, info)} of the service's tasks, and the limit per node is ${wish.maxReplicas}`,
           fix: `raise --replicas-max-per-node above ${wish.maxReplicas}, or add a node`,
         },
       ];
     default:
       // This is the fallback for a filter that has no explanation yet.
-      return [{ filter, text: `it fails the filter "${name}"`, fix: "see docker node inspect" }];
+      return [
+        {
+          filter,
+          text: `the node fails the scheduler's "${name}" filter`,
+          fix: "see docker node inspect",
+        },
+      ];
   }
 }
 
@@ -234,7 +240,7 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
   if (state !== "ready") {
     return {
       text: `it is ${state}${message ? ` (${message})` : ""}`,
-      fix: `bring ${host} and its agent back, or docker node rm it`,
+      fix: `start ${host} and its agent, or remove the node with docker node rm`,
     };
   }
   switch (Availability) {
@@ -245,7 +251,7 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
         fix: `docker node update --availability active ${host}`,
       };
     case "active":
-      return { text: "it does not accept tasks", fix: `see docker node inspect ${host}` };
+      return { text: "the node does not accept tasks", fix: `see docker node inspect ${host}` };
     default:
       return unreachable(Availability);
   }

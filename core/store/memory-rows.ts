@@ -75,7 +75,10 @@ export function createMemoryRows(): MemoryRows {
     }
     for (const claim of claims.exclusive) {
       const holder = exclusive.get(claim);
-      assert(holder === undefined || holder === key, `${key} takes ${claim} from ${holder}`);
+      assert(
+        holder === undefined || holder === key,
+        `Cannot store ${key}: the unique value ${claim} already belongs to ${holder}`,
+      );
       exclusive.set(claim, key);
     }
     for (const claim of claims.shared) addTo(shared, claim, key);
@@ -129,7 +132,7 @@ export function createMemoryRows(): MemoryRows {
     put,
     delete: (name, id) => {
       const before = table(name).byId.get(id);
-      assert(before, `Delete of a missing object ${name}/${id}`);
+      assert(before, `Cannot delete ${name}/${id}: the object does not exist`);
       unindex(`${name}/${id}`, {
         claims: claimsOf(name, before),
         targets: referencesOf(name, before),
@@ -148,7 +151,10 @@ export function createMemoryRows(): MemoryRows {
     sharedHolders: (claim) => [...(shared.get(claim) ?? [])].sort(),
     referrers: (target) => [...(references.get(target) ?? [])].sort(),
     setIndex: (next) => {
-      assert(next >= index, `Applied index goes back from ${index} to ${next}`);
+      assert(
+        next >= index,
+        `The applied index must not decrease, but went from ${index} to ${next}`,
+      );
       index = next;
     },
     replaceAll: (rows, nextIndex) => {
@@ -213,7 +219,7 @@ function positionOf(list: readonly { id: string }[], id: string): number {
   while (low < high) {
     const middle = (low + high) >>> 1;
     const object = list[middle];
-    assert(object, "The sorted list has a hole");
+    assert(object, "The sorted object list has an empty element");
     if (object.id < id) low = middle + 1;
     else high = middle;
   }
@@ -231,7 +237,7 @@ function insert<O extends { id: string }>(sorted: SortedObjects<O>, object: O): 
 function remove<O extends { id: string }>(sorted: SortedObjects<O>, id: string): void {
   const list = writable(sorted);
   const position = positionOf(list, id);
-  assert(list[position]?.id === id, `Sorted list lacks ${id}`);
+  assert(list[position]?.id === id, `Cannot remove object ${id}: it is not in the sorted list`);
   list.splice(position, 1);
 }
 
@@ -246,7 +252,7 @@ function entry(map: Map<string, SortedObjects<Task>>, key: string): SortedObject
 
 function drop(map: Map<string, SortedObjects<Task>>, key: string, task: Task): void {
   const sorted = map.get(key);
-  assert(sorted, `Task index lacks ${key}`);
+  assert(sorted, `The task index has no entry for ${key}`);
   remove(sorted, task.id);
   if (sorted.list.length === 0) map.delete(key);
 }

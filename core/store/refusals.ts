@@ -60,8 +60,8 @@ export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefine
   if ((to > from && !isEnded) || (to === from && status.atMs >= task.status.atMs)) return undefined;
   const message =
     to === from
-      ? `Cannot update task ${task.id}: a newer report of "${status.state}" is known`
-      : `Cannot move task ${task.id} from "${task.status.state}" ${to > from ? "on" : "back"} to "${status.state}"`;
+      ? `Cannot update task ${task.id}: a newer report of the state "${status.state}" is already stored`
+      : `Cannot change the state of task ${task.id} from "${task.status.state}" to "${status.state}": ${to > from ? "the task has already terminated" : "states only move forward"}`;
   return { code: "failed-precondition", message };
 }
 
@@ -74,7 +74,7 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
   }
   // The node ID is stored in a column of state.db that accepts only strings.
   if (next.nodeId !== undefined && typeof next.nodeId !== "string") {
-    return invalid(`Node of task ${next.id} is not a text`);
+    return invalid(`Invalid task ${next.id}: nodeId must be a string`);
   }
   if (!before) {
     if (rows.get("service", next.serviceId)) return undefined;
@@ -87,13 +87,13 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
   if (TASK_STATE_ORDER[next.desiredState] < TASK_STATE_ORDER[before.desiredState]) {
     return {
       code: "failed-precondition",
-      message: `Cannot move desired state of task ${next.id} back from "${before.desiredState}" to "${next.desiredState}"`,
+      message: `Cannot change the desired state of task ${next.id} from "${before.desiredState}" to "${next.desiredState}": states only move forward`,
     };
   }
   if (before.nodeId !== undefined && before.nodeId !== next.nodeId) {
     return {
       code: "failed-precondition",
-      message: `Cannot move task ${next.id} from node ${before.nodeId}: a task keeps its node`,
+      message: `Cannot move task ${next.id} from node ${before.nodeId}: an assigned task cannot change nodes`,
     };
   }
   if (before.serviceId !== next.serviceId) {

@@ -252,7 +252,7 @@ function stateStore(
       if (entry.index <= rows.index) continue;
       assert(
         entry.index === rows.index + 1,
-        `Entry ${entry.index} follows applied index ${rows.index}`,
+        `Cannot apply entry ${entry.index}: the last applied entry is ${rows.index}`,
       );
       const result = applyEntry(rows, entry);
       if (result.neededLevel !== undefined) return { ...batch, neededLevel: result.neededLevel };
@@ -346,7 +346,10 @@ export function openStateReader(
   const view = createSqliteView(database, form);
   return {
     read: (read) => {
-      assert(!database.inTransaction, "StateReader.read() inside read()");
+      assert(
+        !database.inTransaction,
+        "StateReader.read() must not be called from inside another read()",
+      );
       begin.run();
       try {
         return read(view.at(readAppliedIndex(database)));

@@ -277,7 +277,7 @@ describe("state worker", () => {
     // Bun ends the thread with exit code 0 here, so check the error instead.
     const exit = await worker.until("the worker's end", worker.exit);
     expect(exit.wasAsked).toBe(false);
-    expect(exit.error?.message).toBe("Entry 7 follows applied index 0");
+    expect(exit.error?.message).toBe("Cannot apply entry 7: the last applied entry is 0");
   });
 
   test("stops applying at an unsupported feature level, also after a restart", async () => {

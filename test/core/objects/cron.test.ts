@@ -121,9 +121,9 @@ test("an impossible date has no next time", () => {
 });
 
 test.each([
-  ["", "it has 1 fields: use five"],
-  ["* * * *", "it has 4 fields"],
-  ["* * * * * *", "it has 6 fields"],
+  ["", "the cron expression has 1 fields: use five"],
+  ["* * * *", "the cron expression has 4 fields"],
+  ["* * * * * *", "the cron expression has 6 fields"],
   ["60 * * * *", '"60" is not a valid minute: use 0 to 59'],
   ["* 24 * * *", '"24" is not a valid hour'],
   ["* * 0 * *", '"0" is not a valid day of month: use 1 to 31'],

@@ -16,7 +16,7 @@ test.each([
 });
 
 test.each([
-  [{ "shoal.schedule": "soon" }, "label shoal.schedule: it has 1 fields"],
+  [{ "shoal.schedule": "soon" }, "label shoal.schedule: the cron expression has 1 fields"],
   [{ "shoal.schedule": "0 0 30 2 *" }, '"0 0 30 2 *" never matches'],
   [
     { "shoal.schedule": "@daily", "shoal.schedule.timezone": "Berlin" },

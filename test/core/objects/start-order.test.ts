@@ -35,7 +35,7 @@ test.each([
   ["db,db:healthy", "db is listed twice: remove the duplicate"],
   [
     Array.from({ length: 51 }, (_, n) => `s${n}`).join(","),
-    "it lists 51 services, but the limit is 50",
+    "the label lists 51 services, but the limit is 50",
   ],
   ["db:completed", "db is not a job, so it never completes: make it a job (mode replicated-job)"],
   ["web", "web waits for web, so none of them would ever start"],

@@ -175,7 +175,7 @@ test.each([
   [
     { job: "global", placement: { Constraints: ["node.labels.no==where"] } },
     "db:completed",
-    "waits for db to complete, for which there is no node: see shoal why db",
+    "waits for db to complete, but no node is eligible to run that job: see shoal why db",
   ],
 ] satisfies [ServiceOptions, string, string | undefined][])("%j as %s: %s", (db, text, why) => {
   const cluster = clusterOf({ db, web: { labels: after(text) } });

@@ -479,7 +479,11 @@ describe("disruption", () => {
       [0, 1],
       "the term decreases from 1 to 0 at entry 3",
     ],
-    ["of a term that is still to come", [3, 8], "an entry of term 8 in term 3"],
+    [
+      "of a term that is still to come",
+      [3, 8],
+      "the message has term 3, but contains an entry with the later term 8",
+    ],
   ])("entries %s are refused, and their sender is reported", (_, terms, fault) => {
     const raft = member("a b c", { terms: [1] });
     const entries = terms.map((term, at): Entry => {
@@ -505,7 +509,10 @@ describe("disruption", () => {
       });
       return done.readies.flatMap(({ rejections }) => rejections).map(({ fault }) => fault);
     });
-    expect(faults).toEqual([["a snapshot of 0 bytes instead of 3"], ["it is damaged"]]);
+    expect(faults).toEqual([
+      ["the received snapshot has 0 bytes, but should have 3"],
+      ["it is damaged"],
+    ]);
     expect(lastIndex(raft.log)).toBe(1);
   });
 

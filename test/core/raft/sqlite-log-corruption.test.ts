@@ -130,7 +130,9 @@ describe("sqlite-log after a kill", () => {
       const dir = killed(6);
       rmSync(join(dir, "witness"));
       flip(dir, frameFromEnd);
-      expect(inspectWal(walOf(dir))?.corruption).toMatch(/later transactions follow/);
+      expect(inspectWal(walOf(dir))?.corruption).toMatch(
+        /later transactions were written after it/,
+      );
       expect(isRefusedAsDamaged(dir)).toBe(true);
     }
   });

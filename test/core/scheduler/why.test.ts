@@ -33,7 +33,7 @@ describe("verdictsOn()", () => {
     ];
     expect(why(aService("web"), nodes)).toEqual([
       "host-n3: free",
-      "host-n1: ready | it is down | bring host-n1 and its agent back, or docker node rm it",
+      "host-n1: ready | it is down | start host-n1 and its agent, or remove the node with docker node rm",
       "host-n2: ready | its availability is drain | docker node update --availability active host-n2",
     ]);
   });
@@ -89,9 +89,9 @@ describe("verdictsOn()", () => {
     expect(
       why(web, [aNode({ id: "n1" })], { over: { ports, slot: 2 }, others: [web, [held]] }),
     ).toEqual([
-      "host-n1: platform | it is linux/x86_64, the image is for linux/arm64 | use an image for this platform too, or --no-resolve-image if it has one",
-      "host-n1: host-port | host port 80/tcp is used by web.1.held | publish another port, use mode ingress, or fewer replicas than nodes",
-      "host-n1: max-replicas | it has 1 of at most 1 tasks of the service | raise --replicas-max-per-node above 1, or add a node",
+      "host-n1: platform | the node's platform is linux/x86_64, but the image supports only linux/arm64 | use an image that supports the node's platform, or pass --no-resolve-image if this image already does",
+      "host-n1: host-port | host port 80/tcp is used by web.1.held | publish another port, use mode=ingress, or run no more replicas than there are nodes",
+      "host-n1: max-replicas | the node already has 1 of the service's tasks, and the limit per node is 1 | raise --replicas-max-per-node above 1, or add a node",
     ]);
   });
 
@@ -111,7 +111,7 @@ describe("verdictsOn()", () => {
     expect(verdict?.reasons).toEqual([
       {
         filter: "encryption",
-        text: `it cannot use encrypted networks: ${lack}`,
+        text: `the node cannot use encrypted networks: ${lack}`,
         fix: "run modprobe esp4 on host-n1 and load the module at boot (/etc/modules-load.d), or use a network without --opt encrypted",
       },
     ]);

@@ -219,7 +219,7 @@ describe("StateStore", () => {
     ]);
     expect(one(store)).toEqual({ outcomes: [], changes: [] });
     expect(() => store.applyEntries([entry(3, proposal([]))])).toThrow(
-      "Entry 3 follows applied index 1",
+      "Cannot apply entry 3: the last applied entry is 1",
     );
     store.close();
   });

@@ -541,7 +541,9 @@ describe("jobs", () => {
     expect(runOf(id)).toBe(2);
     const soon = { Name: "soon", ...mode, Labels: { "shoal.schedule": "soon" } };
     expect((await create(soon)).body).toEqual({
-      message: expect.stringContaining("label shoal.schedule: it has 1 fields: use five"),
+      message: expect.stringContaining(
+        "label shoal.schedule: the cron expression has 1 fields: use five",
+      ),
     });
   });
 
