@@ -53,7 +53,7 @@ async function lookUp(stream: Stream): Promise<string> {
     known.set(stream.host, { address, atMs: Date.now() });
     return address;
   } catch (error) {
-    const text = `no look-up of ${stream.host}: ${error instanceof Error ? error.message : String(error)}`;
+    const text = `DNS lookup of ${stream.host} failed: ${error instanceof Error ? error.message : String(error)}`;
     const base = { streamId: stream.id, startMs, endMs: Date.now(), openMs: startMs };
     note({ ...base, kind: "lookup", text });
     // The cached address is still valid, because a VIP changes only when its service is recreated.

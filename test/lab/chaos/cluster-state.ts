@@ -120,6 +120,6 @@ export function missingTasks(cluster: ClusterState): string[] {
     const running = live.filter(({ state, desired }) => state === "running" && desired === state);
     const count = wanted === "global" ? cluster.nodes.length : wanted;
     const isSettled = running.length === count && live.length === count;
-    return isSettled ? [] : [`${name}: ${running.length} of ${count} run, ${live.length} live`];
+    return isSettled ? [] : [`${name}: ${running.length} of ${count} running, ${live.length} live`];
   });
 }

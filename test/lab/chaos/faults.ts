@@ -73,7 +73,7 @@ export async function cluster(
     }
     await Bun.sleep(500);
   }
-  throw new Error("No manager answers", { cause: last });
+  throw new Error("No manager responds", { cause: last });
 }
 
 /** Runs a docker command on an available manager. Retries, because the leader may be changing. */
@@ -205,7 +205,7 @@ export const killAgent: Fault = async (chaos) => {
   await host.startAgent(chaos.agentFlags);
   chaos.unavailableHosts.delete(host);
   window.closeIn(AFTER_START_MS);
-  return `agent of ${host.name} killed, started ${downMs} ms later`;
+  return `agent on ${host.name} killed, restarted ${downMs} ms later`;
 };
 
 export const killEngine: Fault = async (chaos) => {
@@ -245,7 +245,7 @@ export const cutPower: Fault = async (chaos) => {
   await host.startAgent(chaos.agentFlags);
   chaos.unavailableHosts.delete(host);
   through.closeIn(AFTER_HOST_MS);
-  return `power of ${host.name} cut, back ${downMs} ms later`;
+  return `power cut on ${host.name}, restored ${downMs} ms later`;
 };
 
 export const cutNetwork: Fault = async (chaos) => {
@@ -265,7 +265,7 @@ export const cutNetwork: Fault = async (chaos) => {
   through.closeIn(AFTER_HOST_MS);
   // After reconnecting, the host's tasks may briefly run alongside their replacements, and either copy may be stopped.
   open(chaos, "network", { services: servicesOn(state, host) }).closeIn(AFTER_CONTAINER_MS);
-  return `network of ${host.name} cut for ${downMs} ms`;
+  return `${host.name} disconnected for ${downMs} ms`;
 };
 
 // ---- kernel state -----------------------------------------------------------------------------------
@@ -372,7 +372,7 @@ export const recreateService: Fault = async (chaos) => {
     if (Date.now() - beganMs > scaledForLoad(NO_TASK_MS_MAX)) {
       const seen = state.tasks.filter(({ service }) => service === next);
       chaos.violate(
-        `${next} does not run ${NO_TASK_MS_MAX} ms after it was made: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
+        `${next} is not running ${NO_TASK_MS_MAX} ms after its creation: ${seen.map((task) => `${task.id} ${task.host} ${task.state}/${task.desired}`).join(", ")}`,
       );
       break;
     }
@@ -381,7 +381,7 @@ export const recreateService: Fault = async (chaos) => {
   window.closeIn(AFTER_START_MS);
   await Bun.sleep(AFTER_START_MS);
   await chaos.setTurnTarget(next);
-  return `${old} removed, ${next} made after it, running in ${Date.now() - AFTER_START_MS - beganMs} ms`;
+  return `${old} removed, ${next} created and running in ${Date.now() - AFTER_START_MS - beganMs} ms`;
 };
 
 async function createOn(chaos: Chaos, name: string): Promise<void> {
@@ -411,5 +411,5 @@ export const drain: Fault = async (chaos) => {
   await docker(chaos, `node update --availability drain ${host.name}`);
   await Bun.sleep(between(chaos, 2_000, 8_000));
   await docker(chaos, `node update --availability active ${host.name}`);
-  return `${host.name} drained, and back`;
+  return `${host.name} drained and reactivated`;
 };

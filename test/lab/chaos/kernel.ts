@@ -63,11 +63,11 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
     if (!isOverlay(address)) continue;
     routed.set(address, route);
     const task = taskAt.get(address);
-    if (!isKnown(address)) wrong.push(`route to ${address}, which nobody holds`);
+    if (!isKnown(address)) wrong.push(`route to unassigned address ${address}`);
     else if (task && task.host === host.name) {
-      wrong.push(`route to ${address} by ${route.gateway}, but its task is here`);
+      wrong.push(`route to ${address} via ${route.gateway}, but its task is on this host`);
     } else if (task && hostAddresses.get(task.host) !== route.gateway) {
-      wrong.push(`route to ${address} by ${route.gateway}, but its task is on ${task.host}`);
+      wrong.push(`route to ${address} via ${route.gateway}, but its task is on ${task.host}`);
     }
   }
   for (const [what, text] of [
@@ -76,7 +76,7 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
   ] as const) {
     for (const address of addressesIn(text)) {
       if (isOverlay(address) && !isKnown(address)) {
-        wrong.push(`${what} names ${address}, which nobody holds: ${lineWith(text, address)}`);
+        wrong.push(`${what} refers to unassigned address ${address}: ${lineWith(text, address)}`);
       }
     }
   }
@@ -84,18 +84,18 @@ export async function checkKernel(host: Host, cluster: ClusterState): Promise<st
     // Only static entries matter, because learned entries expire by themselves.
     const isFixed = state.includes("PERMANENT") || state.includes("NOARP");
     if (isFixed && isOverlay(dst) && !isKnown(dst)) {
-      wrong.push(`neighbour ${dst} on ${dev}, which nobody holds`);
+      wrong.push(`neighbour entry on ${dev} for unassigned address ${dst}`);
     }
   }
   for (const line of containers.split("\n").filter((text) => text !== "")) {
     const [id, service = ""] = line.split(" ");
     if (!live.some((task) => task.id === id)) {
-      wrong.push(`container of task ${id} of ${service} runs, and the task does not`);
+      wrong.push(`the container of task ${id} of ${service} is running, but the task is not`);
     }
   }
   for (const [address, line] of replySourcesIn(conntrack)) {
     if (isOverlay(address) && !isKnown(address)) {
-      wrong.push(`flow answered by ${address}, which nobody holds: ${line}`);
+      wrong.push(`conntrack entry with a reply from unassigned address ${address}: ${line}`);
     }
   }
   const present = new Set(

@@ -133,7 +133,7 @@ async function form(options: ChaosOptions, workDir: string): Promise<void> {
   }
   await Promise.all(lab.hosts.map((host) => host.startAgent(options.agentFlags)));
   const [first, ...rest] = lab.hosts;
-  if (!first) throw new Error("A lab without hosts");
+  if (!first) throw new Error("The lab has no hosts");
   await formSwarm(lab, ...rest.map((_host, place) => (place < 2 ? "manager" : "worker")));
   await createServices(first, workDir);
 }
@@ -276,12 +276,12 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
     clientAddress: lab.client.address,
   });
   writeFileSync(join(workDir, "windows.json"), JSON.stringify(windows, undefined, 1));
-  for (const text of verdict.wrong) violate(`wrong answer: ${text}`);
+  for (const text of verdict.wrong) violate(`wrong response: ${text}`);
   for (const record of verdict.unexcused.slice(0, UNEXCUSED_SHOWN_MAX)) {
-    violate(`failed outside of a window: ${describeRecord(record)}`);
+    violate(`request failed outside a fault window: ${describeRecord(record)}`);
   }
   if (verdict.unexcused.length > UNEXCUSED_SHOWN_MAX) {
-    violate(`… ${verdict.unexcused.length} failed outside of a window`);
+    violate(`… ${verdict.unexcused.length} requests failed outside a fault window`);
   }
   return { faults, violations, verdict, settledMs, repairs: await repairsOf(lab) };
 }
@@ -339,7 +339,7 @@ async function settle(
     const down = state.nodes.filter((node) => node.state !== "ready");
     return [...missingTasks(state), ...down.map((node) => `${node.hostname} is ${node.state}`)];
   });
-  await until("kernels as the cluster is", 0, async () => {
+  await until("kernel state to match the cluster", 0, async () => {
     const state = await cluster(chaos);
     return (await Promise.all(chaos.lab.hosts.map((host) => checkKernel(host, state)))).flat();
   });
@@ -367,7 +367,7 @@ function failingStreams(
     const places = stream.via === undefined ? chaos.lab.hosts.map(({ name }) => name) : ["client"];
     return places.map((place) => `${place} ${stream.id}`).filter((key) => !answered.has(key));
   });
-  return [...failed, ...silent.map((key) => `${key}: no answer`)];
+  return [...failed, ...silent.map((key) => `${key}: no response`)];
 }
 
 /** Waits for `peaceMs` and returns the repairs that the mesh made meanwhile. An undisturbed mesh must need none. */
@@ -380,7 +380,7 @@ async function unexpectedRepairs(lab: Lab, peaceMs: number): Promise<string[]> {
       .filter(([kind, count]) => count !== (before[place]?.[kind] ?? 0))
       .map(
         ([kind, count]) =>
-          `${name}: mended in peace: ${kind} ${before[place]?.[kind] ?? 0} → ${count}`,
+          `${name}: repaired drift although no fault was injected: ${kind} ${before[place]?.[kind] ?? 0} → ${count}`,
       ),
   );
 }
@@ -414,12 +414,12 @@ export function describeReport(report: ChaosReport): string {
   const excused = Object.values(verdict.excused).reduce((sum, count) => sum + count, 0);
   return [
     `faults: ${list(report.faults)}`,
-    `requests: ${verdict.requestCount}, answered ${verdict.okCount}, failed in a fault's window ${excused}, outside ${verdict.unexcused.length}, wrong ${verdict.wrong.length}`,
-    `slowest good answer: ${verdict.slowestOkMs} ms`,
-    `failed in windows of: ${list(verdict.excused)}; look-ups failed: ${verdict.lookupCount} (${verdict.lookupsExcused} in windows)`,
+    `requests: ${verdict.requestCount}, succeeded ${verdict.okCount}, failed in a fault window ${excused}, failed outside ${verdict.unexcused.length}, wrong ${verdict.wrong.length}`,
+    `slowest successful response: ${verdict.slowestOkMs} ms`,
+    `failures by fault: ${list(verdict.excused)}; failed DNS lookups: ${verdict.lookupCount} (${verdict.lookupsExcused} in fault windows)`,
     `longest outage of one stream: ${list(verdict.outageMs, " ms")}`,
     `settled after: ${report.settledMs.join(", ")} ms`,
-    `mended by the meshes that run now: ${list(report.repairs)}`,
+    `mesh repairs by the running agents: ${list(report.repairs)}`,
     `${report.violations.length} violations`,
   ].join("\n");
 }

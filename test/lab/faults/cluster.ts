@@ -98,7 +98,9 @@ function watch(lab: Lab): Cluster {
     while (!isOver) {
       for (const host of lab.hosts) {
         if (isExpected.has(host) || host.isAgentAlive()) continue;
-        incidents.push(`the agent of ${host.name} ended unasked: ${exitMessage(host.agentLog())}`);
+        incidents.push(
+          `the agent on ${host.name} exited unexpectedly: ${exitMessage(host.agentLog())}`,
+        );
         // Restart after a delay, like systemd. If the start fails, the next iteration retries.
         await Bun.sleep(1_000);
         await host.startAgent().catch(() => undefined);

@@ -100,7 +100,7 @@ export async function killOne({ cluster, random }: FaultOptions): Promise<FaultR
   const role = victim === leader ? "leader" : "follower";
   return {
     fault: "kill",
-    detail: `kill -9 of ${victim.name} (${role}): next write after ${ms(writableMs)}; restarted, writes itself after: ${back}`,
+    detail: `kill -9 of ${victim.name} (${role}): next write after ${ms(writableMs)}; restarted, accepts writes after: ${back}`,
     writableMs,
     violations: lateViolations(writableMs),
   };
@@ -133,7 +133,7 @@ async function refusedWrite(host: Host, violations: string[]): Promise<string> {
   try {
     const { status, text } = await createConfig(host, name, name, NO_QUORUM_WATCH_MS);
     if (status === 201) violations.push(`${host.name} acknowledged a write without a majority`);
-    return `write answered ${status} ${text.slice(0, 80)}`;
+    return `write returned ${status} ${text.slice(0, 80)}`;
   } catch (error) {
     return `write not acknowledged in ${ms(NO_QUORUM_WATCH_MS)} (${(error as Error).name})`;
   }
@@ -257,7 +257,7 @@ export const partitionOutbound = (options: FaultOptions) =>
 export async function freeze({ cluster, holdMs }: FaultOptions): Promise<FaultReport> {
   const victim = await waitLeader(cluster);
   const pid = victim.pid("agent");
-  if (pid === undefined) throw new Error(`The agent of ${victim.name} is not there`);
+  if (pid === undefined) throw new Error(`The agent on ${victim.name} is not running`);
   const stoppedMs = performance.now();
   process.kill(pid, "SIGSTOP");
   let writableMs: number;
@@ -270,7 +270,7 @@ export async function freeze({ cluster, holdMs }: FaultOptions): Promise<FaultRe
   const woken = await untilAllWritable(cluster.hosts, performance.now());
   return {
     fault: "freeze",
-    detail: `leader ${victim.name} stopped for ${ms(holdMs)}: others write after ${ms(writableMs)}; woken, writes by host after: ${woken}`,
+    detail: `leader ${victim.name} paused for ${ms(holdMs)}: others write after ${ms(writableMs)}; resumed, writes by host after: ${woken}`,
     writableMs,
     violations: lateViolations(writableMs),
   };
@@ -317,8 +317,8 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
       await Bun.sleep(100);
     }
     // The write must be accepted by the current leader or rejected with an error. It must not hang.
-    if (!/^[245]\d\d/.test(write)) violations.push(`disk ${phase}: write ends with "${write}"`);
-    if (!read.startsWith("404")) violations.push(`disk ${phase}: read ends with "${read}"`);
+    if (!/^[245]\d\d/.test(write)) violations.push(`disk ${phase}: write returned "${write}"`);
+    if (!read.startsWith("404")) violations.push(`disk ${phase}: read returned "${read}"`);
     const list = [...seen].map(([what, count]) => `${count} × ${what}`).join("; ");
     const { name } = await waitLeader(cluster);
     phases.push(
@@ -347,10 +347,10 @@ export async function fillDisk({ cluster, holdMs }: FaultOptions): Promise<Fault
   }
   const all = await untilAllWritable(cluster.hosts, performance.now());
   const ended = cluster.incidents.length - incidentsBefore;
-  if (!isSaid) violations.push(`docker info of ${victim.name} does not say that its disk is full`);
+  if (!isSaid) violations.push(`docker info on ${victim.name} does not report the full disk`);
   return {
     fault: "full-disk",
-    detail: `disk of leader ${victim.name} ${phases.join("; ")}; agent ended ${ended} times; room again, writes by host after: ${all}`,
+    detail: `disk of leader ${victim.name} ${phases.join("; ")}; agent exited ${ended} times; space freed, writes by host after: ${all}`,
     writableMs,
     violations: [...violations, ...lateViolations(writableMs)],
   };
@@ -435,7 +435,7 @@ export async function flipBytes(
   const watchedMs = performance.now();
   const writableMs = await untilWritable(rest, watchedMs);
   let state = "";
-  await waitFor("what becomes of it", async () => {
+  await waitFor("the corrupted manager to serve requests or exit", async () => {
     if (!victim.isAgentAlive()) {
       state = "it refuses";
       return true;
@@ -492,7 +492,7 @@ function corruptionMessage(log: string): string {
     );
   if (line === undefined) return "";
   const match = /"msg":"((?:[^"\\]|\\.)*)"/.exec(line);
-  return `, saying: ${(match?.[1] ?? line).slice(0, 300)}`;
+  return `, logged: ${(match?.[1] ?? line).slice(0, 300)}`;
 }
 
 /** Replaces a dead manager as an operator would: wipes its data, removes the node and joins it again. */

@@ -222,7 +222,7 @@ export function startLoad(options: LoadOptions): Load {
       const startMs = performance.now();
       const reply = await request(host, "/configs", { timeoutMs: 15_000 });
       if (reply.status !== 200) throw new Error(`${reply.status} ${reply.text}`);
-      if (reply.isStale) throw new Error("The answer is marked as stale");
+      if (reply.isStale) throw new Error("The response is marked as stale");
       const endMs = performance.now();
       const found = new Map(
         (JSON.parse(reply.text) as Config[]).map((config) => [config.Spec.Name, config]),

@@ -37,6 +37,7 @@ function digestState(dataDir: string): StateDigest {
 
 if (import.meta.main) {
   const [dataDir] = process.argv.slice(2);
-  if (dataDir === undefined) throw new Error("Cannot read a state: give the data directory");
+  if (dataDir === undefined)
+    throw new Error("Cannot read the state: pass the data directory as an argument");
   process.stdout.write(JSON.stringify(digestState(dataDir)));
 }

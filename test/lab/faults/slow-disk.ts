@@ -27,7 +27,7 @@ export async function slowDown(
   const device = await host.run(["stat", "-c", "%Hd:%Ld", "/var/lib/shoal"]);
   writeFileSync(join(group, THROTTLE), `${device} ${writesPerSecond}`);
   const pid = host.pid("agent");
-  if (pid === undefined) throw new Error(`The agent of ${host.name} is not there`);
+  if (pid === undefined) throw new Error(`The agent on ${host.name} is not running`);
   const before = readFileSync(`/proc/${pid}/cgroup`, "utf8")
     .split("\n")
     .find((line) => line.split(":")[1] === "blkio")

@@ -95,10 +95,10 @@ export async function checkStates(hosts: readonly Host[]): Promise<void> {
     return new Set(last.map(({ appliedIndex }) => appliedIndex)).size === 1;
   };
   try {
-    await waitFor("one applied index", isEven, { intervalMs: 300 });
+    await waitFor("all managers to reach the same applied index", isEven, { intervalMs: 300 });
   } catch (error) {
     const shown = hosts.map((host, i) => `${host.name} ${last[i]?.appliedIndex}`).join(", ");
-    throw new Error(`The applied indices stay apart: ${shown}`, { cause: error });
+    throw new Error(`The applied indices did not converge: ${shown}`, { cause: error });
   }
   const tables = Object.keys(last[0]?.digests ?? {});
   const different = tables.filter(
@@ -145,7 +145,7 @@ export async function checkTasks(cluster: Cluster): Promise<void> {
       { intervalMs: 300 },
     );
   } catch (error) {
-    throw new Error(`${counts.join(" + ")} containers run, not ${SERVICE_REPLICAS}`, {
+    throw new Error(`${counts.join(" + ")} containers are running, expected ${SERVICE_REPLICAS}`, {
       cause: error,
     });
   }

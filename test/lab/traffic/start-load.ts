@@ -21,7 +21,8 @@ export function startLoad(command: readonly string[], config: LoadConfig): Load 
     await child.stdin.write(`${line}\n`);
     await child.stdin.flush();
     const { value } = await lines.next();
-    if (value === undefined) throw new Error(`The load has ended with code ${await child.exited}`);
+    if (value === undefined)
+      throw new Error(`The load generator exited with code ${await child.exited}`);
     // The cast follows the output of load.ts.
     return JSON.parse(value) as LoadResult;
   };

@@ -53,7 +53,7 @@ export async function formCluster(options: {
     }),
   );
   const [first, ...rest] = managers;
-  if (!first) throw new Error("A cluster has a manager");
+  if (!first) throw new Error("A cluster needs at least one manager");
   await first.docker("swarm", "init");
   for (const host of rest) await join(host, first, "manager");
   for (const host of workers) await join(host, first, "worker");
@@ -85,7 +85,7 @@ export async function formCluster(options: {
       if (heirs.length === 0) break;
       await handOver(now, heirs);
     }
-    throw new Error(`No manager of ${wanted.name} came to lead`);
+    throw new Error(`No manager running ${wanted.name} became the leader`);
   };
   return {
     lab,
@@ -131,6 +131,6 @@ export async function waitManagers(managers: readonly Host[]): Promise<Host> {
     const [name] = leaders;
     const leader = managers.find((host) => host.name === name);
     if (leader && leaders.every((other) => other === name)) return leader;
-    throw new Error(`The leader is, as they say: ${said}`);
+    throw new Error(`The managers report these leaders: ${said}`);
   });
 }

@@ -75,7 +75,7 @@ async function makeMove(
     case "lead old":
     case "lead new": {
       const version = versions[move === "lead old" ? "old" : "new"];
-      return steps.step(`a manager of ${version.name} leads`, async () => {
+      return steps.step(`transfer leadership to a manager running ${version.name}`, async () => {
         await cluster.electLeaderOf(version);
       });
     }
@@ -87,7 +87,9 @@ async function makeMove(
     case "h3 new": {
       const host = cluster.lab.host(Number(move[1]));
       const version = versions[move.endsWith("old") ? "old" : "new"];
-      return steps.step(`${host.name} gets ${version.name}`, () => cluster.install(host, version));
+      return steps.step(`install ${version.name} on ${host.name}`, () =>
+        cluster.install(host, version),
+      );
     }
     default:
       return unreachable(move);
@@ -112,7 +114,11 @@ async function newLabelProblems(cluster: MixedCluster, versions: Versions): Prom
     manager.name,
   ]);
   const isNamed = ["label shoal.site", ...level.heldBackBy].every((word) => stderr.includes(word));
-  return code !== 0 && isNamed ? [] : [`a new label is not refused as it should be: "${stderr}"`];
+  return code !== 0 && isNamed
+    ? []
+    : [
+        `a label that needs a newer feature level was not rejected with the expected error: "${stderr}"`,
+      ];
 }
 
 /** Power-cycles all hosts at once, and returns any changes to the cluster's desired state. */

@@ -17,10 +17,10 @@ const UPGRADE_HINT = /Install the cluster's version|install the cluster's versio
 async function checkRejection(what: string, act: () => Promise<unknown>): Promise<string[]> {
   try {
     await act();
-    return [`${what} was not refused`];
+    return [`${what} was not rejected`];
   } catch (error) {
     const text = String(error);
-    return UPGRADE_HINT.test(text) ? [] : [`${what} is refused without what to do: ${text}`];
+    return UPGRADE_HINT.test(text) ? [] : [`${what} was rejected without an upgrade hint: ${text}`];
   }
 }
 
@@ -52,8 +52,9 @@ export async function runRefusals(
       ...(await checkRejection("joining as a worker", () => join(third, first, "worker"))),
     ];
     const state = await third.docker("info", "-f", "{{.Swarm.LocalNodeState}}");
-    if (state !== "inactive") problems.push(`after it ${third.name} is ${state}`);
-    if ((await nodeCount()) !== 2) problems.push(`${await nodeCount()} nodes after refused joins`);
+    if (state !== "inactive") problems.push(`${third.name} is ${state} after the rejected joins`);
+    if ((await nodeCount()) !== 2)
+      problems.push(`${await nodeCount()} nodes after the rejected joins`);
     return problems;
   };
   const joinUpgraded = async () => {
@@ -67,12 +68,12 @@ export async function runRefusals(
     const running = await runningContainers([third]);
     managers = [first, second];
     await replaceAgent(third, old);
-    await waitFor(`${third.name} to say what it needs`, async () =>
+    await waitFor(`${third.name} to report that it needs an upgrade`, async () =>
       UPGRADE_HINT.test(await third.docker("info", "-f", "{{.Swarm.Error}}")),
     );
     const write = ["docker", "network", "create", "-d", "overlay", "stray"];
     const { code } = await third.tryRun(write);
-    const problems = code === 0 ? [`${third.name} made a network`] : [];
+    const problems = code === 0 ? [`${third.name} created a network`] : [];
     problems.push(...replacements(running, await runningContainers([third])));
     return [...problems, ...desiredStateChanges(before, await steps.lists())];
   };
@@ -83,13 +84,13 @@ export async function runRefusals(
 
   try {
     const plan: [string, () => Promise<string[] | void>][] = [
-      [`${old.name} is refused as a joiner, and says what to do`, refuseJoin],
+      [`a join with ${old.name} is rejected with an upgrade hint`, refuseJoin],
       [`${third.name} joins with ${next.name}`, joinUpgraded],
       [
-        `${third.name} comes back with ${old.name}, changes nothing and says what it needs`,
+        `${third.name} returns with ${old.name}, changes nothing and reports that it needs an upgrade`,
         comeBack,
       ],
-      [`${third.name} gets ${next.name} and is in again`, comeBackUpgraded],
+      [`${third.name} is upgraded to ${next.name} and rejoins`, comeBackUpgraded],
     ];
     for (const [title, act] of plan) if (!(await steps.step(title, act))) break;
   } finally {

@@ -152,7 +152,7 @@ async function waitUpdated(manager: Host, service: string, env: string): Promise
 /** Waits until all updates and jobs are complete and exactly the desired tasks are running. */
 export async function waitSettled(manager: Host): Promise<void> {
   await waitFor(
-    "all tasks to be as wanted",
+    "all tasks to reach their desired state",
     async () => {
       const services = await get<ApiService[]>(manager, "/v1.41/services?status=true");
       const tasks = await get<ApiTask[]>(manager, "/tasks");
