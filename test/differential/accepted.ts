@@ -303,7 +303,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "An empty generic resource is rejected; it crashes Swarm's handler",
     name: /^service\/resources: generic, empty$/,
     stock: /^ECONNRESET/,
-    shoal: /^400 .*generic resources must be given as/,
+    shoal: /^400 .*invalid generic resource reservation: it must be a DiscreteResourceSpec/,
   },
   {
     reason:
