@@ -23,7 +23,7 @@ import { createCertificateRenewer } from "./certificates/certificate.ts";
 import type { LifecycleState, LifecycleDeps, NodeFiles } from "./lifecycle/context.ts";
 import type { ManagerDeps } from "./manager-deps.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
-import { managerOf, type Member } from "./lifecycle/state.ts";
+import { identityOf, managerOf, type Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
 
 /** Initial timeout for connecting to a manager. It is short, so that a dead manager is skipped quickly. */
@@ -67,7 +67,7 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
           expectRole: "manager",
           // A manager's connection may relay other nodes' sessions, so it needs a larger queue.
           ...(managerOf(member) ? { queueBytesMax: RELAY_QUEUE_BYTES_MAX } : {}),
-          handlers: sessionHandlers(host, member),
+          handlers: sessionHandlers(host, now, member),
           onHandlerError: (where, error) => reportBug(host, where, error),
         }),
       );
@@ -109,14 +109,25 @@ export function createAdaptiveTimeout() {
 }
 
 /** Returns the RPC handlers that the leader can call over the node's session. */
-function sessionHandlers(host: NodeHost, member: Member) {
+function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
+  const managerIds = () => {
+    const identity = identityOf(now.state);
+    // A node that leaves and joins again has a new ID.
+    if (identity?.nodeId !== member.identity.nodeId) return undefined;
+    return identity.managers.map(({ nodeId }) => nodeId);
+  };
   return {
     ...serveQueries(queryHandlers(host, member)),
     ...streamHandlers((request) =>
-      dialManager(request, member.tls, {
-        http: host.options.serveLine,
-        logs: (socket) => serveLogs(socket, host.logSource.open),
-      }),
+      dialManager(
+        request,
+        member.tls,
+        {
+          http: host.options.serveLine,
+          logs: (socket) => serveLogs(socket, host.logSource.open),
+        },
+        { managerIds },
+      ),
     ),
   };
 }

@@ -13,6 +13,7 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/serving.ts";
 import { createStreamAcceptor, type StreamAcceptor } from "../../net/stream/acceptor.ts";
 import { DIAL_TIMEOUT_MS, dialStream } from "../../net/stream/dial.ts";
+import { type ManagerWatch, watchManager } from "./manager-watch.ts";
 
 /** Streams per protocol on one manager, including those that are still opening. */
 const STREAMS_MAX = 1_000;
@@ -190,12 +191,15 @@ export async function dialManager(
   { addr, managerId, token, protocol }: StreamRequest,
   tls: TlsIdentity,
   servers: { [P in StreamProtocol]?: ((socket: TLSSocket) => void) | undefined },
+  watch?: ManagerWatch,
 ): Promise<Record<string, never>> {
   const serve = Object.hasOwn(servers, protocol) ? servers[protocol as StreamProtocol] : undefined;
   if (!serve) {
     throw new ClusterError("not-implemented", `Stream protocol "${protocol}" is not supported`);
   }
   const peer = { nodeId: managerId, role: "manager" } as const;
-  serve(await dialStream({ addr, peer, token, tls, timeoutMs: DIAL_TIMEOUT_MS }));
+  const socket = await dialStream({ addr, peer, token, tls, timeoutMs: DIAL_TIMEOUT_MS });
+  if (watch) watchManager(socket, managerId, watch);
+  serve(socket);
   return {};
 }

@@ -79,6 +79,40 @@ test("a stream carries bytes both ways and supports half-close", async () => {
   expect((await answer) === said).toBe(true);
 });
 
+/** Opens a stream from m1 to a node whose manager list the test can change. */
+async function openWatched(managerIds: string[]) {
+  const node: { managerIds: string[] | undefined } = { managerIds };
+  const watch = { managerIds: () => node.managerIds, checkMs: 5, absentChecksMax: 20 };
+  const { streams } = await serve((request) => dialManager(request, worker, { http: echo }, watch));
+  const stream = await streams.open("w1", "http");
+  const seen = { isClosed: false };
+  void textOf(stream).then(() => (seen.isClosed = true));
+  cleanups.push(() => void stream.destroy());
+  return { node, seen };
+}
+
+test.each([
+  ["the manager drops out of its list", ["m2"]],
+  ["it leaves the cluster", undefined],
+])("a node closes a stream when %s", async (_event, managerIds) => {
+  const { node, seen } = await openWatched(["m1", "m2"]);
+  node.managerIds = managerIds;
+  await until("the stream to close", () => seen.isClosed);
+});
+
+test("a node keeps the stream of a manager that is not listed yet, or is briefly missing", async () => {
+  const { node, seen } = await openWatched(["m2"]);
+  await Bun.sleep(300);
+  for (let round = 0; round < 15; round += 1) {
+    node.managerIds = ["m1", "m2"];
+    await Bun.sleep(15);
+    node.managerIds = ["m2"];
+    await Bun.sleep(15);
+  }
+  expect(seen.isClosed).toBe(false);
+  await until("the stream to close", () => seen.isClosed);
+});
+
 test("a token is valid once, and only for the node to which it was issued", async () => {
   const requests: StreamRequest[] = [];
   const { streams, addr } = await serve(async (request) => void requests.push(request));
