@@ -3,7 +3,7 @@
  *
  * The manager sends JSON frames: the request, then any lists of further tasks. The node sends frames that start with a
  * type byte: RECORDS with whole log records, and finally END with a JSON `LogEnd`. TCP provides the flow control, and
- * the manager cancels by closing the socket.
+ * the manager cancels by closing the socket. An empty task list is a heartbeat.
  */
 import type { Socket } from "node:net";
 import { z } from "zod";
@@ -19,6 +19,10 @@ const RECORDS = 0;
 const END = 1;
 /** How long the node waits for the request after it has dialled. */
 const REQUEST_TIMEOUT_MS = 10_000;
+/** Heartbeats reveal a dead manager. TCP keepalive does not, because it is off while sent data is unacknowledged. */
+const HEARTBEAT_MS = 5_000;
+/** How long the node waits for a heartbeat. Retransmissions on a poor link can delay one by tens of seconds. */
+const IDLE_TIMEOUT_MS = 90_000;
 
 /** The frame size bounds this list. */
 const taskList = z.array(logTask);
@@ -28,7 +32,12 @@ const encodeJson = (value: unknown) => Buffer.from(JSON.stringify(value));
 const decodeJson = (bytes: Uint8Array) => parseJson(Buffer.from(bytes).toString());
 
 /** Requests a log from the node at the other end of `socket`, and closes the socket when the log ends. */
-export function requestLogs(socket: Socket, open: LogOpen, sink: LogSink): LogStream {
+export function requestLogs(
+  socket: Socket,
+  open: LogOpen,
+  sink: LogSink,
+  heartbeatMs = HEARTBEAT_MS,
+): LogStream {
   const lost: LogEnd = { taskCount: 0, reason: `node ${open.nodeId} disconnected unexpectedly` };
   let unconsumedBytes = 0;
   const frames = frameStream(socket, {
@@ -48,6 +57,12 @@ export function requestLogs(socket: Socket, open: LogOpen, sink: LogSink): LogSt
     },
   });
   frames.send(encodeJson(open));
+  // Pausing the socket stops only reads, so heartbeats continue under backpressure.
+  const heartbeat = setInterval(() => {
+    if (socket.destroyed) clearInterval(heartbeat);
+    else frames.send(encodeJson([]));
+  }, heartbeatMs).unref();
+  socket.once("close", () => clearInterval(heartbeat));
   return {
     more: (tasks) => void frames.send(encodeJson(tasks)),
     grant: (bytes) => {
@@ -59,7 +74,11 @@ export function requestLogs(socket: Socket, open: LogOpen, sink: LogSink): LogSt
 }
 
 /** Serves one log request from the manager at the other end of `socket`. */
-export function serveLogs(socket: Socket, opener: LogOpener): void {
+export function serveLogs(
+  socket: Socket,
+  opener: LogOpener,
+  idleTimeoutMs = IDLE_TIMEOUT_MS,
+): void {
   let stream: LogStream | undefined;
   /** Bytes that were written while the socket's buffer was full. They are granted when it drains. */
   let bufferedBytes = 0;
@@ -68,7 +87,7 @@ export function serveLogs(socket: Socket, opener: LogOpener): void {
     frames.close();
     stream?.close();
   };
-  const timer = setTimeout(stop, REQUEST_TIMEOUT_MS);
+  let timer = setTimeout(stop, REQUEST_TIMEOUT_MS);
   const sink: LogSink = {
     data: (bytes) => {
       const hasSpace = frames.send(Uint8Array.of(RECORDS), bytes);
@@ -88,10 +107,11 @@ export function serveLogs(socket: Socket, opener: LogOpener): void {
     onLost: stop,
     onFrame: (frame) => {
       clearTimeout(timer);
+      timer = setTimeout(stop, idleTimeoutMs);
       if (stream) {
         const { data: tasks } = taskList.safeParse(decodeJson(frame));
-        if (tasks) stream.more(tasks);
-        else stop();
+        if (!tasks) stop();
+        else if (tasks.length > 0) stream.more(tasks);
         return;
       }
       const { data: open } = request.safeParse(decodeJson(frame));
