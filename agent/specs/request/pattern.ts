@@ -14,8 +14,22 @@ const UNICODE_CLASSES_MAX = 4;
 /** Each repetition of a Unicode class can copy its table of several hundred ranges. */
 const UNICODE_COST_FACTOR = 50;
 const UNICODE_CLASS = /\\[pP]|-(?:\\x\{|\P{ASCII})/gu;
-/** A counted repetition, such as `{2,5}`. The first group is set if the repetition may apply to a whole group. */
-const REPETITION = /(\)|\\E)?\{(\d+)(?:,(\d*))?\}/g;
+/** A counted repetition, such as `{2,5}`. */
+const REPETITION = /\{(?<min>\d+)(?:,(?<max>\d*))?\}/g;
+/** Splits a pattern so that parentheses that are quoted, escaped or in a character class do not count as groups. */
+const TOKEN = new RegExp(
+  [
+    /\\Q(?<quoted>.*?)(?:\\E|$)/,
+    /\\[pPx]\{\^?\w*\}|\\./,
+    /\[\^?\]?(?:\[:\^?[a-z]+:\]|\\.|[^\]])*\]?/,
+    /(?<flags>\(\?[a-zA-Z-]*\))/,
+    REPETITION,
+    /./,
+  ]
+    .map((part) => part.source)
+    .join("|"),
+  "gs",
+);
 
 /**
  * Returns a function that tests whether a text contains a match, or `undefined` if the pattern is invalid or too large.
@@ -35,17 +49,43 @@ export function compilePattern(source: string): ((text: string) => boolean) | un
   }
 }
 
-/** Estimates the compile cost without parsing. The estimate is pessimistic: it treats all repeated groups as nested. */
 function isCheapToCompile(source: string): boolean {
   if (source.length > SOURCE_LENGTH_MAX) return false;
   const unicodeClasses = source.match(UNICODE_CLASS)?.length ?? 0;
   if (unicodeClasses > UNICODE_CLASSES_MAX) return false;
-  let size = source.length;
-  let factor = unicodeClasses > 0 ? UNICODE_COST_FACTOR : 1;
-  for (const [, groupEnd, min, max] of source.matchAll(REPETITION)) {
-    const count = Math.max(1, Number(max || min));
-    if (groupEnd) factor *= count;
-    else size += count;
+  const factor = unicodeClasses > 0 ? UNICODE_COST_FACTOR : 1;
+  return estimateInstructions(source) * factor <= ESTIMATED_INSTRUCTIONS_MAX;
+}
+
+const countOf = ({ groups }: RegExpExecArray) =>
+  Math.max(1, Number(groups?.["max"] || groups?.["min"]));
+
+/** Estimates the program's size. A repetition multiplies only the size of the preceding atom or group. */
+function estimateInstructions(source: string): number {
+  // In "-[:", the bracket ends a range or starts a named class. TOKEN cannot tell which, so assume all is nested.
+  if (source.includes("-[:")) {
+    return [...source.matchAll(REPETITION)].reduce(
+      (size, match) => size * countOf(match),
+      source.length,
+    );
   }
-  return size * factor <= ESTIMATED_INSTRUCTIONS_MAX;
+  const groupStarts: number[] = [];
+  let size = 0;
+  /** The value of `size` before the last atom or group. */
+  let operandStart = 0;
+  for (const match of source.matchAll(TOKEN)) {
+    const [token] = match;
+    const { quoted, flags, min } = match.groups ?? {};
+    // These compile to nothing, so a repetition after them applies to the operand before them.
+    if (flags !== undefined || quoted === "") continue;
+    if (min !== undefined) {
+      size += (size - operandStart) * (countOf(match) - 1);
+      continue;
+    }
+    size += quoted?.length ?? 1;
+    if (token === "(") groupStarts.push(size - 1);
+    if (token === ")") operandStart = groupStarts.pop() ?? 0;
+    else if (!["*", "+", "?"].includes(token)) operandStart = size - 1;
+  }
+  return size;
 }

@@ -1,5 +1,6 @@
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
+import type * as Re2 from "re2js";
 import { compilePattern } from "../../../../agent/specs/request/pattern.ts";
 
 const atom = fc.constantFrom(
@@ -56,6 +57,9 @@ describe("compilePattern()", () => {
     ["\\A\\Qa.b\\E\\z", "a.b", "a-b"],
     ["^[0-9a-f]{64}$", "a".repeat(64), "a".repeat(63)],
     ["^(\\d{1,3}\\.){3}\\d{1,3}$", "10.0.0.1", "10.0.1"],
+    ["^([a-z]){1,20}_([a-z]){1,20}$", "shop_net", "shop_1"],
+    ["^(([a-z]){1,20}_([a-z]){1,20}){2}$", "a_bc_d", "a_b"],
+    ["^[(]{1,40}\\){1,40}\\Q)\\E{1,40}$", "())", "()"],
   ])("supports the Go syntax in %s", (source, matching, other) => {
     const isMatch = compilePattern(source);
     expect([isMatch?.(matching), isMatch?.(other)]).toEqual([true, false]);
@@ -78,5 +82,27 @@ describe("compilePattern()", () => {
     ["many Unicode ranges", `(?i)${"[B-\\x{1e942}]".repeat(5)}`],
   ])("rejects a pattern with %s", (_kind, source) => {
     expect(compilePattern(source)).toBeUndefined();
+  });
+
+  test.each([
+    "(BODY){1000}",
+    "((BODY){30}){30}",
+    "(BODY\\(){1000}",
+    "(BODY[(]){1000}",
+    "(BODY[^](]){1000}",
+    "(BODY[\\](]){1000}",
+    "(BODY[[:alpha:](]){1000}",
+    "(BODY\\Q(\\E){1000}",
+    "(BODY)\\Q\\E{1000}",
+    "(BODY)(?i){1000}",
+    "(BODY)*(?i){1000}",
+    "[+-[:alpha:](BODY){1000}]",
+  ])("rejects %s without compiling it", (template) => {
+    const { RE2JS } = require("re2js") as typeof Re2;
+    using compile = spyOn(RE2JS, "compile");
+    expect(compilePattern(template.replace("BODY", ".".repeat(100)))).toBeUndefined();
+    expect(compile).not.toHaveBeenCalled();
+    compilePattern(template.replace("BODY", ".").replace(/\d+/g, "2"));
+    expect(compile.mock.results.map(({ type }) => type)).toEqual(["return"]);
   });
 });
