@@ -12,6 +12,7 @@ import { FIREWALL_REMEDY, FIREWALL_PROBLEM } from "../engine/firewall.ts";
 import { checkEngineRules } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, TcpOutcome } from "./facts.ts";
 import { error, ok, warning } from "./report.ts";
+import { PINGS_MAX } from "./targets.ts";
 
 const CONNTRACK_WARNING = 0.8;
 const CONNTRACK_ERROR = 0.95;
@@ -266,11 +267,23 @@ export function checkMtu(facts: NodeFacts): NetFinding[] {
     const size = `${mesh ? `packets of ${mesh.mtu} bytes` : "full-size packets"} pass without fragmentation`;
     findings.push(ok("mtu", listNames(good.map((peer) => peer.hostname)), size, good.length));
   }
-  const missing = peers.filter((peer) => isReached(peer.tcp)).length - tried.length + isSilent;
-  if (missing > 0) {
-    const why =
-      isSilent > 0 ? "no response to ping" : "ping (package iputils) is not installed on this host";
-    findings.push(ok("mtu", `${missing} of ${peers.length} peers`, `not checked: ${why}`, 0));
+  const reached = peers.filter((peer) => isReached(peer.tcp));
+  const unchecked: [count: number, reason: string][] = [
+    [isSilent, "no response to ping"],
+    [
+      reached.filter((peer) => peer.ping === "no-tool").length,
+      "ping (package iputils) is not installed on this host",
+    ],
+    [
+      reached.filter((peer) => peer.ping === undefined).length,
+      mesh
+        ? `skipped, because a run pings at most ${PINGS_MAX} peers and has a time limit`
+        : `the MTU of ${MESH_DEVICE} is unknown`,
+    ],
+  ];
+  for (const [count, reason] of unchecked) {
+    if (count === 0) continue;
+    findings.push(ok("mtu", `${count} of ${peers.length} peers`, `not checked: ${reason}`, 0));
   }
   return findings;
 }

@@ -14,7 +14,7 @@ import { parseHostPort, DEFAULT_RPC_PORT } from "../host/address.ts";
 import { missingInBoth } from "./engine-rules.ts";
 import type { NodeFacts, PeerFact, PeerTarget, TcpOutcome } from "./facts.ts";
 import type { DnsQuestion, Probes } from "./probes.ts";
-import { chooseTargets } from "./targets.ts";
+import { chooseTargets, PINGS_MAX } from "./targets.ts";
 
 /** The deadline for all probes. It is shorter than the 5 s that the leader waits for a node. */
 export const GATHER_TIMEOUT_MS = 4_300;
@@ -23,9 +23,8 @@ const DNS_TIMEOUT_MS = 1_600;
 const MESH_STATUS_TIMEOUT_MS = 2_000;
 /** The delay before a retry. It exceeds the delay with which the endpoint table is saved to disk. */
 const RETRY_DELAY_MS = 1_100;
-/** Limits on concurrent ping processes and on the peers pinged in one run. */
+/** The limit on concurrent ping processes. */
 const PINGS_AT_ONCE_MAX = 8;
-const PINGS_MAX = 32;
 /** Pings stop this long before the deadline, so that the peer's TCP result is still reported. */
 const PINGS_SPARE_MS = 200;
 const ROUND_TRIPS_MAX = 16;

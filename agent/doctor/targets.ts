@@ -19,6 +19,8 @@ import type {
 } from "./facts.ts";
 
 export const PEERS_MAX = 100;
+/** The limit on the peers pinged in one run. */
+export const PINGS_MAX = 32;
 export const ENDPOINTS_MAX = 100;
 export const PORTS_MAX = 100;
 export const NETWORKS_MAX = 32;

@@ -270,6 +270,23 @@ describe("mtu", () => {
     }
   });
 
+  test("gives each unchecked peer's own reason", () => {
+    const { ping: _ping, ...skipped } = peer(2);
+    const seen = (peers: PeerFact[]) =>
+      checkMtu(makeFacts({ peers })).map((found) => `${found.about}: ${found.seen}`);
+    expect(seen([skipped])).toEqual([
+      "1 of 1 peers: not checked: skipped, because a run pings at most 32 peers and has a time limit",
+    ]);
+    const silent = peer(4, { ping: "silent", smallPing: "silent" });
+    expect(seen([skipped, peer(3, { ping: "no-tool" }), silent])).toEqual([
+      "1 of 3 peers: not checked: no response to ping",
+      "1 of 3 peers: not checked: ping (package iputils) is not installed on this host",
+      expect.stringContaining("1 of 3 peers: not checked: skipped"),
+    ]);
+    const [found] = checkMtu(makeFacts({ peers: [skipped], devices: {} }));
+    expect(found?.seen).toEndWith("is unknown");
+  });
+
   test("warns if the VXLAN device's MTU does not match the underlay", () => {
     const devices = {
       underlay: { name: "eth0", mtu: 9_000, prefixLength: 24 },
