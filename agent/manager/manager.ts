@@ -40,6 +40,9 @@ import { createReadBarrier } from "./read-barrier.ts";
 import type { Staleness } from "./stale.ts";
 import { createMembershipStatus, type MembershipStatus } from "./membership-status.ts";
 
+/** Exported for tests that assert that no rebuild was logged. */
+export const STATE_REBUILD_MESSAGE = "Rebuilding state.db from the Raft snapshot and log";
+
 /** Minimum interval between log messages about the same faulty manager. */
 const FAULT_LOG_MS = 60_000;
 const STATUS_TIMEOUT_MS = 2_000;
@@ -470,7 +473,7 @@ async function initThreads(
   if (rebuiltBecause !== undefined || (appliedIndex === 0 && commitIndex > 1)) {
     log.warn(
       { because: rebuiltBecause ?? "it was empty or missing", commitIndex },
-      "Rebuilding state.db from the Raft snapshot and log",
+      STATE_REBUILD_MESSAGE,
     );
   }
   return { appliedIndex, status };

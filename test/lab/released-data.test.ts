@@ -3,6 +3,7 @@
  * Every host is a single-node cluster for one combination, and the hosts go through the stages in parallel.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { STATE_REBUILD_MESSAGE } from "../../agent/manager/manager.ts";
 import {
   buildCommit,
   commitObstacle,
@@ -69,7 +70,8 @@ describeLab("data written by releases", { ...labOptions, ...(obstacle && { obsta
       await expectContent(cluster, registry);
       if (events) expect(await readEvents(host)).toEqual(expect.arrayContaining(events));
       // An unreadable state.db or node.db is rebuilt rather than fatal, so look for the traces of a rebuild.
-      expect(host.agentLog()).not.toMatch(/"because":|Failed to decrypt/);
+      expect(host.agentLog()).not.toContain(STATE_REBUILD_MESSAGE);
+      expect(host.agentLog()).not.toContain("Failed to decrypt");
       expect(await host.run(["find", DATA_DIR, "-name", "*.broken"])).toBe("");
     }));
 
