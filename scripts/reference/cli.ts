@@ -32,7 +32,7 @@ export function commandReference(): string {
   );
   const endpointOptions = commands.find(hasEndpointFlags)?.options.filter(isEndpointFlag) ?? [];
   return [
-    "## Endpoint options",
+    "## Options that select the cluster",
     table(["Option", "Description"], endpointOptions.map(optionRow)),
     ...commands.map(commandSection),
   ].join("\n\n");
@@ -65,7 +65,9 @@ function commandSection(command: Command): string {
   const description = `${capitalize(command.description()).replace(/\.$/, "")}.`;
   const parts = [
     `## ${commandPath(command)}`,
-    hasEndpoint ? `${description} Accepts the endpoint options.` : description,
+    hasEndpoint
+      ? `${description} Use \`--context\`, \`--host\` or \`--socket\` to select the cluster.`
+      : description,
     `\`\`\`text\n${commandPath(command)} ${command.usage()}\n\`\`\``,
   ];
   if (command === agentCommand()) parts.push("For the options, see `shoal help configuration`.");
