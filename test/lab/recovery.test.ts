@@ -149,7 +149,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
     await waitFor("the ballast", () => existsSync(`/proc/${before}/root${DATA_DIR}/raft/ballast`));
   });
 
-  test("a damaged or lost Rebuilding state.db from the Raft snapshot and log at the next start", async () => {
+  test("a damaged or lost state.db is rebuilt from the snapshot and log at the next start", async () => {
     for (const harm of [
       `dd if=/dev/urandom of=${DATA_DIR}/state/state.db bs=1024 seek=6 count=20 conv=notrunc`,
       `rm -f ${DATA_DIR}/state/state.db*`,
