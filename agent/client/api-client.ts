@@ -96,7 +96,7 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
     const { status } = response;
     let message = messageOf(await textOf(response)) || `status ${status}`;
     if (message === PEER_ERROR_TEXTS.unknownRoute && path.startsWith("/shoal/")) {
-      message += `: ${name} is a plain Docker Engine or an older shoal. Select a shoal endpoint; this host's is --socket ${DEFAULT_SOCKET} while its agent runs`;
+      message += `: ${name} is a plain Docker Engine or an older shoal. Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`;
     }
     throw new ClusterError("docker", message, { details: { status } });
   };

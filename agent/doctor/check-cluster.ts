@@ -108,7 +108,9 @@ export function checkServices(view: ClusterView, nowMs: number): NetFinding[] {
     );
   }
   if (good > 0)
-    findings.push(ok("services", pluralize(good, "service"), "at least one ready task each", good));
+    findings.push(
+      ok("services", pluralize(good, "service"), "each service has at least one ready task", good),
+    );
   return findings;
 }
 

@@ -277,7 +277,7 @@ export function checkMtu(facts: NodeFacts): NetFinding[] {
     [
       reached.filter((peer) => peer.ping === undefined).length,
       mesh
-        ? `skipped, because a run pings at most ${PINGS_MAX} peers and has a time limit`
+        ? `skipped, because each doctor run pings at most ${PINGS_MAX} peers and has a time limit`
         : `the MTU of ${MESH_DEVICE} is unknown`,
     ],
   ];
@@ -628,7 +628,7 @@ function describeOutcome(outcome: TcpOutcome): string {
 function describePortOutcome(outcome: TcpOutcome): string {
   return outcome.type === "refused"
     ? "refuses connections"
-    : `is unreachable, ${describeOutcome(outcome)}`;
+    : `is unreachable (${describeOutcome(outcome)})`;
 }
 
 function listNames(names: readonly string[]): string {

@@ -99,7 +99,10 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
         }
         if (pending.size >= PENDING_MAX) {
           reject(
-            new ClusterError("busy", `The ${name} worker has ${pending.size} requests waiting`),
+            new ClusterError(
+              "busy",
+              `The ${name} worker thread is overloaded: it has ${pending.size} pending requests`,
+            ),
           );
           return;
         }

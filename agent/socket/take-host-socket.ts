@@ -30,7 +30,10 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   });
   const file = fileIdOf(fresh);
   const fd = fdOf(server);
-  assert(file !== undefined && fd !== undefined, "a listening server has a file and a descriptor");
+  assert(
+    file !== undefined && fd !== undefined,
+    "the listening server has no socket file or no file descriptor",
+  );
   renameSync(fresh, marker);
   const args = ["--agent", agent, "--host", taken, ...(before ? ["--before", before] : [])];
   startHolder({ listenerFd: fd, file, args, host: names });

@@ -391,7 +391,11 @@ function keepService(draft: Draft, { id, spec, version, updateStatus }: Service)
   }
   const unset = ["updateStatus"];
   propose(draft, { type: "update", table: "service", id, ifVersion: version, set: {}, unset });
-  addChange(draft, { ...change, action: "update", effect: `no longer ${state.replace("_", " ")}` });
+  addChange(draft, {
+    ...change,
+    action: "update",
+    effect: `clears the update status "${state.replace("_", " ")}"`,
+  });
 }
 
 /**
@@ -610,10 +614,12 @@ function warnOfIgnoredNetworkChanges(draft: Draft, { spec }: Network, wanted: Ne
     }
   }
   if (fields.length === 0) return;
-  const value = (given: unknown) => (given === undefined ? "nothing" : JSON.stringify(given));
-  const what = fields.map(({ path, from, to }) => `${path} ${value(from)} instead of ${value(to)}`);
+  const value = (given: unknown) => (given === undefined ? "unset" : JSON.stringify(given));
+  const what = fields.map(
+    ({ path, from, to }) => `${path} is ${value(from)}, but the file has ${value(to)}`,
+  );
   draft.warnings.push(
-    `network ${wanted.Name} cannot be changed and keeps ${what.join("; ")}: set a new name (name: …) in the file to create a new network`,
+    `network ${wanted.Name} cannot be changed and keeps its settings (${what.join("; ")}): set a new name (name: …) in the file to create a new network`,
   );
 }
 
@@ -640,7 +646,7 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   if (data === undefined) {
     throw new ClusterError(
       "failed-precondition",
-      "the object was removed after that revision and its data is gone: deploy the Compose file again",
+      "the object was removed after the target revision, and its data cannot be restored: deploy the Compose file again",
     );
   }
   const given = { ...model, Labels: labels, Data: data };

@@ -47,7 +47,7 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
     );
   }
   if (hosts.length > HOSTS_MAX)
-    throw invalid(`a certificate for ${hosts.length} hosts`, `give at most ${HOSTS_MAX}`);
+    throw invalid(`a certificate for ${hosts.length} hosts`, `specify at most ${HOSTS_MAX} hosts`);
   const badHost = hosts.find((host) => !NAME.test(host) && isIP(host) === 0);
   if (badHost !== undefined)
     throw invalid(`a certificate with --host "${badHost}"`, "give host names and IP addresses");
@@ -123,7 +123,10 @@ function refuseStacks(stacks: readonly string[], access: Access): void {
     );
   }
   if (stacks.length > STACKS_MAX)
-    throw invalid(`a certificate for ${stacks.length} stacks`, `give at most ${STACKS_MAX}`);
+    throw invalid(
+      `a certificate for ${stacks.length} stacks`,
+      `specify at most ${STACKS_MAX} stacks`,
+    );
   const bad = stacks.find((stack) => !STACK_NAME.test(stack));
   if (bad !== undefined)
     throw invalid(`a certificate with --stack "${bad}"`, "give a valid stack name");

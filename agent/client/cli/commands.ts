@@ -214,7 +214,7 @@ function addAdministrationCommands(program: Command): void {
     .addOption(
       new Option(
         "--access <level>",
-        "Older form of --role, with the roles in the same order",
+        "Older form of --role; the levels correspond to viewer, operator, deployer and admin",
       ).choices(ACCESSES),
     )
     .option("--stack <name...>", "Limit the user to these stacks (not for the admin role)")
@@ -406,7 +406,7 @@ function addStackCommands(program: Command): void {
     .argument("<name>")
     .option(
       "--revision <number>",
-      "Revision to restore (default: the latest that differs from the current)",
+      "Revision to restore (default: the latest revision that differs from the current one)",
     )
     .option("--plan", "Show the changes without applying them")
     .option(...WITH_REGISTRY_AUTH)

@@ -72,7 +72,7 @@ function managerAlerts({ cluster, nodes }: ClusterSnapshot): Alert[] {
       severity: isLost ? "bad" : "warning",
       title: isLost
         ? "Quorum lost: the cluster cannot be changed"
-        : "Losing one more manager loses quorum",
+        : "The cluster loses quorum if one more manager fails",
       why: `Unreachable: ${names.join(", ")} (${names.length} of ${managers.length} managers)`,
       help: "Start the missing managers or promote another node. Running tasks are not affected.",
     });

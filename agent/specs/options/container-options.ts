@@ -182,7 +182,7 @@ export const CONTAINER_OPTIONS: {
   },
   CgroupParent: {
     label: "cgroup-parent",
-    kind: word(ANY, "a cgroup"),
+    kind: word(ANY, "a cgroup name or path"),
     at: "HostConfig.CgroupParent",
     example: "/batch",
     doc: "Sets the parent cgroup",

@@ -275,7 +275,7 @@ describe("mtu", () => {
     const seen = (peers: PeerFact[]) =>
       checkMtu(makeFacts({ peers })).map((found) => `${found.about}: ${found.seen}`);
     expect(seen([skipped])).toEqual([
-      "1 of 1 peers: not checked: skipped, because a run pings at most 32 peers and has a time limit",
+      "1 of 1 peers: not checked: skipped, because each doctor run pings at most 32 peers and has a time limit",
     ]);
     const silent = peer(4, { ping: "silent", smallPing: "silent" });
     expect(seen([skipped, peer(3, { ping: "no-tool" }), silent])).toEqual([

@@ -346,7 +346,7 @@ describe("planStack()", () => {
     const made = await deploy(other);
     expect([made.warnings, told(made)]).toEqual([
       [
-        'network shop_n cannot be changed and keeps Labels.a nothing instead of "b"; Gateway "10.99.7.1" instead of "10.99.7.9"; IPRange nothing instead of "10.99.7.128/25": set a new name (name: …) in the file to create a new network',
+        'network shop_n cannot be changed and keeps its settings (Labels.a is unset, but the file has "b"; Gateway is "10.99.7.1", but the file has "10.99.7.9"; IPRange is unset, but the file has "10.99.7.128/25"): set a new name (name: …) in the file to create a new network',
       ],
       ["keep network shop_n"],
     ]);
@@ -385,7 +385,7 @@ describe("planStack()", () => {
       [3, 1],
     ]);
     expect(refusal(revision("9"))).toContain(
-      "secret shop_key-9: the object was removed after that revision",
+      "secret shop_key-9: the object was removed after the target revision",
     );
   });
 
@@ -477,7 +477,10 @@ describe("planStack()", () => {
     const updateStatus = { state: "paused" as const, startedAtMs: 1, message: "update paused" };
     await ports.propose([{ type: "update", table: "service", id, set: { updateStatus } }]);
     const again = await deploy(model());
-    expect(again.changes.at(-1)).toMatchObject({ action: "update", effect: "no longer paused" });
+    expect(again.changes.at(-1)).toMatchObject({
+      action: "update",
+      effect: 'clears the update status "paused"',
+    });
     expect(ports.rows.service(id)?.updateStatus).toBeUndefined();
     expect(plan(model()).isChange).toBe(false);
   });

@@ -195,7 +195,7 @@ export function EarlierRevision({
   if (!then || then === revisions.at(-1)) return null;
   return (
     <p class="links">
-      <span>{`It was at revision ${then.number}.`}</span>
+      <span>{`At that time the stack was at revision ${then.number}.`}</span>
       <RollbackButton name={name} revision={then.number} />
     </p>
   );

@@ -138,7 +138,7 @@ function PastOne({
   return (
     <section>
       <h1>{name}</h1>
-      {object ? <Facts facts={rowsOf(object)} /> : <p>It did not exist at that time.</p>}
+      {object ? <Facts facts={rowsOf(object)} /> : <p>This object did not exist at that time.</p>}
       {object && store.services.has(id) ? <RollbackButtons service={object} /> : null}
       <h2>Events in the preceding hour</h2>
       <Events about={id} since={String((atMs - HOUR_MS) / 1_000)} until={atMs} state="" />

@@ -60,7 +60,7 @@ function sparesText(cluster: ClusterState): string {
   const spares = toleratedFailures(cluster);
   if (spares < 0)
     return "Quorum is lost: the cluster cannot be changed. Running tasks are not affected.";
-  if (spares === 0) return "Losing one manager loses quorum.";
+  if (spares === 0) return "The cluster loses quorum if one manager fails.";
   return `${spares} ${spares === 1 ? "manager" : "managers"} can fail without losing quorum.`;
 }
 

@@ -28,7 +28,7 @@ export function NetworkPage({ state }: { state: string }) {
       {answer?.problem === undefined ? null : <p class="problem">{answer.problem}</p>}
       {silent.length === 0 ? null : (
         <p class="quiet">
-          {`Not counted: ${silent
+          {`Connections are not counted on these hosts: ${silent
             .slice(0, HOSTS_SHOWN)
             .map((node) => `${hostName(node.nodeId)} (${node.problem})`)
             .join(", ")}${silent.length > HOSTS_SHOWN ? ", …" : ""}`}

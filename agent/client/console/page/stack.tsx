@@ -85,7 +85,7 @@ export function RollbackButton({ name, revision }: { name: string; revision: num
       {plan.lines.length === 0 ? null : (
         <ActionButton
           label={`Roll back to revision ${revision}`}
-          sure="Deploy it as a new revision?"
+          sure="Deploy this revision again, as a new revision?"
           action={{ do: "stack", stack: name, revision }}
         />
       )}

@@ -168,7 +168,7 @@ describe("alerts", () => {
   test("report the risk of losing quorum", () => {
     expect(titles({ cluster: managers(true, true, true) })).toEqual([]);
     expect(titles({ cluster: managers(true, true, false) })).toEqual([
-      "warning: Losing one more manager loses quorum",
+      "warning: The cluster loses quorum if one more manager fails",
     ]);
     expect(titles({ cluster: managers(true, true, true, true, false) })).toEqual([]);
   });
